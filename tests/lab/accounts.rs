@@ -96,7 +96,7 @@ fn accounts_mounts_and_settings_are_created_and_repaired() {
         shell("cat /etc/hostname; hostname") == "web1.example.com\nweb1.example.com\n"
     });
     repaired(&host, "the kernel's name is back", "hostname other", || shell("hostname") == "web1.example.com\n");
-    repaired(&host, "a line is back", "echo 'Root maybe' >>/etc/conf; sed -i '/^Root no/d' /etc/conf", || {
+    repaired(&host, "a line is back", "sed -i -e '$a Root maybe' -e '/^Root no/d' /etc/conf", || {
         host.read("/etc/conf").as_deref() == Some("# kept\nOther x\nRoot no\n")
     });
     repaired(&host, "a block is back", "sed -i '/192.0.2.1/d' /etc/hosts", || {

@@ -46,7 +46,8 @@ sshd_config and leaves its `Match` sections alone, and `below: '[mysqld]'` leave
 If the file has CR LF line ends, new lines get them too. Byte-order marks and UTF-16 are kept.
 
 A new version of the file is written to a temporary file, which is then renamed. It keeps the mode, owner, access
-control list and extended attributes. If the path is a symbolic link, the resource fails.
+control list and extended attributes. If the path is a symbolic link, the resource fails. If another program changes the
+file before the rename, the edit starts again from its version.
 
 Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
 resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource
@@ -307,5 +308,20 @@ mod tests {
         assert_eq!(port.contradicted_line(&edits(&[("block", "a\nPort 2222\n")])), Some("Port 2222"));
         assert_eq!(edits(&[("line", "Port 22"), ("state", "absent")]).contradicted_line(&port), Some("Port 22"));
         assert_eq!(port.contradicted_line(&edits(&[("line", "#Port 1")])), None, "a comment stays");
+    }
+
+    #[tokio::test]
+    async fn a_change_by_another_program_during_an_edit_is_kept() {
+        let bed = TestBed::new();
+        let line = bed.build(&INFO, &build, &[("path", "f"), ("line", "Root no"), ("starts", "Root ")]).unwrap();
+        for _ in 0..10 {
+            std::fs::write(bed.path("f"), "Root yes\n").unwrap();
+            // The second future runs while the first one waits for the sync of its new version.
+            let other_program = async { std::fs::write(bed.path("f"), bed.read("f").unwrap() + "Other x\n").unwrap() };
+            let (result, ()) = tokio::join!(biased; crate::bed::converge(&line.resource), other_program);
+            result.unwrap();
+            assert_eq!(bed.read("f").unwrap(), "Root no\nOther x\n");
+            assert_eq!(bed.names(), ["f"]);
+        }
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct FileSpec {
     pub(super) force: bool,
     pub(super) purge: bool,
     pub(super) durable: bool,
+    /// Whether the contents are an edit of the present version, whose other parts exist nowhere else.
+    pub(super) is_edit: bool,
     /// The paths of all resources. Empty unless members of a directory are managed.
     pub(super) graph_paths: Arc<GraphPaths>,
     /// Whether the path or a source is on a file system that may be slow. Then no worker thread accesses it.
@@ -124,6 +126,7 @@ pub(super) fn parse_spec(
     let desired = FileSpec {
         slow: remote_mounts::any_remote(std::iter::once(path.as_path()).chain(entry_type.sources())),
         parent,
+        is_edit: false,
         behind_link: (is_directory && context.confined_to.is_none()).then(|| path.join(".")),
         create: !is_absent && (file_params.state.is_some() || context.original_format),
         mode: mode.filter(|_| !matches!(entry_type, DesiredType::Link(_))),

@@ -1,7 +1,7 @@
 //! A file of which another kind manages only a part. The file is read, edited in memory, and written as a complete new
 //! version, in the same way as every managed file.
 //!
-//! The file is read again right before the new version is written, so that changes since the check are not lost. Two
+//! If another program changes the file before the new version is in place, the edit starts again from that change. Two
 //! parts of one file are never changed at the same time by this process. This module must not know what the part is.
 
 use std::collections::hash_map::DefaultHasher;
@@ -37,6 +37,8 @@ use crate::system::paths::remote_mounts;
 
 /// The largest file to edit. Larger files are not edited by lines.
 const EDITED_BYTES_MAX: u64 = 16 << 20;
+/// How often one repair starts again because another program has changed the file.
+pub(crate) const EDIT_ATTEMPTS_MAX: usize = 20;
 /// The number of locks. Two files that share a lock only wait for each other.
 const EDIT_LOCKS_COUNT: usize = 64;
 
@@ -112,6 +114,7 @@ impl resource::Drift for PartDrift {
 }
 
 /// The present contents of the file, as far as a plan knows them.
+#[derive(PartialEq)]
 enum PresentText {
     Unknown(String),
     Known(Option<Vec<u8>>),
@@ -135,6 +138,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             force: false,
             purge: false,
             durable: true,
+            is_edit: true,
             graph_paths: Arc::default(),
         };
         let file = FileResource { desired: Arc::new(desired), host, sync_pending: SyncPending::default() };
@@ -181,17 +185,29 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         if drift.difference.is_none() {
             return self.file.apply(drift.file_drift, context).await;
         }
-        // Some time has passed since the check, and another part may have changed.
+        for _ in 0..EDIT_ATTEMPTS_MAX {
+            if let Some(applied) = self.try_edit(context).await? {
+                return Ok(applied);
+            }
+        }
+        Err(Fault::path("edit", &self.file.desired.path, "another program keeps writing it"))
+    }
+
+    /// Reads, edits and replaces the file. Returns `None`, and leaves the file alone, if it has changed meanwhile.
+    async fn try_edit(&self, context: &ApplyContext) -> Result<Option<Applied>, Fault> {
         let check_context = CheckContext::for_cause(context.cause);
-        let PresentText::Known(before) = self.read_present(&check_context).await? else {
-            return Ok(Applied::Unchanged);
-        };
-        let Some(version) = self.edit.new_version(before.as_deref())? else { return Ok(Applied::Unchanged) };
+        let present = self.read_present(&check_context).await?;
+        let PresentText::Known(before) = &present else { return Ok(Some(Applied::Unchanged)) };
+        let Some(version) = self.edit.new_version(before.as_deref())? else { return Ok(Some(Applied::Unchanged)) };
         let file = self.with_contents(version.after);
-        let CheckResult::Drifted(drift) = file.check(&check_context).await? else { return Ok(Applied::Unchanged) };
+        let CheckResult::Drifted(drift) = file.check(&check_context).await? else { return Ok(None) };
+        // The repair notices changes since this check, but not those before it.
+        if self.read_present(&check_context).await? != present {
+            return Ok(None);
+        }
         Ok(match file.apply(drift, context).await? {
-            Applied::Unchanged => Applied::Unchanged,
-            Applied::Changed { .. } => Applied::changed(version.change),
+            Applied::Unchanged => None,
+            Applied::Changed { .. } => Some(Applied::changed(version.change)),
         })
     }
 

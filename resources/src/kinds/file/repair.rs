@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::fs::File;
 
-use rustix::fs::{AtFlags, Mode, mkdirat, unlinkat};
+use rustix::fs::{AtFlags, Mode, Stat, mkdirat, unlinkat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
@@ -89,13 +89,17 @@ async fn write_file(
         let path = desired.path.display();
         tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");
     }
-    let has_good_version = replaces.is_some_and(|stat| stat.st_size > 0) && context.cause != Cause::Drift;
+    let has_good_version =
+        replaces.is_some_and(|stat| stat.st_size > 0) && (desired.is_edit || context.cause != Cause::Drift);
     if has_good_version && desired.durable {
         let file_copy = temporary.file.as_ref().map(File::try_clone).transpose();
         let file_copy = file_copy.map_err(|error| Fault::path("sync", &desired.path, error))?;
         if let Some(file) = file_copy {
             host.fsync.sync_file(file).await.map_err(|error| Fault::path("sync", &desired.path, error))?;
         }
+    }
+    if desired.is_edit && !is_same_version(entry.stat().ok().as_ref(), drift.present.as_ref()) {
+        return Ok(Applied::Unchanged);
     }
     if remove_first {
         remove_present(host, desired, &parent_dir, &context.stop)?;
@@ -105,6 +109,12 @@ async fn write_file(
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
+}
+
+/// Whether nothing has written or replaced the entry between two looks at it.
+fn is_same_version(now: Option<&Stat>, before: Option<&Stat>) -> bool {
+    let version = |stat: &Stat| (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec);
+    now.map(version) == before.map(version)
 }
 
 async fn write_link(

@@ -15,6 +15,7 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::Fault;
 
+use crate::kinds::file::edited::EDIT_ATTEMPTS_MAX;
 use crate::kinds::user::authorized_keys::AuthorizedKeys;
 use crate::system::accounts::database::AccountUser;
 
@@ -47,6 +48,16 @@ pub(super) fn difference(user: &AccountUser, keys: &AuthorizedKeys) -> Result<Op
 
 /// Writes the wanted keys, and makes directory and file private to the user.
 pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fault> {
+    for _ in 0..EDIT_ATTEMPTS_MAX {
+        if try_write(user, keys)? {
+            return Ok(());
+        }
+    }
+    Err(Fault::path("edit", &user.home.join(DIRECTORY).join(FILE), "another program keeps writing it"))
+}
+
+/// Returns false, and leaves the file alone, if another program has changed it meanwhile.
+fn try_write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<bool, Fault> {
     let path = user.home.join(DIRECTORY);
     let fault = |error: Errno| Fault::path("write keys into", &path, error);
     let (home, present) = read(user)?;
@@ -61,7 +72,7 @@ pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fau
     fchown(&directory, uid, gid)
         .and_then(|()| fchmod(&directory, Mode::from_raw_mode(DIRECTORY_MODE)))
         .map_err(fault)?;
-    let text = keys.new_text(&present.text).map_or(present.text, |(text, _)| text);
+    let text = keys.new_text(&present.text).map_or_else(|| present.text.clone(), |(text, _)| text);
     match unlinkat(&directory, NEW_FILE, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(error) => return Err(fault(error)),
@@ -70,7 +81,12 @@ pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fau
     let mut file = File::from(openat(&directory, NEW_FILE, flags, Mode::from_raw_mode(FILE_MODE)).map_err(fault)?);
     file.write_all(&text).map_err(|error| Fault::path("write keys into", &path, error))?;
     fchown(&file, uid, gid).and_then(|()| fsync(&file)).map_err(fault)?;
-    renameat(&directory, NEW_FILE, &directory, FILE).and_then(|()| fsync(&directory)).map_err(fault)
+    if read(user)?.1.text != present.text {
+        unlinkat(&directory, NEW_FILE, AtFlags::empty()).map_err(fault)?;
+        return Ok(false);
+    }
+    renameat(&directory, NEW_FILE, &directory, FILE).and_then(|()| fsync(&directory)).map_err(fault)?;
+    Ok(true)
 }
 
 fn read(user: &AccountUser) -> Result<(OwnedFd, PresentKeys), Fault> {

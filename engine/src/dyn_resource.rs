@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect,
-    Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, ContentChange, Drift, Fault, PackageOverlap,
+    PlannedEffect, Resource, ResourceWatch, Signal,
 };
 
 /// A resource of any kind.
@@ -19,8 +19,8 @@ pub trait PendingRepair: Display + Debug + Send {
     fn content_change(&self) -> Option<ContentChange>;
     /// What the repair would do to paths, for a plan.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)>;
-    /// See [`Drift::creates_shipped_file`].
-    fn creates_shipped_file(&self) -> bool;
+    /// See [`Drift::package_overlap`].
+    fn package_overlap(&self) -> PackageOverlap;
     /// Repairs the drift.
     fn apply(self: Box<Self>, context: ApplyContext) -> BoxedFuture<Result<Applied, Fault>>;
 }
@@ -70,8 +70,8 @@ impl<R: Resource> PendingRepair for BoundDrift<R> {
         self.drift.planned_effects()
     }
 
-    fn creates_shipped_file(&self) -> bool {
-        self.drift.creates_shipped_file()
+    fn package_overlap(&self) -> PackageOverlap {
+        self.drift.package_overlap()
     }
 
     fn apply(self: Box<Self>, context: ApplyContext) -> BoxedFuture<Result<Applied, Fault>> {

@@ -18,8 +18,10 @@ use std::sync::Arc;
 use tokio::sync::watch as latest;
 
 mod fault;
+mod package_overlap;
 
 pub use fault::Fault;
+pub use package_overlap::PackageOverlap;
 
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -78,9 +80,9 @@ pub trait Drift: Display + Debug + Send + 'static {
         None
     }
 
-    /// Whether the repair creates a file that a package may ship with more contents. Then it waits for packages.
-    fn creates_shipped_file(&self) -> bool {
-        false
+    /// How the repair may get in the way of a package, which decides whether it waits for installations.
+    fn package_overlap(&self) -> PackageOverlap {
+        PackageOverlap::None
     }
 
     /// What the repair would do to paths, so that a plan can judge the resources that come after it.

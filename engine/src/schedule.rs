@@ -28,6 +28,7 @@ mod repair_chain;
 mod replace;
 mod status;
 mod successors;
+mod unrepaired;
 pub mod vertex;
 
 use std::cmp::Reverse;

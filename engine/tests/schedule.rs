@@ -8,7 +8,8 @@
 //!   A vertex whose name starts with `pkg` installs a package, and one that starts with `svc` uses what packages ship.
 //! - `meta a retry=2 delay=10 poll=5 limit=1/3 sema=x:1 noop`
 //! - `checked a clean`, `checked a TEXT` (drifted), `checked a not-ready`, `checked a ! TEXT` (failed),
-//!   `checked a !? TEXT` (failed, because something does not exist), `checked a + TEXT` (would create a shipped file)
+//!   `checked a !? TEXT` (failed, because something does not exist), `checked a + TEXT` (would create a shipped file),
+//!   `checked a ~ TEXT` (would change a file that has to exist), `checked a - TEXT` (one that need not)
 //! - `applied a`, `applied a refreshed`, `applied a unchanged`, `applied a ! TEXT`; `refreshed a`
 //! - `acquired a`, `refused a ! TEXT`, `lost a ! TEXT`: the last request of `a` for cluster semaphores
 //! - `raised a`, `ticked a`, `not-armed a ! TEXT`, `watch a ! TEXT`; `wait MILLIS`, `wake` (to the next deadline);
@@ -22,7 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::graph::diff::diff_graphs;
-use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, VertexTicket};
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, Resource, VertexTicket,
+};
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
     ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction, SemaphoreRequest,
@@ -170,10 +173,7 @@ impl ScriptRun {
                     (Some(fault), _) => Err(fault),
                     (None, "clean") => Ok(CheckSummary::Converged),
                     (None, "not-ready") => Ok(CheckSummary::NotReady("a file".to_owned())),
-                    (None, drift) => Ok(match drift.strip_prefix("+ ") {
-                        Some(drift) => CheckSummary::Absent(drift.to_owned()),
-                        None => CheckSummary::Drifted(drift.to_owned()),
-                    }),
+                    (None, drift) => Ok(parse_drift(drift)),
                 },
             ),
             "applied" => ScheduleEvent::Applied(ticket(), applied()),
@@ -256,6 +256,16 @@ impl ScriptRun {
         }
         out
     }
+}
+
+fn parse_drift(text: &str) -> CheckSummary {
+    let (drift, overlap) = match text.split_once(' ') {
+        Some(("+", drift)) => (drift, PackageOverlap::Creates),
+        Some(("~", drift)) => (drift, PackageOverlap::ChangesRequired),
+        Some(("-", drift)) => (drift, PackageOverlap::ChangesOptional),
+        _ => (text, PackageOverlap::None),
+    };
+    CheckSummary::Drifted(drift.to_owned(), overlap)
 }
 
 fn run(script: &str, options: ScheduleOptions) -> String {

@@ -328,9 +328,10 @@ fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
 fn what_a_package_brings_is_waited_for_and_exclusions_are_named() {
     needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let unit = "[Service]\nExecStart=/bin/sleep 1000\nExecStartPre=/usr/bin/id keeper\n";
-    let script = "postinst=sleep 1; useradd --system keeper; printf 'one\\ntwo\\n' >/etc/keeper.rules";
+    let script = "postinst=sleep 1; test -e /etc/keeping/sample; useradd --system keeper; printf 'one\\ntwo\\n' >/etc/keeper.rules";
     let file = format!("/lib/systemd/system/watch.service={unit}");
-    let options = ["--file", &file, "--conf", "/etc/keeping/main=root", "--script", script];
+    let options =
+        ["--file", &file, "--conf", "/etc/keeping/main=root", "--conf", "/etc/keeping/sample=x", "--script", script];
     let host = host(&[
         ("odd-name", "1.0", &options),
         ("mta-one", "1.0", &["--provides", "mail-agent"]),
@@ -346,6 +347,11 @@ resources:
   file:
   - {name: below, path: /etc/keeping/more, state: exists, content: more}
   - {name: owned, path: /srv/owned, state: exists, content: x, owner: keeper}
+  - {name: unwanted, path: /etc/keeping/sample, state: absent}
+  user:
+  - {name: keeper, shell: /bin/sh}
+  group:
+  - {name: keeper}
   svc:
   - {name: watch, state: running}
   pkg:
@@ -360,6 +366,7 @@ resources:
     assert!(!output.contains("failed:"), "{output}");
     assert_eq!(host.read("/etc/keeper.rules").as_deref(), Some("one\ntwo\nthree\n"), "{output}");
     assert_eq!(host.read("/etc/keeping/main").as_deref(), Some("root\nuser\n"), "{output}");
+    assert_eq!(host.read("/etc/keeping/sample"), None, "{output}");
     assert_eq!(host.shell("systemctl show -p NRestarts,ActiveState watch"), "NRestarts=0\nActiveState=active\n");
 
     host.run(&["apt-get", "install", "-qqy", "mta-one"]);

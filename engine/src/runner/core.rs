@@ -174,10 +174,7 @@ impl EngineCore {
         let event = match result {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
                 let text = if slot.sensitive { "differs (sensitive)".to_owned() } else { repair.to_string() };
-                let summary = match repair.creates_shipped_file() {
-                    true => CheckSummary::Absent(text),
-                    false => CheckSummary::Drifted(text),
-                };
+                let summary = CheckSummary::Drifted(text, repair.package_overlap());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::graph::id::Id;
-use crate::resource::{Cause, VertexTicket};
+use crate::resource::{Cause, Fault, VertexTicket};
 use crate::schedule::Schedule;
 use crate::schedule::repair_chain::{EVENT_DELAY_MAX, RepairChain, Suspension};
 use crate::schedule::vertex::{ActionKind, Phase};
@@ -95,6 +95,13 @@ impl Schedule {
             chain.suspension = Some(suspension);
         }
         DriftDecision::Suspend(now.after(pause))
+    }
+
+    /// The failure of a contested vertex. Repairs that overlap form no chain, so it names the most likely rival.
+    pub(super) fn contested_fault(&self, ticket: VertexTicket) -> Fault {
+        let rival = self.recent_repairs.most_frequent_other(ticket).and_then(|rival| self.id_of(rival));
+        let hint = rival.map(|id| format!("; {id} is repaired again and again too, and may contradict it"));
+        Fault::new(format!("something else changes it back after each repair{}", hint.unwrap_or_default()))
     }
 
     fn start_chain(&mut self, slot: u32, id: u64, now: Moment) {

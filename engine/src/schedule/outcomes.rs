@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::report::ReportKind;
-use crate::resource::{Applied, Cause, Fault, VertexTicket};
+use crate::resource::{Applied, Cause, Fault, PackageOverlap, VertexTicket};
 use crate::schedule::backoff::FLAPPING_QUIET_TIME;
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
@@ -37,17 +37,19 @@ impl Schedule {
             Ok(summary) => summary,
             Err(fault) => return self.action_failed(ticket, &fault, now),
         };
-        let waits =
-            if let CheckSummary::Absent(drift) = &summary { self.judge_creation(ticket.slot, drift) } else { None };
+        let waits = match &summary {
+            CheckSummary::Drifted(drift, overlap) => self.judge_overlap(ticket.slot, drift, *overlap),
+            _ => None,
+        };
         let summary = match waits {
             Some(MissingOutcome::Wait) => {
                 return self.carry_out_next_step(ticket.slot, FollowUp::AwaitPackages, reports, now);
             }
-            Some(MissingOutcome::WouldWait(drift)) => CheckSummary::Drifted(drift),
+            Some(MissingOutcome::WouldWait(drift)) => CheckSummary::Drifted(drift, PackageOverlap::None),
             Some(MissingOutcome::Fail(_)) | None => summary,
         };
         match &summary {
-            CheckSummary::Drifted(_) | CheckSummary::Absent(_) if !is_noop => match self.judge_drift(ticket, now) {
+            CheckSummary::Drifted(..) if !is_noop => match self.judge_drift(ticket, now) {
                 DriftDecision::Repair => {}
                 DriftDecision::Suspend(until) => {
                     return self.carry_out_next_step(ticket.slot, FollowUp::Pause(until), reports, now);
@@ -63,7 +65,7 @@ impl Schedule {
         let vertex = &mut self.vertices[ticket.slot as usize];
         let next = vertex.check_succeeded(summary, noop, now, &mut |report| reports.push(report));
         if !self.options.recheck && reports.contains(&ReportKind::Contested) {
-            let fault = Fault::new("something else changes it back after each repair");
+            let fault = self.contested_fault(ticket);
             return self.give_up(ticket, &fault, now);
         }
         self.carry_out_next_step(ticket.slot, next, reports, now);
@@ -85,6 +87,7 @@ impl Schedule {
             Ok(applied) => {
                 let (next, changed) = vertex.apply_succeeded(applied, start, now, &mut |report| reports.push(report));
                 if changed {
+                    self.convergence.restart();
                     self.notify_successors(ticket.slot, now);
                     self.recheck_missing(ticket.slot, now);
                 }
@@ -179,7 +182,7 @@ impl Schedule {
             MissingOutcome::Fail(fault) => fault,
             MissingOutcome::Wait => return self.carry_out_next_step(slot, FollowUp::AwaitPackages, reports, now),
             MissingOutcome::WouldWait(drift) => {
-                let summary = CheckSummary::Drifted(drift);
+                let summary = CheckSummary::Drifted(drift, PackageOverlap::None);
                 let next = vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report));
                 return self.carry_out_next_step(slot, next, reports, now);
             }

@@ -6,7 +6,7 @@
 
 use crate::clock::Moment;
 use crate::graph::Graph;
-use crate::resource::{Cause, Fault};
+use crate::resource::{Cause, Fault, PackageOverlap};
 use crate::schedule::vertex::{ActionKind, LastCheck, Phase};
 use crate::schedule::{Schedule, slot_number};
 
@@ -65,8 +65,7 @@ impl Schedule {
         if self.packages.busy == 0 || vertex.leads_to_package {
             return false;
         }
-        let is_new = !matches!(vertex.last_check, LastCheck::Clean | LastCheck::WouldChange);
-        vertex.lacks_something || (vertex.uses_shipped_things && is_new && self.is_installing())
+        vertex.lacks_something || (vertex.uses_shipped_things && !vertex.was_right() && self.is_installing())
     }
 
     /// Whether a package is being installed.
@@ -77,7 +76,7 @@ impl Schedule {
                 Phase::Queued(ActionKind::Apply) | Phase::Running(ActionKind::Apply, _)
             )
         };
-        self.packages.slots.iter().any(is_applying)
+        self.packages.busy > 0 && self.packages.slots.iter().any(is_applying)
     }
 
     /// Lets a vertex wait until the packages are settled.
@@ -107,6 +106,10 @@ impl Schedule {
 
     /// Decides what follows from something that does not exist.
     pub(super) fn judge_missing(&mut self, slot: u32, fault: &Fault) -> MissingOutcome {
+        if let Some(earlier) = self.unrepaired_before(slot) {
+            let id = &self.vertices[earlier as usize].id;
+            return MissingOutcome::WouldWait(format!("would wait for {id}: {fault}"));
+        }
         let vertex = &mut self.vertices[slot as usize];
         vertex.lacks_something = true;
         if vertex.leads_to_package || self.packages.slots.is_empty() {
@@ -130,12 +133,22 @@ impl Schedule {
         MissingOutcome::Fail(Fault::missing(format!("{fault}; does a package bring it? after: [\"{package}\"]")))
     }
 
-    /// What a repair that creates something has to wait for: `None` if it may run.
-    pub(super) fn judge_creation(&mut self, slot: u32, drift: &str) -> Option<MissingOutcome> {
-        let vertex = &mut self.vertices[slot as usize];
-        if vertex.leads_to_package {
-            return None;
+    /// What a repair has to wait for: `None` if it may run.
+    pub(super) fn judge_overlap(&mut self, slot: u32, drift: &str, overlap: PackageOverlap) -> Option<MissingOutcome> {
+        let vertex = &self.vertices[slot as usize];
+        match overlap {
+            _ if vertex.leads_to_package => None,
+            PackageOverlap::None => None,
+            PackageOverlap::Creates => self.judge_creation(slot, drift),
+            PackageOverlap::ChangesRequired if vertex.was_right() => None,
+            PackageOverlap::ChangesRequired | PackageOverlap::ChangesOptional => {
+                self.is_installing().then_some(MissingOutcome::Wait)
+            }
         }
+    }
+
+    fn judge_creation(&mut self, slot: u32, drift: &str) -> Option<MissingOutcome> {
+        let vertex = &mut self.vertices[slot as usize];
         if self.packages.busy > 0 {
             vertex.lacks_something = true;
             return Some(MissingOutcome::Wait);

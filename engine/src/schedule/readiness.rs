@@ -46,6 +46,7 @@ impl Schedule {
             return;
         }
         self.vertices[slot as usize].successors_may_run = may_run;
+        self.pass_on_unrepaired(slot);
         for edge in self.successors.edges_of(slot) {
             let (to, _) = self.successors.edge(edge);
             let vertex = &mut self.vertices[to as usize];

@@ -9,6 +9,8 @@ use crate::resource::VertexTicket;
 
 /// Number of recent repairs that are remembered as possible reasons of a drift.
 const RECENT_REPAIRS_MAX: usize = 64;
+/// A vertex with this many of them may be in a fight.
+const FREQUENT_REPAIRS_MIN: usize = 5;
 /// Longest time between a change and the event that reports it.
 pub(super) const EVENT_DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -53,6 +55,14 @@ impl RecentRepairs {
     /// The chain of the last repair in this slot.
     pub(super) fn chain_of(&self, slot: u32) -> Option<u64> {
         self.repairs.iter().rev().find(|repair| repair.ticket.slot == slot).map(|repair| repair.chain)
+    }
+
+    /// The other vertex with the most repairs, if it has had several.
+    pub(super) fn most_frequent_other(&self, own: VertexTicket) -> Option<VertexTicket> {
+        let others = || self.repairs.iter().map(|repair| repair.ticket).filter(|ticket| *ticket != own);
+        let (count, ticket) =
+            others().map(|ticket| (others().filter(|other| *other == ticket).count(), ticket)).max()?;
+        (count >= FREQUENT_REPAIRS_MIN).then_some(ticket)
     }
 
     /// Finds the repair of another vertex that may have caused a change between these moments. One of the given chain

@@ -56,6 +56,7 @@ impl Schedule {
         self.link_replacements(graph);
         self.replace_edges(graph);
         self.find_packages(graph);
+        self.find_unrepaired(graph);
         for number in 0..self.slots.len() {
             self.start_if_ready(self.slots[number], now);
         }

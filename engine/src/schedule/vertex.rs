@@ -4,6 +4,8 @@
 //! which it was checked. Only when both are equal is there nothing left to check. So an event that arrives while the
 //! vertex is busy is not lost, and ten events at once cost one check. Pending refreshes are counted in the same way.
 
+mod states;
+
 use std::time::Duration;
 
 use crate::clock::Moment;
@@ -17,82 +19,12 @@ use crate::schedule::backoff::{
 use crate::schedule::convergence::Activity;
 use crate::schedule::repair_chain::RepairChain;
 
+pub use states::{ActionKind, CheckSummary};
+pub(crate) use states::{FollowUp, LastCheck, Phase};
+
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SemaphoreRequestId(pub(crate) u64);
-
-/// The kind of an action.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ActionKind {
-    /// Arm the watch unless that has been done, then check.
-    Check,
-    /// Repair the drift that the check found.
-    Apply,
-    /// Refresh the vertex.
-    Refresh,
-}
-
-/// The phase that a vertex is in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Idle,
-    /// Waits until this moment.
-    Pausing(Moment),
-    /// Waits for cluster semaphores.
-    AwaitingClusterSemaphores,
-    /// Waits for semaphores of this host.
-    AwaitingLocalSemaphores,
-    /// Cannot be checked yet. Waits for its watch to raise the signal.
-    AwaitingWatch,
-    /// Lacks something that a package may bring. Waits until the packages are settled.
-    AwaitingPackages,
-    Queued(ActionKind),
-    Running(ActionKind, Moment),
-}
-
-impl Phase {
-    /// Whether the vertex is at work, or will be without an event from outside.
-    pub(crate) const fn makes_progress(self) -> bool {
-        !matches!(self, Self::Idle | Self::Pausing(_) | Self::AwaitingWatch | Self::AwaitingPackages)
-    }
-}
-
-/// Result of the last check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LastCheck {
-    Unchecked,
-    Clean,
-    WouldChange,
-    Failed,
-}
-
-/// The result of a check, as far as the schedule needs it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CheckSummary {
-    /// As wanted.
-    Converged,
-    /// Not as wanted, with the drift in words.
-    Drifted(String),
-    /// As [`Drifted`](Self::Drifted), but the repair would create a file that a package may ship.
-    Absent(String),
-    /// It cannot be checked yet; the text names what it waits for.
-    NotReady(String),
-}
-
-/// What a vertex does next.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum FollowUp {
-    /// Wait for an event.
-    Idle,
-    /// Run this action at once.
-    Run(ActionKind),
-    /// Check again, but not before this moment.
-    Pause(Moment),
-    /// Check again when its watch raises the signal.
-    AwaitWatch,
-    /// Check again when the packages are settled.
-    AwaitPackages,
-}
 
 /// Cluster semaphores that are requested or held.
 #[derive(Debug)]
@@ -139,6 +71,10 @@ pub(crate) struct ScheduledVertex {
     pub(crate) uses_shipped_things: bool,
     /// Something did not exist at its last action.
     pub(crate) lacks_something: bool,
+    /// Without repairs: the slot of an earlier vertex that would have changed something.
+    pub(crate) unrepaired_predecessor: Option<u32>,
+    /// Only the interval of `meta.poll` asks for the present work.
+    only_polled: bool,
     /// Why it is checked or repaired.
     pub(crate) cause: Cause,
     /// The last failure, until a check or a repair succeeds.
@@ -207,6 +143,8 @@ impl ScheduledVertex {
             leads_to_package: false,
             uses_shipped_things: false,
             lacks_something: false,
+            unrepaired_predecessor: None,
+            only_polled: false,
             cause,
             fault: None,
             reported_fault: None,
@@ -259,9 +197,14 @@ impl ScheduledVertex {
         self.refresh_requested != self.refresh_done
     }
 
+    /// Whether its last check has ended with nothing left to repair.
+    pub(crate) fn was_right(&self) -> bool {
+        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange)
+    }
+
     /// Whether successors may run.
     pub(crate) fn is_clean(&self) -> bool {
-        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange)
+        self.was_right()
             && self.phase == Phase::Idle
             && self.raised_revision == self.checked_revision
             && !self.has_pending_refresh()
@@ -278,6 +221,8 @@ impl ScheduledVertex {
             || self.repair_chain.as_ref().is_some_and(|chain| chain.is_suspended());
         match self.phase {
             Phase::Idle => Activity::Idle,
+            // Another attempt at each poll is no news, unless it succeeds.
+            _ if self.only_polled && self.last_check == LastCheck::Failed => Activity::Polling,
             Phase::AwaitingWatch
             | Phase::AwaitingPackages
             | Phase::Queued(ActionKind::Apply | ActionKind::Refresh)
@@ -291,6 +236,8 @@ impl ScheduledVertex {
     /// Records that something may have changed.
     pub(crate) fn raise(&mut self, revision: u64, cause: Cause, now: Moment) {
         self.set_cause(cause);
+        let is_poll = cause == Cause::Poll && self.meta.poll.is_some();
+        self.only_polled = is_poll && (self.only_polled || !self.wants_work());
         if matches!(cause, Cause::Tick | Cause::Reload) {
             self.reported_fault = None;
         }
@@ -309,6 +256,7 @@ impl ScheduledVertex {
     /// Records that a predecessor changed, over a notify edge.
     pub(crate) fn request_refresh(&mut self, revision: u64) {
         self.set_cause(Cause::Refresh);
+        self.only_polled = false;
         self.reported_fault = None;
         self.refresh_requested = revision;
     }
@@ -354,7 +302,7 @@ impl ScheduledVertex {
     ) -> FollowUp {
         let drift = match summary {
             CheckSummary::Converged => return self.converged(noop, report),
-            CheckSummary::Drifted(drift) | CheckSummary::Absent(drift) => drift,
+            CheckSummary::Drifted(drift, _) => drift,
             // An event during the check may mean that the vertex is ready now.
             CheckSummary::NotReady(_) if self.raised_revision != self.checking_revision => return FollowUp::Idle,
             CheckSummary::NotReady(what) => {

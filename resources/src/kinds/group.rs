@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Resource,
+    ResourceWatch, Signal,
 };
 
 use crate::host::HostRef;
@@ -76,6 +77,8 @@ enum WantedGroup {
 struct Drift {
     problem: GroupProblem,
     command: AccountCommand,
+    /// Whether the graph gives the number. Such a group is created at once, before a package chooses another one.
+    has_gid: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,6 +99,15 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn package_overlap(&self) -> PackageOverlap {
+        match self.problem {
+            GroupProblem::Missing if self.has_gid => PackageOverlap::None,
+            GroupProblem::Missing => PackageOverlap::Creates,
+            GroupProblem::Present => PackageOverlap::ChangesOptional,
+            GroupProblem::Number { .. } => PackageOverlap::ChangesRequired,
+        }
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         editing::planned_effects()
     }
@@ -132,7 +144,8 @@ impl Resource for Group {
         let command = self.repair_command(problem);
         command.check_runnable()?;
         self.host.accounts.check_not_just_failed(&command)?;
-        Ok(CheckResult::Drifted(Drift { problem, command }))
+        let has_gid = matches!(self.wanted, WantedGroup::Exists { gid: Some(_) });
+        Ok(CheckResult::Drifted(Drift { problem, command, has_gid }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Purpose, Resource, ResourceWatch,
-    Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Purpose, Resource,
+    ResourceWatch, Signal,
 };
 
 use crate::host::HostRef;
@@ -96,6 +96,8 @@ struct Drift {
     commands: Vec<AccountCommand>,
     /// A home directory that may be created, or whose files may get another owner.
     home: Option<PathBuf>,
+    /// Whether the graph gives the number. Such a user is created at once, before a package chooses another one.
+    has_uid: bool,
 }
 
 impl fmt::Display for Drift {
@@ -110,6 +112,15 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn package_overlap(&self) -> PackageOverlap {
+        match self.differences.as_slice() {
+            [UserDifference::Missing] if self.has_uid => PackageOverlap::None,
+            [UserDifference::Missing] => PackageOverlap::Creates,
+            [UserDifference::Present] => PackageOverlap::ChangesOptional,
+            _ => PackageOverlap::ChangesRequired,
+        }
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         let home = self.home.iter().map(|home| (home.clone(), PlannedEffect::Anything));
         editing::planned_effects().into_iter().chain(home).collect()
@@ -133,7 +144,12 @@ impl Resource for User {
             (WantedUser::Absent, None) => return Ok(CheckResult::Converged),
             (WantedUser::Absent, Some(_)) => {
                 let commands = vec![AccountCommand::new("userdel").arg("--").arg(&self.name)];
-                return self.drifted(Drift { differences: vec![UserDifference::Present], commands, home: None });
+                return self.drifted(Drift {
+                    differences: vec![UserDifference::Present],
+                    commands,
+                    home: None,
+                    has_uid: false,
+                });
             }
             (WantedUser::Exists(desired), _) => desired,
         };
@@ -165,7 +181,7 @@ impl Resource for User {
             return Ok(CheckResult::Converged);
         }
         if remote.is_some() {
-            let drift = Drift { differences, commands: Vec::new(), home: None };
+            let drift = Drift { differences, commands: Vec::new(), home: None, has_uid: false };
             return Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}")));
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
@@ -232,7 +248,12 @@ impl User {
         let sets_password = is_new || differences.iter().any(|found| matches!(found, UserDifference::Password(_)));
         let password = desired.password.clone().filter(|_| sets_password);
         let password = password.map(|password| AccountCommand::set_password(&self.name, password));
-        Ok(Drift { differences, commands: command.into_iter().chain(password).collect(), home })
+        Ok(Drift {
+            differences,
+            commands: command.into_iter().chain(password).collect(),
+            home,
+            has_uid: desired.uid.is_some(),
+        })
     }
 
     /// Why a plan cannot compare the password and the keys; `None` if it can.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
-use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, PlannedEffect};
+use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect};
 
 /// The prediction for one vertex.
 #[derive(Debug, Clone, PartialEq)]
@@ -90,7 +90,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
         Ok(CheckResult::Drifted(drift)) => {
             let change = if vertex.meta.sensitive { None } else { drift.content_change() };
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
-            let lacks_something = drift.creates_shipped_file();
+            let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let result = PlannedResult::WouldChange { drift: hide(drift.to_string()), change, noop };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }

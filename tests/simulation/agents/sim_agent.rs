@@ -255,7 +255,7 @@ impl SimAgent {
                     let (found, fix) = match resource.check(look).await {
                         Ok(CheckResult::Converged) => (Ok(CheckSummary::Converged), None),
                         Ok(CheckResult::Drifted(fix)) => {
-                            (Ok(CheckSummary::Drifted(fix.to_string())), Some((ticket, fix)))
+                            (Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap())), Some((ticket, fix)))
                         }
                         Ok(CheckResult::Unknown(what)) => (Err(Fault::new(what)), None),
                         Ok(CheckResult::NotReady(what)) => (Ok(CheckSummary::NotReady(what.into_owned())), None),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
-use mgmt_engine::resource::{ContentChange, PlannedEffect};
+use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect};
 
 use crate::kinds::file::attributes::{self, OwnerIds, executable_as, file_type, kept_bits, permission_bits};
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
@@ -224,10 +224,16 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
-    /// An empty file would keep a package from installing its own version.
-    fn creates_shipped_file(&self) -> bool {
-        self.differences.contains(&FileDifference::Missing)
-            && matches!(self.desired.entry_type, DesiredType::File(DesiredContents::Unmanaged))
+    fn package_overlap(&self) -> PackageOverlap {
+        let is_optional = !self.desired.create || self.steps.iter().any(TreeStep::may_be_foreign);
+        match (&self.present, &self.desired.entry_type) {
+            _ if matches!(self.repair, FileRepair::Sync) => PackageOverlap::None,
+            // An empty file would keep a package from installing its own version.
+            (None, DesiredType::File(DesiredContents::Unmanaged)) => PackageOverlap::Creates,
+            (None, _) => PackageOverlap::None,
+            (Some(_), _) if is_optional => PackageOverlap::ChangesOptional,
+            (Some(_), _) => PackageOverlap::ChangesRequired,
+        }
     }
 
     fn content_change(&self) -> Option<ContentChange> {

@@ -18,8 +18,8 @@ use rustix::io::Errno;
 use tokio::sync::Mutex;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Purpose,
-    Resource as _, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect,
+    Purpose, Resource as _, ResourceWatch, Signal,
 };
 
 use crate::host::HostRef;
@@ -86,8 +86,7 @@ impl<E: FileEdit> FilePart for ManagedEdit<E> {
 pub(crate) struct PartDrift {
     file_drift: FileDrift,
     difference: Option<&'static str>,
-    /// There is no file yet.
-    creates: bool,
+    overlap: PackageOverlap,
 }
 
 impl fmt::Display for PartDrift {
@@ -104,8 +103,8 @@ impl resource::Drift for PartDrift {
         self.file_drift.content_change()
     }
 
-    fn creates_shipped_file(&self) -> bool {
-        self.creates
+    fn package_overlap(&self) -> PackageOverlap {
+        self.overlap
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
@@ -164,7 +163,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             let sync_drift = || PartDrift {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,
-                creates: false,
+                overlap: PackageOverlap::None,
             };
             return Ok(if unsynced { CheckResult::Drifted(sync_drift()) } else { CheckResult::Converged });
         };
@@ -173,7 +172,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             CheckResult::Drifted(file_drift) => CheckResult::Drifted(PartDrift {
                 file_drift,
                 difference: Some(version.difference),
-                creates: before.is_none(),
+                overlap: match before {
+                    None => PackageOverlap::Creates,
+                    Some(_) if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
+                    Some(_) => PackageOverlap::ChangesRequired,
+                },
             }),
             CheckResult::Unknown(why) => CheckResult::Unknown(why),
             CheckResult::NotReady(why) => CheckResult::NotReady(why),

@@ -50,6 +50,13 @@ pub(super) enum TreeAction {
     Remove,
 }
 
+impl TreeStep {
+    /// Whether the member may be one that the source does not have.
+    pub(super) const fn may_be_foreign(&self) -> bool {
+        matches!(self.action, TreeAction::Remove | TreeAction::SetAttributes(_))
+    }
+}
+
 impl fmt::Display for TreeStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match &self.action {

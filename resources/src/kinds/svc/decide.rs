@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use mgmt_engine::resource::{self, PlannedEffect};
+use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect};
 
 use crate::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
@@ -124,6 +124,13 @@ impl fmt::Display for UnitDrift {
 }
 
 impl resource::Drift for UnitDrift {
+    fn package_overlap(&self) -> PackageOverlap {
+        match self.stop || self.disable.is_some() {
+            true => PackageOverlap::ChangesOptional,
+            false => PackageOverlap::ChangesRequired,
+        }
+    }
+
     /// No planned effects: systemd manages the links that enable units, and what a service writes is unknown.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         Vec::new()

@@ -29,8 +29,8 @@ pub struct ResourceRelations {
     pub keeps: Vec<KeptState>,
     /// The directory from which it removes entries that no resource manages.
     pub purges: Option<PathBuf>,
-    /// The directory into which it copies the members of a source.
-    pub copies_into: Option<PathBuf>,
+    /// The directory whose members it copies into the one that it owns.
+    pub copies_from: Option<PathBuf>,
     /// Whether it changes members of the directory that it owns, so that it has to know the paths of other resources.
     pub manages_members: bool,
     /// Whether it replaces the whole directory that it owns, with everything that others have put there.
@@ -187,8 +187,8 @@ const HOMES: &str = "/home";
 pub struct GraphPaths {
     /// Paths that belong to one resource.
     pub owned: BTreeSet<PathBuf>,
-    /// The subset of them whose members are managed as well, because a resource copies them from a source.
-    pub filled: BTreeSet<PathBuf>,
+    /// The subset of them whose members a resource copies, each with its source.
+    pub filled: BTreeMap<PathBuf, PathBuf>,
     /// The subset of `owned` in which a resource decides the owner, group or mode of all members.
     pub attributed: BTreeSet<PathBuf>,
     /// Paths that a resource uses or provides, with everything below them.
@@ -205,7 +205,7 @@ impl GraphPaths {
     /// Adds the paths of one resource.
     pub fn add(&mut self, relations: &ResourceRelations) {
         self.owned.extend(relations.owns.clone());
-        self.filled.extend(relations.copies_into.clone());
+        self.filled.extend(relations.owns.clone().zip(relations.copies_from.clone()));
         self.attributed.extend(relations.owns.clone().filter(|_| relations.decides_member_attributes));
         self.used.extend(relations.uses.iter().cloned());
         self.homes.extend(relations.home.clone());

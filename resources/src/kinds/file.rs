@@ -94,6 +94,8 @@ copies or gives an owner or mode.
 With `purge`, other members are removed, except for what resources of the graph provide or use: a file that `line`
 edits, the home of a `user`, a mount point, the directory of an `archive`, what `exec` names in `creates`, sources and
 fragments, and the units, drop-ins and links of a `svc` or `cron`. They are recognised behind symbolic links as well.
+A purge inside such a directory does remove members, except for those that a resource names or copies there. Files that
+a package has shipped are purged like others, so that its default configuration can be removed.
 
 A file that was collected from another host below a `pattern` is confined to that directory. No symbolic link on the way
 is followed, and a missing directory is a failure that ends when the directory appears.

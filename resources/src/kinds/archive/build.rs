@@ -181,7 +181,7 @@ fn relations(archive: &Archive) -> ResourceRelations {
         ]),
         replaces_directory: true,
         decides_member_attributes: true,
-        uses: vec![path.clone()],
+        uses: std::iter::once(path.clone()).chain(archive.creates.iter().map(|creates| path.join(creates))).collect(),
         provides: vec![DependencyKey::Path(path.clone())],
         wants,
         ..ResourceRelations::default()

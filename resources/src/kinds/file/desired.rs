@@ -363,8 +363,10 @@ impl FileSpec {
         ResourceRelations {
             owns: Some(self.path.clone()),
             purges: self.purge.then(|| self.path.clone()),
-            copies_into: (self.recurse && matches!(self.entry_type, DesiredType::Directory(Some(_))))
-                .then(|| self.path.clone()),
+            copies_from: match &self.entry_type {
+                DesiredType::Directory(source) if self.recurse => source.clone(),
+                _ => None,
+            },
             manages_members: self.is_tree(),
             decides_member_attributes: self.is_tree() && self.has_attributes(),
             links_to: link_target.cloned(),

@@ -25,6 +25,8 @@ pub(super) struct MembersOfOthers {
     owned: BTreeSet<PathBuf>,
     /// Directories among them whose members another resource copies from a source.
     filled: BTreeSet<PathBuf>,
+    /// Directories whose members arrive here because a resource copies a tree further up.
+    outer_sources: Vec<PathBuf>,
     /// Directories in which another resource, or the user who lives there, decides the owner and mode of all members.
     attributed: BTreeSet<PathBuf>,
     /// All members that a purge keeps.
@@ -51,7 +53,15 @@ impl MembersOfOthers {
             members.owned.extend(below(real.of_entry(path)));
             members.add_unit(path, path);
         }
-        members.filled = graph.filled.iter().filter_map(|path| below(real.of_target(path))).collect();
+        members.filled = graph.filled.keys().filter_map(|path| below(real.of_target(path))).collect();
+        // A directory with a source of its own gets nothing from the one above it.
+        if !graph.filled.contains_key(root) {
+            let sources = graph
+                .filled
+                .iter()
+                .filter_map(|(path, source)| Some(source.join(real_root.strip_prefix(real.of_target(path)).ok()?)));
+            members.outer_sources = sources.collect();
+        }
         members.attributed = graph.attributed.iter().filter_map(|path| below(real.of_target(path))).collect();
         for path in &graph.used {
             let target = real.of_target(path);
@@ -107,6 +117,7 @@ impl MembersOfOthers {
     /// Whether a purge keeps a member, or anything below it.
     pub(super) fn need(&self, member: &Path) -> bool {
         self.kept.range(member.to_path_buf()..).next().is_some_and(|kept| kept.starts_with(member))
+            || self.outer_sources.iter().any(|source| source.join(member).symlink_metadata().is_ok())
     }
 
     /// Whether a purge keeps everything below a member.
@@ -115,7 +126,7 @@ impl MembersOfOthers {
     }
 
     /// Whether a member belongs to a systemd unit that a resource uses: a link that enables the unit or is another name
-    /// of it, the directory of such a link, or the directory of the unit's drop-ins.
+    /// of it, a directory for such links, or the directory of the unit's drop-ins.
     pub(super) fn need_for_unit(&self, member: &Path) -> bool {
         let path = self.real_root.join(member);
         let Some(directory) = path.parent() else { return false };
@@ -137,8 +148,8 @@ impl MembersOfOthers {
             return false;
         }
         if is_link_directory(&path) {
-            let links = std::fs::read_dir(&path).into_iter().flatten().flatten();
-            return links.map(|link| link.path()).any(|link| is_needed(&link));
+            // A unit may be enabled between this check and the removal.
+            return !self.units.is_empty();
         }
         is_needed(&path) || self.has_drop_ins_of_unit(&path)
     }

@@ -141,12 +141,12 @@ fn members_that_another_resource_copies_are_not_purged() {
     bench.write("to/lost", "x");
     for tree in ["to/both", "to/only"] {
         bench.graph_paths.owned.insert(bench.path(tree));
-        bench.graph_paths.filled.insert(bench.path(tree));
+        bench.graph_paths.filled.insert(bench.path(tree), bench.path("elsewhere"));
     }
     assert_eq!(bench.converge(&with(&[("purge", "true")])).0, "lost is not managed");
     assert_eq!(bench.tree("to"), "both both/theirs only only/theirs");
     let inner = bench.built(&[("path", "to/only/"), ("source", "from/"), ("recurse", "true")]).unwrap();
-    assert_eq!(inner.relations.copies_into, Some(bench.path("to/only")));
+    assert_eq!(inner.relations.copies_from, Some(bench.path("from")));
 }
 
 const PURGED: [(&str, &str); 3] = [("path", "d/"), ("recurse", "true"), ("purge", "true")];
@@ -221,7 +221,18 @@ fn purge_keeps_what_enables_a_used_unit() {
     bench.converge(&[("path", "systemd/system/"), ("recurse", "true"), ("purge", "true")]);
     assert_eq!(
         bench.tree("systemd/system"),
-        "job.timer multi.target.wants multi.target.wants/web.service multi.target.wants/web.socket timers.target.wants \
-         timers.target.wants/job.timer web.service.d web.service.d/limits.conf www.service"
+        "job.timer multi.target.wants multi.target.wants/web.service multi.target.wants/web.socket old.target.wants \
+         timers.target.wants timers.target.wants/job.timer web.service.d web.service.d/limits.conf www.service"
     );
+}
+
+#[test]
+fn a_purge_inside_of_a_copied_tree_keeps_the_copies() {
+    let mut bench = Bench::new();
+    for name in ["from/d/deep/a", "to/d/deep/a", "to/d/deep/lost", "to/d/lost"] {
+        bench.write(name, "x");
+    }
+    bench.graph_paths.filled.insert(bench.path("to"), bench.path("from"));
+    bench.converge(&[("path", "to/d/"), ("recurse", "true"), ("purge", "true")]);
+    assert_eq!(bench.tree("to/d"), "deep deep/a");
 }

@@ -424,6 +424,9 @@ fn parse_job(
     }
     let schedule_text = schedule.unwrap_or_default();
     let schedule = Schedule::parse(&schedule_text).map_err(|why| report("schedule", &why)).ok();
+    if schedule.as_ref().is_some_and(Schedule::never_comes) {
+        warnings.push(ParamProblem::new("schedule", "names a day that no year has, so the job never runs"));
+    }
     if input.is_none() && cmd.as_ref().is_some_and(|cmd| command::may_expect_input(cmd)) {
         let message = "a % is only a percent sign here. Put text for the standard input into stdin, or quote the word";
         warnings.push(ParamProblem::new("cmd", message));

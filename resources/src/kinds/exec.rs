@@ -170,10 +170,10 @@ impl Resource for Exec {
     type Drift = RunReason;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let paths = self.watchfiles.iter().chain(&self.mtimes);
-        let guards: Result<Vec<_>, Fault> =
-            paths.map(|path| self.settings.host.watches.watch_target(path, signal)).collect();
-        let guards = guards?;
+        let watches = &self.settings.host.watches;
+        let watchfiles = self.watchfiles.iter().map(|path| watches.watch_parts(path, signal));
+        let mtimes = self.mtimes.iter().map(|path| watches.watch_target(path, signal));
+        let guards = watchfiles.chain(mtimes).collect::<Result<Vec<_>, Fault>>()?;
         let task = self.watchcmd.clone().map(|command| {
             let task = watchers::run_watchcmd(Arc::clone(&self.settings), command, signal.clone());
             Box::pin(task) as mgmt_engine::resource::BoxedFuture<_>

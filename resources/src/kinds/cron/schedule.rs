@@ -88,6 +88,11 @@ impl Schedule {
         Ok(Self::Calendar(vec![schedule]))
     }
 
+    /// Whether it names only days that no year has, such as 31 February.
+    pub(super) fn never_comes(&self) -> bool {
+        matches!(self, Self::Calendar(events) if events.iter().all(|event| has_real_day(event) == Some(false)))
+    }
+
     /// Parses a word such as `@daily`.
     fn parse_name(schedule: &str) -> Result<Self, String> {
         if schedule.eq_ignore_ascii_case(REBOOT) {
@@ -100,6 +105,19 @@ impl Schedule {
         })?;
         Ok(Self::Calendar(vec![(*event).to_owned()]))
     }
+}
+
+/// Whether a day of a calendar event exists in one of its months. `None` unless both are lists of numbers.
+fn has_real_day(event: &str) -> Option<bool> {
+    let (months, days) = event.split(' ').find_map(|word| word.strip_prefix("*-"))?.split_once('-')?;
+    let numbers = |list: &str| list.split(',').map(|number| number.parse().ok()).collect::<Option<Vec<u32>>>();
+    let first_day = numbers(days)?.into_iter().min()?;
+    let length = |month| match month {
+        2 => 29,
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    };
+    Some(numbers(months)?.into_iter().any(|month| first_day <= length(month)))
 }
 
 fn parse_crontab(fields: &[&str]) -> Result<Vec<String>, String> {
@@ -118,8 +136,11 @@ fn parse_crontab(fields: &[&str]) -> Result<Vec<String>, String> {
     let weekdays: Vec<&str> = weekday.values.iter().map(|value| WEEKDAYS[*value as usize]).collect();
     let weekdays = if weekdays.len() == 7 { String::new() } else { format!("{} ", weekdays.join(",")) };
     // If both day fields are restricted, cron runs on days that match either. If one has a star, both must match.
-    if day.starred || weekday.starred || every_day || weekdays.is_empty() {
+    if day.starred || weekday.starred {
         return Ok(vec![format!("{weekdays}*-{month}-{days} {time}")]);
+    }
+    if every_day || weekdays.is_empty() {
+        return Ok(vec![format!("*-{month}-* {time}")]);
     }
     Ok(vec![format!("*-{month}-{days} {time}"), format!("{weekdays}*-{month}-* {time}")])
 }
@@ -219,6 +240,8 @@ mod tests {
             ("0 6 * * 0-7", "*-*-* 06:00:00"),
             ("0 6 */2 * 1", "Mon *-*-01,03,05,07,09,11,13,15,17,19,21,23,25,27,29,31 06:00:00"),
             ("0 6 13 * 5", "*-*-13 06:00:00 | Fri *-*-* 06:00:00"),
+            ("0 6 1-31 * 5", "*-*-* 06:00:00"),
+            ("0 6 13 * 0-6", "*-*-* 06:00:00"),
             ("0-59 0-23 1-31 1-12 0-6", "*-*-* *:*:00"),
             ("0 6 * * fri-sun", "Sun,Fri,Sat *-*-* 06:00:00"),
             ("0 6 * * sun-tue", "Sun,Mon,Tue *-*-* 06:00:00"),
@@ -254,5 +277,12 @@ mod tests {
             assert!(calendar_events(wrong).unwrap_err().contains("a crontab schedule has five"), "{wrong}");
         }
         assert!(calendar_events("@often").unwrap_err().contains("use one of @yearly"));
+    }
+
+    #[test]
+    fn days_that_no_year_has_are_recognised() {
+        let never = |schedule| Schedule::parse(schedule).unwrap().never_comes();
+        assert_eq!(["0 0 30,31 2 *", "0 0 31 apr,jun *", "*-02-30 04:00"].map(never), [true; 3]);
+        assert_eq!(["0 0 29 2 *", "0 0 31 2,3 *", "0 0 31 2 mon", "0 0 31 * *", "daily"].map(never), [false; 5]);
     }
 }

@@ -105,7 +105,12 @@ const FIELDS: &[ParamInfo] = &[
     ),
     field("watchshell", ParamType::Text, "", "The shell that runs `watchcmd`."),
     field("watchcwd", ParamType::Path, "`cwd`", "The working directory of `watchcmd`."),
-    field("watchfiles", ParamType::Paths, "", "Files to watch; each change is an event."),
+    field(
+        "watchfiles",
+        ParamType::Paths,
+        "",
+        "Files to watch, or directories with their members; each change is an event.",
+    ),
     field(
         "ifcmd",
         ParamType::Text,

@@ -14,12 +14,14 @@ mod edited_lines;
 mod foreign_words;
 mod glob;
 mod kinds;
+mod linked_paths;
 mod meta;
 pub mod model;
 pub mod options;
 mod owners;
 mod rejected;
 mod resources;
+mod tags;
 mod top_level;
 mod trust;
 mod unknown_keys;
@@ -46,6 +48,7 @@ use top_level::TopLevelKeys;
 pub use crate::graph::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::graph::known_exports::KnownExports;
 
+pub(crate) use top_level::declares_name;
 pub(crate) use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 
 #[cfg(test)]
@@ -74,6 +77,8 @@ pub struct AssembledGraph {
     pub exchange: GraphExchange,
     /// Whether the graph needs a mesh: for exports, collected resources, keys or semaphores.
     pub needs_mesh: bool,
+    /// Whether the file names its graph with `graph: NAME`.
+    pub declares_name: bool,
 }
 
 impl AssembledGraph {
@@ -89,6 +94,7 @@ impl AssembledGraph {
             rejected: 0,
             exchange: GraphExchange::default(),
             needs_mesh: false,
+            declares_name: false,
         }
     }
 }
@@ -134,6 +140,7 @@ pub fn assemble(
     let top = TopLevelKeys::read(document, kinds, options, &mut problems);
     let strict = options.strict || top.format == GraphFormat::Second;
     let options = &AssembleOptions { strict, ..options.clone() };
+    tags::report_tags(document, strict, &mut problems);
     let mut resources = ResourceReader::new(options, kinds, top.format);
     for (map, first_dialect) in [(top.types, true), (top.resources, false)] {
         if let Some(map) = map {
@@ -146,7 +153,8 @@ pub fn assemble(
     let all_items = collect::read_items(top.collect, kinds, options, &mut problems);
     let items = if top.applies_here { all_items.clone() } else { Vec::new() };
     let mut graph = Graph::new(top.name);
-    let vertices = VertexBuilder { options, known_exports, host }.build(resources, items, &mut graph, &mut problems);
+    let mut vertices =
+        VertexBuilder { options, known_exports, host }.build(resources, items, &mut graph, &mut problems);
     owners::check_owners(&graph, &vertices, &mut problems);
     edited_lines::check_edited_lines(&graph, &vertices, options.strict, &mut problems);
     let mut edges = edges::add_edges(&mut graph, listed_edges.edges, &vertices, &mut problems);
@@ -156,6 +164,7 @@ pub fn assemble(
     }
     let mut optional_edges = std::mem::take(&mut edges.optional);
     if !options.no_autoedge {
+        linked_paths::add_real_paths(&mut vertices.relations);
         optional_edges.extend(automatic::find_automatic_edges(&graph, &vertices.relations));
     }
     match graph.finish(&optional_edges) {
@@ -165,6 +174,7 @@ pub fn assemble(
     problems.sort();
     AssembledGraph {
         needs_mesh: needs_mesh(&graph, &vertices),
+        declares_name: declares_name(document),
         graph: (problems.errors() == 0).then_some(graph),
         problems,
         locations: vertices.locations,

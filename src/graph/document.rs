@@ -34,6 +34,8 @@ pub struct Document {
     /// All scalars, concatenated.
     text: String,
     entries: Vec<YamlEntry>,
+    /// Tags that have no meaning here, as written, with the positions of their values.
+    unknown_tags: Vec<(SourceLocation, String)>,
 }
 
 /// A node, in the order of the file. A list or map is followed by its contents.
@@ -99,6 +101,11 @@ impl Document {
     pub fn texts(&self) -> impl Iterator<Item = (SourceLocation, &str)> {
         let is_text = |entry: &&YamlEntry| matches!(entry.node_kind, NodeKind::Plain | NodeKind::Quoted);
         self.entries.iter().filter(is_text).map(|entry| (entry.location, self.text(entry)))
+    }
+
+    /// Tags that have no meaning here, such as `!vault`, with the positions of their values.
+    pub fn unknown_tags(&self) -> &[(SourceLocation, String)] {
+        &self.unknown_tags
     }
 
     fn node(&self, number: u32) -> YamlNode<'_> {

@@ -14,14 +14,14 @@ use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations
 use mgmt_resources::system::paths::RealPaths;
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
+use crate::graph::assemble::linked_paths::real_paths_of;
 use crate::graph::assemble::model::VertexTable;
 
 /// Reports each vertex that manages what already belongs to an earlier vertex, or contradicts it.
 pub(super) fn check_owners(graph: &Graph, vertices: &VertexTable, problems: &mut GraphProblems) {
     let mut check = OwnerCheck { graph, vertices, problems };
     check.check_names();
-    let links = check.relations().filter_map(|(_, found)| Some((found.owns.clone()?, found.links_to.clone()?)));
-    let mut real_paths = RealPaths::with_planned_links(links.collect());
+    let mut real_paths = real_paths_of(&vertices.relations);
     check.check_real_paths(&mut real_paths);
     check.check_edited_files(&mut real_paths);
     check.check_homes();

@@ -55,7 +55,7 @@ impl<'d> TopLevelKeys<'d> {
             problems.push(GraphProblem::error(root.place(), "", message).hint(hint));
             return top;
         };
-        if !pairs.clone().any(|pair| pair.key == "graph") {
+        if !declares_name(document) {
             top.format = GraphFormat::Second;
             top.name = default_name(options);
             report_expressions(document, problems);
@@ -143,6 +143,14 @@ impl<'d> TopLevelKeys<'d> {
         let restricts_hosts = || owner.judge(pair.key).0 && closest_word(pair.key, ["hosts"]).is_some();
         let strict = owner.strict || (is_lost && owner.judge(pair.key).0) || restricts_hosts();
         KeyOwner { strict, ..owner }.report(pair.key, pair.location, problems);
+    }
+}
+
+/// Whether a file has the key `graph`, which marks the first format.
+pub(crate) fn declares_name(document: &Document) -> bool {
+    match document.root().value() {
+        YamlValue::Map(mut pairs) => pairs.any(|pair| pair.key == "graph"),
+        _ => false,
     }
 }
 

@@ -177,7 +177,7 @@ impl DocumentBuilder {
         tag: Option<&Tag>,
         location: SourceLocation,
     ) -> Result<(), GraphProblem> {
-        check_tag(tag, location)?;
+        self.check_tag(tag, location)?;
         // `!!str 5` and `! 5` are texts, like values in quotes.
         let is_quoted = style != ScalarStyle::Plain || tag.is_some_and(is_text);
         let node_kind = if is_quoted { NodeKind::Quoted } else { NodeKind::Plain };
@@ -207,7 +207,7 @@ impl DocumentBuilder {
         tag: Option<&Tag>,
         location: SourceLocation,
     ) -> Result<(), GraphProblem> {
-        check_tag(tag, location)?;
+        self.check_tag(tag, location)?;
         if self.open.len() == NESTING_MAX {
             return Err(too_deep(location));
         }
@@ -270,6 +270,24 @@ impl DocumentBuilder {
             let message = format!("aliases expand to more than {} MiB of text", GRAPH_FILE_BYTES_MAX >> 20);
             return Err(GraphProblem::error(location, "", message));
         }
+        Ok(())
+    }
+
+    /// Rejects `!!binary`, and records unknown tags. Tags for types are ignored, because the key of a value already
+    /// determines its type.
+    fn check_tag(&mut self, tag: Option<&Tag>, location: SourceLocation) -> Result<(), GraphProblem> {
+        let Some(tag) = tag else { return Ok(()) };
+        let written = match (tag.is_yaml_core_schema(), tag.suffix.as_str()) {
+            (true, "binary") => {
+                let hint = "name a file with `source`".to_owned();
+                return Err(GraphProblem::error(location, "", "`!!binary` is not supported").hint(hint));
+            }
+            (true, "str" | "int" | "float" | "bool" | "null" | "timestamp" | "map" | "seq" | "merge") => return Ok(()),
+            (true, name) => format!("!!{name}"),
+            (false, "!") => "!".to_owned(),
+            (false, name) => format!("!{name}"),
+        };
+        self.document.unknown_tags.push((location, written));
         Ok(())
     }
 
@@ -379,16 +397,4 @@ fn unquoted_expression(location: SourceLocation) -> GraphProblem {
 
 fn is_text(tag: &Tag) -> bool {
     (tag.is_yaml_core_schema() && tag.suffix == "str") || (tag.handle.is_empty() && tag.suffix == "!")
-}
-
-/// Rejects `!!binary`, which would change the meaning of a value. All other tags are ignored, because the key of a
-/// value already determines its type.
-fn check_tag(tag: Option<&Tag>, location: SourceLocation) -> Result<(), GraphProblem> {
-    match tag {
-        Some(tag) if tag.is_yaml_core_schema() && tag.suffix == "binary" => {
-            Err(GraphProblem::error(location, "", "`!!binary` is not supported")
-                .hint("name a file with `source`".to_owned()))
-        }
-        _ => Ok(()),
-    }
 }

@@ -1,0 +1,31 @@
+//! Reports YAML tags. Other tools replace a tagged value; here it would be used as it is written.
+
+use crate::common::diagnostic::{GraphProblem, GraphProblems};
+use crate::graph::document::Document;
+
+/// Parts of the names of tags whose value only stands for the real one, and what to write instead.
+const REPLACING_TAGS: [(&[&str], &str); 3] = [
+    (&["vault", "secret", "crypt", "sops", "gpg"], "keep the secret in a private file and name that with `source`"),
+    (&["include", "import", "file", "binary", "base64"], "name a file with `source`, or write its contents here"),
+    (&["env", "ref", "sub", "join", "lookup", "template"], "write the value itself"),
+];
+
+/// Reports all unknown tags. Unless `strict`, those that may be mere notes are warnings.
+pub(super) fn report_tags(document: &Document, strict: bool, problems: &mut GraphProblems) {
+    for (location, tag) in document.unknown_tags() {
+        let name = tag.to_lowercase();
+        let is_word = name.trim_start_matches('!').chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let known = REPLACING_TAGS.iter().find(|(parts, _)| is_word && parts.iter().any(|part| name.contains(part)));
+        // Other tags are not quoted in the message: a locked password hash looks like one.
+        let message = "YAML reads a word that begins with ! as a tag, and leaves it out of this value";
+        let hint = "remove the tag, or put the whole text in quotes";
+        let (problem, hint) = match known {
+            Some((_, remedy)) => {
+                (GraphProblem::error(*location, "", format!("the tag {tag} is not supported")), *remedy)
+            }
+            None if strict => (GraphProblem::error(*location, "", message), hint),
+            None => (GraphProblem::warning(*location, "", message), hint),
+        };
+        problems.push(problem.hint(hint.to_owned()));
+    }
+}

@@ -104,6 +104,7 @@ impl AgentControlHandler {
             "mesh": self.mesh.status(),
             "exchange": self.exchange_report.status(),
             "converged": snapshot.converged,
+            "in_desired_state": snapshot.vertices.iter().all(|vertex| is_in_desired_state(vertex.state)),
             "quiet_since": snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
             "changes": self.counters.changes(),
             "failures": self.counters.failures(),

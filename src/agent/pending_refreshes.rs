@@ -1,19 +1,19 @@
 //! Stores pending refreshes on disk, so that neither a crash nor a failure loses a refresh that a change requires.
 //!
 //! `run`, `apply` and `plan` share one file for each host name. It is a text file with one refresh on each line: a JSON
-//! array of the resource and the name of its graph. Earlier versions wrote only the resource, and `apply` had a file of
-//! its own.
+//! array of the resource, the declared name of its graph, and its graph file. The first release wrote only the resource,
+//! and `apply` had a file of its own.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{FlockOperation, flock};
 
+use mgmt_engine::Id;
 use mgmt_engine::runner::PendingRefreshStore;
-use mgmt_engine::{Graph, Id};
 use mgmt_resources::system::files::{Durability, replace_file};
 
 /// Longest file that is read, in bytes. The program never writes a longer one.
@@ -21,91 +21,116 @@ const REFRESH_FILE_BYTES_MAX: u64 = 16 << 20;
 /// Number of refreshes of other graphs that are kept. The oldest are dropped first.
 const OTHER_REFRESHES_MAX: usize = 10_000;
 
+/// The graph to which a refresh belongs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RefreshOwner {
+    /// The name in `graph: NAME`.
+    name: Option<String>,
+    /// The absolute path of the graph file.
+    file: Option<String>,
+}
+
+impl RefreshOwner {
+    /// The graph in this file, with the name that the file declares.
+    pub fn new(name: Option<&str>, file: Option<&Path>) -> Self {
+        let file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
+        Self { name: name.map(str::to_owned), file: file.map(|file| file.to_string_lossy().into_owned()) }
+    }
+
+    fn real_file(&self) -> Option<PathBuf> {
+        Path::new(self.file.as_ref()?).canonicalize().ok()
+    }
+
+    /// Whether this graph takes over from `earlier`: it has the same name or file, or the other file is gone.
+    fn succeeds(&self, earlier: &Self) -> bool {
+        let has_same_name = self.name.is_some() && self.name == earlier.name;
+        has_same_name || earlier.real_file().is_none_or(|file| Some(file) == self.real_file())
+    }
+}
+
 /// A stored refresh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct StoredRefresh {
     id: Id,
-    /// The name of the graph; `None` in the format of earlier versions.
-    graph: Option<String>,
+    owner: RefreshOwner,
 }
 
 impl StoredRefresh {
     fn parse(line: &str) -> Option<Self> {
-        match serde_json::from_str::<(String, String)>(line) {
-            Ok((id, graph)) => Some(Self { id: Id::parse(&id)?, graph: Some(graph) }),
-            Err(_) => Some(Self { id: Id::parse(line)?, graph: None }),
+        match serde_json::from_str::<(String, _, _)>(line) {
+            Ok((id, name, file)) => Some(Self { id: Id::parse(&id)?, owner: RefreshOwner { name, file } }),
+            Err(_) => Some(Self { id: Id::parse(line)?, owner: RefreshOwner::default() }),
         }
     }
 
-    fn is_of(&self, graph: &str) -> bool {
-        self.graph.as_deref().is_none_or(|name| name == graph)
+    fn line(&self) -> String {
+        format!("{}\n", serde_json::json!([self.id.to_string(), self.owner.name, self.owner.file]))
     }
 }
 
-/// The pending refreshes of one graph. Clones share the name of the graph.
+/// The graph that runs, and the lines that its next write replaces.
+#[derive(Debug, Default)]
+struct Selection {
+    owner: Option<RefreshOwner>,
+    lines: BTreeSet<StoredRefresh>,
+}
+
+/// The pending refreshes of one graph. Clones are about the same graph.
 #[derive(Debug, Clone)]
 pub struct PendingRefreshFile {
     path: PathBuf,
-    /// The file that earlier versions of `apply` wrote.
+    /// The file that `apply` of the first release wrote.
     old_apply_path: PathBuf,
-    graph: Arc<Mutex<String>>,
+    selection: Arc<Mutex<Selection>>,
 }
 
 impl PendingRefreshFile {
     /// The file in the state directory of this host name.
     pub fn in_directory(directory: &Path) -> Self {
-        Self { path: directory.join("owed"), old_apply_path: directory.join("apply/owed"), graph: Arc::default() }
+        Self { path: directory.join("owed"), old_apply_path: directory.join("apply/owed"), selection: Arc::default() }
     }
 
-    /// Selects the graph that all later calls are about.
-    pub fn select_graph(&self, name: &str) {
-        name.clone_into(&mut self.graph.lock().unwrap_or_else(PoisonError::into_inner));
+    fn selection(&self) -> MutexGuard<'_, Selection> {
+        self.selection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn graph(&self) -> String {
-        self.graph.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Selects a graph, and returns the refreshes that earlier runs have left to it. `contains` tells whether the graph
+    /// has a resource. Writes nothing.
+    pub fn load(&self, owner: RefreshOwner, contains: impl Fn(&Id) -> bool) -> BTreeSet<Id> {
+        let is_own = |stored: &StoredRefresh| match contains(&stored.id) {
+            true => owner.succeeds(&stored.owner),
+            // The resource has left this file, so the next write drops its refresh.
+            false => owner.file.is_some() && owner.file == stored.owner.file,
+        };
+        let mut selection = self.selection();
+        selection.lines = self.read_all().into_iter().filter(is_own).collect();
+        selection.owner = Some(owner);
+        selection.lines.iter().map(|stored| stored.id.clone()).filter(contains).collect()
     }
 
-    /// Selects the graph that runs now, and returns what earlier runs of it have left undone. If a graph of another name
-    /// ran before, its pending refreshes belong to the new one.
-    pub fn switch_to(&self, graph: &Graph) -> BTreeSet<Id> {
-        let previous = self.graph();
-        if previous == graph.name() {
+    /// Like [`load`](Self::load), but also stores the refreshes as those of this graph. Returns none if the graph is
+    /// selected already, because the engine knows them then.
+    pub fn switch_to(&self, owner: RefreshOwner, contains: impl Fn(&Id) -> bool) -> BTreeSet<Id> {
+        if self.selection().owner.as_ref() == Some(&owner) {
             return BTreeSet::new();
         }
-        let mut refreshes = BTreeSet::new();
-        if !previous.is_empty() {
-            refreshes = self.load();
-            self.persist_or_log(&[]);
-        }
-        self.select_graph(graph.name());
-        refreshes.extend(self.load());
-        let count = refreshes.len();
-        // Refreshes of resources that are no longer in the graph are dropped.
-        refreshes.retain(|id| graph.number(id).is_some());
-        if refreshes.len() < count || !previous.is_empty() {
-            self.persist_or_log(&refreshes.iter().cloned().collect::<Vec<_>>());
+        let refreshes = self.load(owner, contains);
+        let has_lines = !self.selection().lines.is_empty();
+        if has_lines && let Err(error) = self.persist(&refreshes.iter().cloned().collect::<Vec<_>>(), true) {
+            self.persist_failed(&error);
         }
         refreshes
     }
 
-    fn persist_or_log(&self, ids: &[Id]) {
-        if let Err(error) = self.persist(ids, false) {
-            self.persist_failed(&error);
-        }
-    }
-
-    /// Loads the pending refreshes of the selected graph. If a file cannot be read, a warning is logged and it counts as
-    /// empty.
-    pub fn load(&self) -> BTreeSet<Id> {
-        let graph = self.graph();
-        let stored = [&self.path, &self.old_apply_path].into_iter().flat_map(|path| {
+    /// The refreshes of all graphs. A damaged file counts as empty: it must not keep new ones from being stored.
+    fn read_all(&self) -> Vec<StoredRefresh> {
+        let read_or_warn = |path: &PathBuf| {
             read(path).unwrap_or_else(|error| {
-                tracing::warn!("cannot read pending refreshes from {}: {error}", path.display());
+                tracing::warn!("cannot read {}, so its pending refreshes are lost: {error}", path.display());
                 Vec::new()
             })
-        });
-        stored.filter(|refresh| refresh.is_of(&graph)).map(|refresh| refresh.id).collect()
+        };
+        [&self.path, &self.old_apply_path].into_iter().flat_map(read_or_warn).collect()
     }
 }
 
@@ -130,25 +155,20 @@ impl PendingRefreshStore for PendingRefreshFile {
         // An agent and `apply` may write at the same time. The lock ends with the file descriptor.
         let directory = File::open(self.path.parent().unwrap_or(Path::new(".")))?;
         flock(&directory, FlockOperation::LockExclusive)?;
-        let graph = self.graph();
-        // A damaged file counts as empty: it must not keep new refreshes from being stored.
-        let mut others = read(&self.path).unwrap_or_else(|error| {
-            let path = self.path.display();
-            tracing::warn!("cannot read {path}, so the pending refreshes of other graphs are lost: {error}");
-            Vec::new()
-        });
-        others.retain(|refresh| !refresh.is_of(&graph));
+        let mut selection = self.selection();
+        let owner = selection.owner.clone().unwrap_or_default();
+        let own: BTreeSet<_> = ids.iter().map(|id| StoredRefresh { id: id.clone(), owner: owner.clone() }).collect();
+        let mut others = self.read_all();
+        others.retain(|stored| !selection.lines.contains(stored) && !own.contains(stored));
         let surplus = others.len().saturating_sub(OTHER_REFRESHES_MAX);
-        let own = ids.iter().map(|id| (id.to_string(), graph.clone()));
-        let others = others.drain(surplus..).map(|other| (other.id.to_string(), other.graph.unwrap_or_default()));
-        let lines = others.chain(own).map(|line| serde_json::to_string(&line).map(|line| line + "\n"));
-        let text = lines.collect::<Result<String, _>>()?;
+        let text: String = others[surplus..].iter().chain(&own).map(StoredRefresh::line).collect();
         let durability = match durable {
             true => Durability::Durable,
             false if text.is_empty() => Durability::None,
             false => Durability::Atomic,
         };
         replace_file(&self.path, 0o600, durability, |file| file.write_all(text.as_bytes()))?;
+        selection.lines = own;
         match std::fs::remove_file(&self.old_apply_path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -164,45 +184,55 @@ impl PendingRefreshStore for PendingRefreshFile {
 mod tests {
     use super::*;
 
-    fn file(directory: &Path, graph: &str) -> PendingRefreshFile {
-        let file = PendingRefreshFile::in_directory(directory);
-        file.select_graph(graph);
-        file
+    /// Starts a run of a graph with the resource `exec[NAME]`. Returns whether its refresh is pending.
+    fn start(directory: &Path, graph: Option<&str>, file: &str, name: &str) -> (PendingRefreshFile, bool) {
+        std::fs::write(directory.join(file), "").unwrap();
+        let store = PendingRefreshFile::in_directory(directory);
+        let owner = RefreshOwner::new(graph, Some(&directory.join(file)));
+        let pending = store.switch_to(owner, |id| *id == Id::new("exec", name));
+        (store, !pending.is_empty())
     }
 
     #[test]
-    fn persisted_refreshes_can_be_loaded() {
+    fn a_refresh_stays_until_its_own_graph_has_done_it() {
         let directory = tempfile::tempdir().unwrap();
-        let file = file(directory.path(), "site");
-        assert!(file.load().is_empty());
-        let ids = [Id::new("exec", "reload [a]"), Id::new("svc", "nginx")];
-        file.persist(&ids, true).unwrap();
-        assert_eq!(file.load(), BTreeSet::from(ids));
-        file.persist(&[], false).unwrap();
-        assert!(file.load().is_empty());
+        let start = |graph, file, name| start(directory.path(), graph, file, name);
+        start(Some("site"), "a", "reload [a]").0.persist(&[Id::new("exec", "reload [a]")], true).unwrap();
+        for (graph, name) in [(Some("site"), "other"), (Some("other \"one\"\n"), "reload [a]"), (None, "reload [a]")] {
+            let (other, is_pending) = start(graph, "b", name);
+            assert!(!is_pending, "{graph:?}");
+            other.persist(&[], true).unwrap();
+        }
+        let (site, is_pending) = start(Some("site"), "a", "reload [a]");
+        assert!(is_pending);
+        site.persist(&[], false).unwrap();
+        assert!(!start(Some("site"), "a", "reload [a]").1);
     }
 
     #[test]
-    fn graphs_do_not_affect_each_other() {
+    fn a_refresh_follows_its_graph_and_ends_with_its_resource() {
         let directory = tempfile::tempdir().unwrap();
-        let (site, other) = (file(directory.path(), "site"), file(directory.path(), "other \"one\"\n"));
-        let reload = [Id::new("exec", "reload")];
-        site.persist(&reload, true).unwrap();
-        other.persist(&reload, true).unwrap();
-        site.persist(&[], true).unwrap();
-        assert_eq!((site.load(), other.load()), (BTreeSet::new(), BTreeSet::from(reload)));
+        let start = |graph, file, name| start(directory.path(), graph, file, name);
+        start(Some("site"), "a", "reload").0.persist(&[Id::new("exec", "reload")], true).unwrap();
+        assert!(start(Some("site"), "b", "reload").1, "a copy with the same name");
+        assert!(start(None, "b", "reload").1, "the same file with another name");
+        std::fs::remove_file(directory.path().join("b")).unwrap();
+        assert!(start(None, "c", "reload").1, "a renamed file");
+        start(None, "c", "other");
+        assert!(!start(None, "c", "reload").1);
     }
 
     #[test]
-    fn files_of_earlier_versions_are_read_until_the_next_write() {
+    fn files_of_the_first_release_are_read() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("apply")).unwrap();
         std::fs::write(directory.path().join("owed"), "exec[a]\nnonsense\n").unwrap();
         std::fs::write(directory.path().join("apply/owed"), "exec[b]\n").unwrap();
-        let file = file(directory.path(), "site");
-        let ids = BTreeSet::from([Id::new("exec", "a"), Id::new("exec", "b")]);
-        assert_eq!(file.load(), ids);
-        file.persist(&[Id::new("exec", "b")], true).unwrap();
-        assert_eq!(file.load(), BTreeSet::from([Id::new("exec", "b")]));
+        for name in ["a", "b"] {
+            let (store, is_pending) = start(directory.path(), None, name, name);
+            assert!(is_pending, "{name}");
+            store.persist(&[], true).unwrap();
+            assert!(!start(directory.path(), None, name, name).1);
+        }
     }
 }

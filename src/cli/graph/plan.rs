@@ -9,7 +9,7 @@ use mgmt_engine::Graph;
 use mgmt_engine::resource::ContentChange;
 
 use crate::agent;
-use crate::agent::pending_refreshes::PendingRefreshFile;
+use crate::agent::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use crate::agent::plan::{PlannedResult, plan_graph};
 use crate::agent::settings::GraphSource;
 use crate::cli::args;
@@ -47,10 +47,10 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let Some(graph) = assembled.graph else { return Ok(Exit::Graph) };
     crate::cli::graph::run::prepare_process()?;
     let runtime = agent::runtime()?;
-    let refresh_file = PendingRefreshFile::in_directory(&host_dir.path());
-    refresh_file.select_graph(graph.name());
+    let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), source.file());
+    let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
     let results = runtime.block_on(async {
-        let results = plan_graph(&graph, !args.no_guards, &refresh_file.load()).await;
+        let results = plan_graph(&graph, !args.no_guards, &refreshes).await;
         mgmt_resources::system::reaper::wait_for_stopping_groups().await;
         results
     });

@@ -111,7 +111,7 @@ fn members_table(peers: &Value, style: ResultStyle) -> String {
         Value::Number(number) => number.to_string(),
         _ => "-".to_owned(),
     };
-    let header = ["host", "role", "state", "revision", "graph", "resources", "converged since", "changes", "failures"];
+    let header = ["host", "role", "state", "revision", "graph", "resources", "idle since", "changes", "failures"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     let mut problems = String::new();
     for peer in peers {

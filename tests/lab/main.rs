@@ -34,6 +34,7 @@ mod exchange_malicious_host;
 mod exchange_many_hosts;
 mod failing_commands;
 mod file_power_cuts;
+mod file_systems;
 mod full_disks;
 mod hostile_peers;
 mod isolated_commands;

@@ -245,6 +245,24 @@ fn apply_names_what_is_wrong_with_services() {
 }
 
 #[test]
+fn a_service_that_systemd_keeps_restarting_fails_until_a_refresh_mends_it() {
+    needs!(SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    let unit = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestart=always\nRestartSec=1\n\
+                ExecStart=/bin/sh -c 'sleep 1.5; test -e /etc/mended && exec sleep infinity'\n";
+    host.write("/etc/systemd/system/loops.service", unit);
+    let graph = "resources:\n  svc:\n  - {name: loops, state: running}\n";
+    let agent = host.agent(graph);
+    wait_for_log(&host, "loops.service keeps failing");
+    let ended = host.run_any(&["mgmt", "apply", "--tmp-prefix", "/etc/mgmt/graph.yaml"]).expect_code(1);
+    assert!(ended.out.contains("loops.service keeps failing"), "{ended:?}");
+    let remedy = "  file:\n  - {name: /etc/mended, content: x, notify: ['svc[loops]']}\n";
+    host.write("/etc/mgmt/graph.yaml", &format!("{graph}{remedy}"));
+    wait::wait_until("all is right", || host.shell("mgmt status --json").contains("\"in_desired_state\": true"));
+    assert_eq!(agent.stop(), Some(0), "{}", host.log());
+}
+
+#[test]
 fn a_service_that_cannot_start_is_reported_and_not_retried_forever() {
     needs!(SYSTEMD_NEEDS);
     let host = SystemdHost::boot();

@@ -1,5 +1,6 @@
 //! `svc`: keeps a systemd unit running or stopped, and enabled or disabled.
 
+mod crashes;
 mod decide;
 mod files;
 mod history;
@@ -39,6 +40,9 @@ started or stopped is waited for, too. A failed unit counts as stopped. If a sta
 from systemd and the last lines of the unit's journal; the start is retried after the next change, or later. A start
 that hangs is cancelled after `meta.timeout`, or by the second ^C or SIGTERM to mgmt. `mgmt apply` checks a service
 again one second after its start, and reports it as failed if it has ended.
+
+A service that systemd restarts counts as failed after three failures within a minute. For `mgmt apply`, one failure
+within five seconds after such a restart is enough.
 
 A socket, timer or path unit can start a stopped unit again. If one is active, its name is logged: stop it, too.
 
@@ -163,7 +167,14 @@ impl Resource for Svc {
         if let Some(subscriber) = self.history.subscriber() {
             self.manager().record_kept(subscriber, &unit, self.desired.words())?;
         }
-        match self.decide_with_grace(&unit, context.cause).await? {
+        let decision = self.decide_with_grace(&unit, context.cause).await?;
+        if context.refresh_pending {
+            // The change behind the refresh may be the remedy.
+            self.history.with_crashes(std::mem::take);
+        } else if self.desired.state == Some(RunState::Running) && !matches!(decision, UnitDecision::Drifted(_)) {
+            self.check_crashes(&unit).await?;
+        }
+        match decision {
             UnitDecision::Converged => {
                 if self.history.is_unstable() {
                     self.confirm_running("restart", &ApplyContext::for_cause(context.cause)).await?;

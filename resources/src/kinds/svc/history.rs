@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 
+use crate::kinds::svc::crashes::RecentCrashes;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles, stamps_of};
 use crate::system::systemd::{ActiveState, SubscriberId, SystemdUnit};
@@ -28,6 +29,7 @@ struct Inner {
     is_changing: bool,
     /// Whether a service has ended soon after its start, so that a later start by systemd proves nothing.
     unstable: bool,
+    crashes: RecentCrashes,
     /// The unit's enablement state when enabling it changed nothing.
     not_enabled: Option<String>,
     /// The run whose start or stop was given up, and the unit's activity at that time.
@@ -183,6 +185,11 @@ impl UnitHistory {
 
     pub(super) fn is_unstable(&self) -> bool {
         self.lock().unstable
+    }
+
+    /// Reads or changes the list of failed runs.
+    pub(super) fn with_crashes<T>(&self, access: impl FnOnce(&mut RecentCrashes) -> T) -> T {
+        access(&mut self.lock().crashes)
     }
 
     /// Triggers another check of the unit.

@@ -1,9 +1,13 @@
 //! Brings a unit into its desired state, and explains failures.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use tokio::time::Instant;
+
+use mgmt_engine::Clock;
 use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
 
+use crate::kinds::svc::crashes::CRASHES_MAX;
 use crate::kinds::svc::decide::{RefreshAction, UnitDecision, UnitDrift};
 use crate::kinds::svc::{Svc, describe_triggers};
 use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, SystemdUnit};
@@ -22,6 +26,9 @@ const RELOADS_MAX: usize = 3;
 const ENDED_BY_SIGNAL: &str = "2";
 /// How long a service must run after its start in a run that ends soon.
 const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
+/// How long it must run there after systemd has restarted it, and how often it is read meanwhile.
+const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
+const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
 
 impl Svc {
     /// Repairs the differences that the check has found.
@@ -166,8 +173,7 @@ impl Svc {
             return Ok(());
         }
         let restarts = self.restart_count().await?;
-        let until_deadline =
-            context.deadline.map(|deadline| deadline.saturating_duration_since(tokio::time::Instant::now()) / 2);
+        let until_deadline = context.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) / 2);
         tokio::select! {
             biased;
             () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
@@ -182,6 +188,39 @@ impl Svc {
         }
         self.history.set_unstable(true);
         Err(self.explain(format!("{} ended within a second after its {action}", self.unit), &before).await)
+    }
+
+    /// Fails if the service keeps failing, although systemd restarts it each time.
+    pub(super) async fn check_crashes(&self, unit: &SystemdUnit) -> Result<(), Fault> {
+        // A run that ends soon cannot count for a minute. It relies on the restarts that systemd has counted.
+        let was_restarted = self.host.single_run && self.restart_count().await?.is_some_and(|count| count != "0");
+        let limit = if was_restarted { 1 } else { CRASHES_MAX };
+        let is_failing = || self.history.with_crashes(|crashes| crashes.are_at_least(limit, Instant::now()));
+        let unit = if was_restarted && !is_failing() { &self.follow_young_run().await? } else { unit };
+        if unit.awaits_restart() && self.unit_result().await.is_some_and(|result| result != "success") {
+            self.history.with_crashes(|crashes| crashes.record(&unit.invocation_id, Instant::now()));
+        }
+        if is_failing() {
+            let message =
+                format!("{0} keeps failing, and systemd keeps restarting it; see `journalctl -u {0}`", self.unit);
+            return Err(Fault::new(message));
+        }
+        Ok(())
+    }
+
+    /// Reads the service until it waits for a restart, or its present run has lasted long enough.
+    async fn follow_young_run(&self) -> Result<SystemdUnit, Fault> {
+        let start = self.manager().type_property(&self.unit, "ExecMainStartTimestamp").await?;
+        let start = UNIX_EPOCH + Duration::from_micros(start.and_then(|micros| micros.parse().ok()).unwrap_or(0));
+        let age = Clock::wall().duration_since(start).unwrap_or(Duration::ZERO);
+        let deadline = Instant::now() + RESTARTED_RUN_MIN.saturating_sub(age);
+        loop {
+            let unit = self.manager().read_unit(&self.unit).await?;
+            if unit.awaits_restart() || Instant::now() >= deadline {
+                return Ok(unit);
+            }
+            tokio::time::sleep(RESTARTED_RUN_POLL).await;
+        }
     }
 
     /// How often systemd has restarted the service by itself.

@@ -1,0 +1,47 @@
+//! Recognises a service that keeps failing while systemd keeps restarting it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// This many failed runs …
+pub(super) const CRASHES_MAX: usize = 3;
+/// … within this time make the resource fail.
+const CRASHES_WITHIN: Duration = Duration::from_secs(60);
+
+/// The last failed runs of a service, with the time at which each was seen.
+#[derive(Debug, Default)]
+pub(super) struct RecentCrashes(VecDeque<(String, Instant)>);
+
+impl RecentCrashes {
+    /// Records that the run with this invocation ID has failed.
+    pub(super) fn record(&mut self, run: &str, now: Instant) {
+        if self.0.back().is_none_or(|(last, _)| last != run) {
+            self.0.push_back((run.to_owned(), now));
+        }
+        if self.0.len() > CRASHES_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// Whether at least `count` runs have failed lately.
+    pub(super) fn are_at_least(&self, count: usize, now: Instant) -> bool {
+        self.0.iter().filter(|(_, seen)| now.duration_since(*seen) < CRASHES_WITHIN).count() >= count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_run_counts_once_and_for_a_minute() {
+        let (mut crashes, start) = (RecentCrashes::default(), Instant::now());
+        ["a", "a", "b"].iter().for_each(|run| crashes.record(run, start));
+        assert!(!crashes.are_at_least(CRASHES_MAX, start));
+        crashes.record("c", start);
+        assert!(crashes.are_at_least(CRASHES_MAX, start));
+        assert!(!crashes.are_at_least(1, start + CRASHES_WITHIN));
+    }
+}

@@ -14,14 +14,12 @@ mod edited_lines;
 mod foreign_words;
 mod glob;
 mod kinds;
-mod linked_paths;
 mod meta;
 pub mod model;
 pub mod options;
 mod owners;
 mod rejected;
 mod resources;
-mod tags;
 mod top_level;
 mod trust;
 mod unknown_keys;
@@ -140,7 +138,6 @@ pub fn assemble(
     let top = TopLevelKeys::read(document, kinds, options, &mut problems);
     let strict = options.strict || top.format == GraphFormat::Second;
     let options = &AssembleOptions { strict, ..options.clone() };
-    tags::report_tags(document, strict, &mut problems);
     let mut resources = ResourceReader::new(options, kinds, top.format);
     for (map, first_dialect) in [(top.types, true), (top.resources, false)] {
         if let Some(map) = map {
@@ -164,7 +161,7 @@ pub fn assemble(
     }
     let mut optional_edges = std::mem::take(&mut edges.optional);
     if !options.no_autoedge {
-        linked_paths::add_real_paths(&mut vertices.relations);
+        automatic::linked_paths::add_real_paths(&mut vertices.relations);
         optional_edges.extend(automatic::find_automatic_edges(&graph, &vertices.relations));
     }
     match graph.finish(&optional_edges) {

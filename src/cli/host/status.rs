@@ -279,7 +279,7 @@ mod tests {
         let table = members_table(&json!([up, silent, down]), ResultStyle::default());
         expect_test::expect![[r#"
 
-            HOST  ROLE           STATE      REVISION  GRAPH  RESOURCES  CONVERGED SINCE           CHANGES  FAILURES
+            HOST  ROLE           STATE      REVISION  GRAPH  RESOURCES  IDLE SINCE                CHANGES  FAILURES
             a     master, leads  up         9         site   12         2026-07-24T12:00:00.123Z  4        1
             b     learner        no answer  -         -      -          -                         -        -
             c     learner        down       7         -      -          -                         -        -

@@ -1,5 +1,6 @@
 //! Automatic edges: from a resource that provides something to the resources that need it.
 
+pub(super) mod linked_paths;
 mod shipped;
 
 use std::collections::HashMap;

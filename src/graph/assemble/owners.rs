@@ -14,7 +14,7 @@ use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations
 use mgmt_resources::system::paths::RealPaths;
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::linked_paths::real_paths_of;
+use crate::graph::assemble::automatic::linked_paths::real_paths_of;
 use crate::graph::assemble::model::VertexTable;
 
 /// Reports each vertex that manages what already belongs to an earlier vertex, or contradicts it.

@@ -1,5 +1,7 @@
 //! Reads the top-level keys of a graph file, and tells its two formats apart.
 
+mod tags;
+
 use std::path::Path;
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems, closest_word};
@@ -60,6 +62,7 @@ impl<'d> TopLevelKeys<'d> {
             top.name = default_name(options);
             report_expressions(document, problems);
         }
+        tags::report_tags(document, options.strict || top.format == GraphFormat::Second, problems);
         let errors_before = problems.errors();
         pairs.for_each(|pair| top.read_key(pair, kinds, options, problems));
         let has_graph = pairs.clone().any(|pair| matches!(pair.key, "graph" | "resources" | "collect"));

@@ -86,13 +86,8 @@ pub(super) fn parse_spec(
         state: params.non_empty_text("state"),
         symlink: params.bool("symlink").unwrap_or(false),
     };
-    let mode = params.non_empty_text("mode").and_then(|text| match FileMode::parse(&text) {
-        Ok(mode) => Some(mode),
-        Err(message) => {
-            problems.push(ParamProblem::new("mode", message));
-            None
-        }
-    });
+    let mode = params.non_empty_text("mode").map(|text| FileMode::parse(&text));
+    let mode = mode.and_then(|mode| mode.map_err(|message| problems.push(ParamProblem::new("mode", message))).ok());
     let path = normalize_path(Path::new(&file_params.path));
     if let Some(beneath) = context.confined_to
         && let Some(why) = confined::confined_path_problem(&file_params.path, beneath, &context.host.protected_paths)

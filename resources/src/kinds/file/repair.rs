@@ -111,7 +111,7 @@ async fn write_file(
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
 }
 
-/// Whether nothing has written or replaced the entry between two looks at it.
+/// Whether nothing has written or replaced the entry in between.
 fn is_same_version(now: Option<&Stat>, before: Option<&Stat>) -> bool {
     let version = |stat: &Stat| (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec);
     now.map(version) == before.map(version)

@@ -202,7 +202,9 @@ fn is_same_image(wanted: &Path, metadata: &fs::Metadata, mounted: &MountTableEnt
         fs::metadata(path).is_ok_and(|other| (other.dev(), other.ino()) == (metadata.dev(), metadata.ino()))
             || path == wanted
     };
-    let (major, minor) = mounted.device;
+    // btrfs has a device number of its own, and shows its device as the source.
+    let source = fs::metadata(&mounted.source).ok().filter(|source| source.file_type().is_block_device());
+    let (major, minor) = source.filter(|_| mounted.device.0 == 0).as_ref().map_or(mounted.device, device_number);
     match major {
         LOOP_MAJOR => {
             let backing_file = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file")).ok()?;

@@ -21,6 +21,7 @@ use mgmt_consensus::PeerId;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::Key;
+use crate::model::limits::LEVEL_SHARES;
 use crate::model::outcome::{CommandOutcome, PeerRole, numbered};
 use crate::model::record::{FeatureLevels, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
@@ -136,6 +137,51 @@ pub enum CommandBody {
     SessionOpen,
     /// Closes a session.
     SessionClose { session: u64 },
+    /// Uses a token and adds a peer to the registry, with the role of the token. `proof` is the token's signature of the
+    /// [`admission_statement`]: without the secret, no master can use a token.
+    PeerJoin { token: Arc<str>, host: HostName, peer: PeerRecord, proof: [u8; 64] },
+    /// Stores a token that a majority of the masters has approved; the leader sends this.
+    TokenGrant { id: Arc<str>, token: TokenRecord },
+}
+
+impl CommandBody {
+    /// The lowest feature level at which it may enter the log.
+    #[must_use]
+    pub const fn level(&self) -> u32 {
+        match self {
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::DeletePrefix { .. }
+            | Self::Txn(_)
+            | Self::LeaseGrant { .. }
+            | Self::LeaseRevoke { .. }
+            | Self::LeaseExpire { .. }
+            | Self::Acquire { .. }
+            | Self::Release { .. }
+            | Self::ExportStage { .. }
+            | Self::ExportPublish { .. }
+            | Self::ExportForget { .. }
+            | Self::PeerAdmit { .. }
+            | Self::PeerUpdate { .. }
+            | Self::PeerRemove { .. }
+            | Self::TokenCreate { .. }
+            | Self::TokenConsume { .. }
+            | Self::TokenRevoke { .. }
+            | Self::IdealSize { .. }
+            | Self::Allow { .. }
+            | Self::Disallow { .. }
+            | Self::FeatureLevel { .. }
+            | Self::SessionOpen
+            | Self::SessionClose { .. } => 0,
+            Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
+        }
+    }
+}
+
+/// The bytes that a joining host signs with its token, for [`CommandBody::PeerJoin`].
+#[must_use]
+pub fn admission_statement(host: &HostName, peer: PeerId, key_hash: &[u8; 32]) -> Vec<u8> {
+    [&b"mgmt admit 1\0"[..], &peer.0.to_le_bytes(), key_hash, host.as_str().as_bytes()].concat()
 }
 
 /// A prefix of keys that all belong to one space.

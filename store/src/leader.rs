@@ -14,7 +14,7 @@ use mgmt_consensus::{PeerId, Platform, RaftMember, Replica, StateMachine};
 use crate::command::{Command, CommandBody, Origin, StoreRequest};
 use crate::model::event::LeaseId;
 use crate::model::host::HostName;
-use crate::model::outcome::{CommandError, CommandOutcome, Denied, PeerRole};
+use crate::model::outcome::{Clash, CommandError, CommandOutcome, Denied, PeerRole};
 use crate::state::feature_level::FeatureLevelTracker;
 use crate::state::keyspace::command_context::Keyspace;
 use crate::state::machine::StoreHandle;
@@ -202,13 +202,16 @@ impl LeaderService {
     /// The refusal that the state machine would return, as far as the leader can foresee it.
     fn early_refusal(&self, origin: &Origin, at_ms: u64, request: &[u8]) -> Option<Rejected> {
         let request = StoreRequest::decode(request).ok()?;
-        // Only the leader itself knows which leases were not renewed.
-        let foreign =
-            matches!(request.body, CommandBody::LeaseExpire { .. }) && self.own_peer.get() != Some(&origin.peer);
+        // Only the leader itself knows which leases were not renewed, and what the masters have approved.
+        let foreign = matches!(request.body, CommandBody::LeaseExpire { .. } | CommandBody::TokenGrant { .. })
+            && self.own_peer.get() != Some(&origin.peer);
         // Before this member has taken over, it may not know everything that earlier leaders have committed.
         let knows = self.presence().leads();
         self.shared.read(|keyspace| {
             let foreseen = if knows { keyspace.early_refusal(origin, at_ms, &request) } else { None };
+            // Such a command would stop the members that do not know it.
+            let is_too_new = request.body.level() > keyspace.feature_level();
+            let foreseen = foreseen.or(is_too_new.then_some(CommandError::Conflict(Clash::FeatureLevel)));
             let refusal = if foreign { Some(CommandError::NotAllowed(Denied::Role)) } else { foreseen }?;
             let outcome = CommandOutcome { revision: keyspace.revision(), result: Err(refusal) };
             Some(Rejected::Outcome(outcome.encode()))

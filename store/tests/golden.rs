@@ -98,7 +98,7 @@ fn state() -> Keyspace {
     let mut keyspace = Keyspace::default();
     let (mut index, mut events) = (0, Vec::new());
     let mut apply = |origin: Origin, idempotency_key, body| {
-        index += 1;
+        index += u64::from(!matches!(body, CommandBody::Delete { .. }));
         let request = StoreRequest { idempotency_key, body };
         let outcome = keyspace.apply(Revision(index), Command { origin, at_ms: 1_000, request }, &mut events);
         assert!(outcome.result.is_ok(), "{outcome:?}");
@@ -125,6 +125,10 @@ fn state() -> Keyspace {
     apply(admin(), None, CommandBody::TokenCreate { id: "abc".into(), token: support::token(PeerRole::Master) });
     apply(admin(), None, CommandBody::IdealSize { masters: 3 });
     apply(admin(), None, CommandBody::Allow { hosts: "web*".into(), prefix: "app/".into() });
+    // The sample has a rate limit after six commands. These two change nothing else, and get no revision.
+    for _ in 0..2 {
+        apply(web1(), None, CommandBody::Delete { key: key("m/none/web1") });
+    }
     apply(admin(), None, CommandBody::FeatureLevel { level: 2 });
     let stage = bodies().into_iter().find_map(|(name, body)| (name == "export stage").then_some(body)).unwrap();
     let CommandBody::ExportStage { changes, .. } = stage.clone() else { panic!("the sample of its name") };

@@ -133,6 +133,10 @@ impl ScriptRun {
 
     fn apply(&mut self, bytes: bytes::Bytes, print: bool) {
         self.index += 1;
+        if matches!(Command::decode(&bytes), Err(mgmt_store::command::DecodeError::Unknown(_))) {
+            assert!(StoreMachine::new().apply(self.index, &bytes).is_err());
+            return writeln!(self.out, "never in the log of this version: a replica would stop").unwrap();
+        }
         let early_refusal = Command::decode(&bytes)
             .ok()
             .and_then(|command| self.replica.early_refusal(&command.origin, command.at_ms, &command.request));

@@ -76,7 +76,7 @@ impl StoreRequest {
 /// The version of all formats in this file.
 const VERSION: u8 = 1;
 /// Number of variants of [`BodyV1`].
-const BODIES: u32 = 24;
+const BODIES: u32 = 26;
 
 #[derive(Serialize, Deserialize)]
 struct CommandV1<'a> {
@@ -123,6 +123,8 @@ enum BodyV1<'a> {
     FeatureLevel(u32),
     SessionOpen,
     SessionClose(u64),
+    PeerJoin(&'a str, &'a str, PeerV1<'a>, BorrowedBytes<'a>),
+    TokenGrant(&'a str, TokenV1<'a>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -204,8 +206,18 @@ pub(super) fn encode_command(origin: &Origin, at_ms: u64, request: &[u8]) -> Byt
 }
 
 pub(super) fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
-    let CommandV1 { host, peer, role, at_ms, request } =
-        decode_bare(open_frame(StoreFrameKind::Command, VERSION, bytes)?)?;
+    // The frame is intact, and its leader could read it. So it has a role, relation or key space of a newer version, and
+    // refusing it would make this replica differ from those that apply it.
+    decode_attested(open_frame(StoreFrameKind::Command, VERSION, bytes)?).map_err(|error| match error {
+        DecodeError::Refused(CommandError::Malformed) => {
+            DecodeError::Unknown("a value in the command is unknown".to_owned())
+        }
+        other => other,
+    })
+}
+
+fn decode_attested(bytes: &[u8]) -> Result<Command, DecodeError> {
+    let CommandV1 { host, peer, role, at_ms, request } = decode_bare(bytes)?;
     let role = PeerRole::from_number(role).ok_or(MALFORMED)?;
     let origin = Origin { host: to_host(host)?, peer: PeerId(peer), role };
     Ok(Command { origin, at_ms, request: decode_request(request.0)? })
@@ -275,6 +287,10 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
         CommandBody::FeatureLevel { level } => BodyV1::FeatureLevel(*level),
         CommandBody::SessionOpen => BodyV1::SessionOpen,
         CommandBody::SessionClose { session } => BodyV1::SessionClose(*session),
+        CommandBody::PeerJoin { token, host, peer, proof } => {
+            BodyV1::PeerJoin(token, host.as_str(), PeerV1::of(peer), BorrowedBytes(proof))
+        }
+        CommandBody::TokenGrant { id, token } => BodyV1::TokenGrant(id, TokenV1::of(token)),
     }
 }
 
@@ -326,6 +342,11 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
         BodyV1::FeatureLevel(level) => CommandBody::FeatureLevel { level },
         BodyV1::SessionOpen => CommandBody::SessionOpen,
         BodyV1::SessionClose(session) => CommandBody::SessionClose { session },
+        BodyV1::PeerJoin(token, host, peer, proof) => {
+            let proof = proof.0.try_into().map_err(|_| MALFORMED)?;
+            CommandBody::PeerJoin { token: token.into(), host: to_host(host)?, peer: peer.into_peer()?, proof }
+        }
+        BodyV1::TokenGrant(id, token) => CommandBody::TokenGrant { id: id.into(), token: token.into_token()? },
     })
 }
 
@@ -419,7 +440,20 @@ mod tests {
 
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
-        assert_eq!(encode_bare(&BodyV1::SessionClose(0))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
+        let token = crate::model::record::TokenRecord {
+            public_key: [0; 32],
+            role: PeerRole::Admin,
+            host: None,
+            replace: false,
+            expires_ms: 0,
+            uses: None,
+            used: 0,
+        };
+        assert_eq!(
+            encode_bare(&BodyV1::TokenGrant("", TokenV1::of(&token)))[..4],
+            (BODIES - 1).to_le_bytes(),
+            "the last variant"
+        );
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };

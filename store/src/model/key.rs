@@ -151,6 +151,15 @@ impl Key {
         Self(format!("x/{host}").into())
     }
 
+    /// Prefix of the map entries by which admins state that no exports are missing.
+    pub const EXPORTS_COMPLETE: &'static str = "m/mgmt-exports-complete/";
+
+    /// The key by which this admin states that no exports are missing.
+    #[must_use]
+    pub fn exports_complete(host: &HostName) -> Self {
+        Self(format!("{}{host}", Self::EXPORTS_COMPLETE).into())
+    }
+
     /// The key of one export of a host.
     ///
     /// # Errors

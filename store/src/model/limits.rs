@@ -38,7 +38,16 @@ pub const STAGED_AGE_MS_MAX: u64 = 3_600_000;
 /// Maximum size of the name of a resource kind, or of a namespace of maps.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Average number of commands that a host may propose per second.
+/// The feature level that brings shares for each host, and admissions that prove their token. It ends the rate limit.
+pub const LEVEL_SHARES: u32 = 2;
+
+/// Maximum size of the keys, map entries and locks that a host other than an admin has written last.
+pub const HOST_BYTES_MAX: u64 = STORE_BYTES_MAX / 4;
+
+/// Maximum number of waiters of such a host for one lock.
+pub const HOST_WAITERS_MAX: usize = LOCK_WAITERS_MAX / 2;
+
+/// Average number of commands that a host may propose per second, below [`LEVEL_SHARES`].
 pub const PROPOSALS_PER_SECOND: u64 = 50;
 /// Number of commands that a host may propose at once after a quiet time.
 pub const PROPOSALS_BURST: u64 = 100;

@@ -153,6 +153,10 @@ numbered! {
         Tokens = 8 "tokens",
         /// [`RULES_MAX`](crate::model::limits::RULES_MAX)
         Rules = 9 "rules",
+        /// [`HOST_BYTES_MAX`](crate::model::limits::HOST_BYTES_MAX)
+        HostBytes = 10 "bytes that this host has written",
+        /// [`HOST_WAITERS_MAX`](crate::model::limits::HOST_WAITERS_MAX)
+        HostWaiters = 11 "waiters of this host for this lock",
     }
 }
 

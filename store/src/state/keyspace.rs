@@ -19,6 +19,7 @@ mod quota;
 mod read;
 mod registry;
 mod sessions;
+mod shares;
 pub mod tables;
 mod tokens;
 mod write;
@@ -32,12 +33,14 @@ use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::command::{Command, CommandBody, DecodeError, Origin, StoreRequest, TxnOp};
 use crate::model::event::KeyEvent;
-use crate::model::outcome::{CommandEffect, CommandError, CommandOutcome, PeerRole};
+use crate::model::limits::LEVEL_SHARES;
+use crate::model::outcome::{CommandEffect, CommandError, CommandOutcome, Denied, PeerRole};
 use crate::model::revision::Revision;
 use crate::state::keyspace::command_context::{CommandContext, Keyspace};
 
 pub(crate) use tables::{RateBucket, Session, StagedExports};
 
+pub use shares::HostShare;
 pub use tables::LeaseRecord;
 
 impl Keyspace {
@@ -75,9 +78,16 @@ impl Keyspace {
                 Err(refusal) => return CommandOutcome { revision, result: Err(refusal) },
             }
         }
-        let result = self.check_sender(&origin, &request.body).and_then(|role| {
-            let mut context =
-                CommandContext { tables: &mut self.tables, derived: &mut self.derived, events, origin: &origin, role };
+        let level = self.feature_level();
+        let result = self.check_sender(level, &origin, &request.body).and_then(|role| {
+            let mut context = CommandContext {
+                tables: &mut self.tables,
+                derived: &mut self.derived,
+                events,
+                origin: &origin,
+                role,
+                level,
+            };
             context.execute(request.body)
         });
         let outcome = CommandOutcome { revision, result };
@@ -102,16 +112,26 @@ impl Keyspace {
             Ok(role) => role,
             Err(refusal) => return Some(refusal),
         };
-        let is_limited = role < PeerRole::Admin && !authority::is_mesh_maintenance(&request.body);
+        if role < PeerRole::Admin && self.raises_role(&request.body) {
+            return Some(CommandError::NotAllowed(Denied::Role));
+        }
+        let level = self.feature_level();
+        let is_limited = is_rate_limited(level, role, &request.body);
         let rate_refusal =
             if is_limited { self.available_units(&origin.host, at_ms.max(self.tables.now_ms)).err() } else { None };
-        rate_refusal.or_else(|| authority::check_role(role, origin, &request.body).err())
+        rate_refusal.or_else(|| authority::check_role(level, role, origin, &request.body).err())
+    }
+
+    /// Whether it admits a member again with a higher role. Below [`LEVEL_SHARES`] only the leader can refuse that.
+    fn raises_role(&self, body: &CommandBody) -> bool {
+        let CommandBody::PeerAdmit { host, peer, .. } = body else { return false };
+        self.derived.members.get(host).is_some_and(|(known, role)| *known == peer.peer && peer.role > *role)
     }
 
     /// Checks that the sender is a member and within its rate limit, and returns its role.
-    fn check_sender(&mut self, origin: &Origin, body: &CommandBody) -> Result<PeerRole, CommandError> {
+    fn check_sender(&mut self, level: u32, origin: &Origin, body: &CommandBody) -> Result<PeerRole, CommandError> {
         let role = self.derived.role(origin)?;
-        if role < PeerRole::Admin && !authority::is_mesh_maintenance(body) {
+        if is_rate_limited(level, role, body) {
             self.take_command_units(&origin.host)?;
         }
         Ok(role)
@@ -120,7 +140,7 @@ impl Keyspace {
 
 impl CommandContext<'_> {
     fn execute(&mut self, body: CommandBody) -> Result<CommandEffect, CommandError> {
-        authority::check_role(self.role, self.origin, &body)?;
+        authority::check_role(self.level, self.role, self.origin, &body)?;
         match body {
             CommandBody::Put { key, value, lease } => self.put(key, value, lease),
             CommandBody::Delete { key } => self.delete(TxnOp::Delete { key }),
@@ -141,7 +161,10 @@ impl CommandContext<'_> {
                 self.peer_update(&host, addresses, zone, versions, key_hash)
             }
             CommandBody::PeerRemove { host } => self.peer_remove(&host),
-            CommandBody::TokenCreate { id, token } => self.token_create(&id, token),
+            CommandBody::PeerJoin { token, host, peer, proof } => self.peer_join(&token, &host, peer, &proof),
+            CommandBody::TokenCreate { id, token } | CommandBody::TokenGrant { id, token } => {
+                self.token_create(&id, token)
+            }
             CommandBody::TokenConsume { id, host, used } => self.token_consume(&id, &host, used),
             CommandBody::TokenRevoke { id } => self.token_revoke(&id),
             CommandBody::IdealSize { masters } => self.ideal_size(masters),
@@ -156,6 +179,10 @@ impl CommandContext<'_> {
     fn revision(&self) -> Revision {
         self.tables.revision
     }
+}
+
+fn is_rate_limited(level: u32, role: PeerRole, body: &CommandBody) -> bool {
+    level < LEVEL_SHARES && role < PeerRole::Admin && !authority::is_mesh_maintenance(body)
 }
 
 /// A clock that returns a different time to each reader, for [`Mutant::ApplyReadsClock`].

@@ -4,6 +4,7 @@
 //! sees the state between two commands, never the middle of one. Watches read the history at their own pace. A slow
 //! watch costs no memory: it gets an error when the history has moved on.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -19,6 +20,11 @@ use crate::model::revision::Revision;
 use crate::state::history::{History, HistoryCompacted, HistoryEvents};
 use crate::state::keyspace::command_context::Keyspace;
 use crate::state::snapshot::FrozenStore;
+
+/// Replicas remember their digest after the first command in each stretch of this many log entries …
+const DIGEST_STRIDE: u64 = 4096;
+/// … for this many stretches.
+const DIGESTS_KEPT: usize = 4;
 
 /// The handle to the state, which the state machine shares with its readers.
 #[derive(Debug, Default)]
@@ -37,6 +43,10 @@ struct State {
     settled: Revision,
     /// The feature level that has stopped the replica, because this program does not support it.
     unsupported_level: Option<u32>,
+    /// The data of a newer version that has stopped the replica, in words.
+    unknown_data: Option<String>,
+    /// Earlier revisions with their digests.
+    digests: VecDeque<(u64, u64)>,
 }
 
 impl StoreHandle {
@@ -55,6 +65,19 @@ impl StoreHandle {
     #[must_use]
     pub fn unsupported_level(&self) -> Option<u32> {
         self.read_state().unsupported_level
+    }
+
+    /// The data of a newer version that has stopped the replica, in words.
+    #[must_use]
+    pub fn unknown_data(&self) -> Option<String> {
+        self.read_state().unknown_data.clone()
+    }
+
+    /// Revisions with the digest of the state: the present one, and earlier ones that all replicas choose alike.
+    #[must_use]
+    pub fn digests(&self) -> Vec<(u64, u64)> {
+        let state = self.read_state();
+        state.digests.iter().copied().chain([(state.keyspace.revision().0, state.keyspace.digest())]).collect()
     }
 
     /// Waits until the revision is higher than this one, and returns it. Cancel safe.
@@ -144,6 +167,8 @@ impl StoreMachine {
             state.history.restart(Revision(0));
             state.settled = Revision(0);
             state.unsupported_level = None;
+            state.unknown_data = None;
+            state.digests.clear();
         }
         Self { shared, versions, events: Vec::new() }
     }
@@ -171,7 +196,14 @@ impl StateMachine for StoreMachine {
 
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let mut state = self.shared.write_state();
-        let outcome = state.keyspace.apply_bytes(index, command, &mut self.events)?;
+        let before = state.keyspace.revision().0;
+        let outcome = state.keyspace.apply_bytes(index, command, &mut self.events);
+        let outcome = outcome.inspect_err(|error| state.unknown_data = (index > before).then(|| error.to_string()))?;
+        if before / DIGEST_STRIDE != index / DIGEST_STRIDE {
+            let digest = state.keyspace.digest();
+            state.digests.truncate(DIGESTS_KEPT - 1);
+            state.digests.push_front((index, digest));
+        }
         // Searched among the events, because this is the rarest of all commands.
         if self.events.iter().any(|event| event.key.is_feature_level()) {
             let level = state.keyspace.feature_level();
@@ -197,7 +229,11 @@ impl StateMachine for StoreMachine {
     }
 
     fn restore(&mut self, applied: u64, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
-        let keyspace = crate::state::snapshot::restore(chunks)?;
+        let keyspace = crate::state::snapshot::restore(chunks).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::Unsupported {
+                self.shared.write_state().unknown_data = Some(error.to_string());
+            }
+        })?;
         let revision = Revision(applied);
         if keyspace.revision() > revision {
             let why = format!("a snapshot at index {applied} contains the later revision {}", keyspace.revision());
@@ -209,6 +245,12 @@ impl StateMachine for StoreMachine {
             state.unsupported_level = Some(level);
             return Err(io::Error::new(io::ErrorKind::Unsupported, outdated_reason(level, self.versions)));
         }
+        let present = state.settled.max(state.keyspace.revision());
+        if revision < present {
+            let why = format!("a snapshot at index {applied} is older than the present revision {present}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        state.digests.clear();
         state.keyspace = keyspace;
         state.history.restart(revision);
         state.settled = state.settled.max(revision);

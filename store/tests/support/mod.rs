@@ -104,6 +104,16 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ("feature level", CommandBody::FeatureLevel { level: 2 }),
         ("session open", CommandBody::SessionOpen),
         ("session close", CommandBody::SessionClose { session: 9 }),
+        (
+            "peer join",
+            CommandBody::PeerJoin {
+                token: "abc".into(),
+                host: host("web1"),
+                peer: peer(2, PeerRole::Agent),
+                proof: [6; 64],
+            },
+        ),
+        ("token grant", CommandBody::TokenGrant { id: "abc".into(), token: token(PeerRole::Admin) }),
     ]
 }
 

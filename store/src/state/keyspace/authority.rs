@@ -1,9 +1,12 @@
 //! Permissions: which sender may use which command.
 
+use mgmt_consensus::mutant::{self, Mutant};
+
 use crate::command::{CommandBody, Origin, TxnOp};
 use crate::model::host::pattern_matches;
 use crate::model::key::{Key, Space};
-use crate::model::outcome::{CommandError, Denied, PeerRole};
+use crate::model::limits::LEVEL_SHARES;
+use crate::model::outcome::{Clash, CommandError, Denied, PeerRole};
 use crate::state::keyspace::command_context::CommandContext;
 use crate::state::keyspace::tables::Tables;
 
@@ -20,7 +23,11 @@ pub(super) fn is_mesh_maintenance(body: &CommandBody) -> bool {
 }
 
 /// Checks that a role may use this command at all. Who owns an object is checked where the object is known.
-pub(super) fn check_role(role: PeerRole, origin: &Origin, body: &CommandBody) -> Result<(), CommandError> {
+pub(super) fn check_role(level: u32, role: PeerRole, origin: &Origin, body: &CommandBody) -> Result<(), CommandError> {
+    if body.level() > level {
+        return Err(CommandError::Conflict(Clash::FeatureLevel));
+    }
+    let needs_proof = level >= LEVEL_SHARES && !mutant::is(Mutant::MasterGrantsAdmin);
     let (minimum_role, denied) = match body {
         CommandBody::Put { .. }
         | CommandBody::Delete { .. }
@@ -38,6 +45,10 @@ pub(super) fn check_role(role: PeerRole, origin: &Origin, body: &CommandBody) ->
             (PeerRole::Agent, Denied::Role)
         }
         CommandBody::PeerUpdate { .. } | CommandBody::PeerRemove { .. } => (PeerRole::Admin, Denied::Owner),
+        CommandBody::PeerAdmit { .. } | CommandBody::TokenConsume { .. } if needs_proof => {
+            (PeerRole::Admin, Denied::Role)
+        }
+        CommandBody::PeerJoin { .. } | CommandBody::TokenGrant { .. } => (PeerRole::Master, Denied::Role),
         body if is_mesh_maintenance(body) => (PeerRole::Master, Denied::Role),
         _ => (PeerRole::Admin, Denied::Role),
     };

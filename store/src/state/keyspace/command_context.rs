@@ -22,4 +22,6 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) origin: &'a Origin,
     /// The role of the sender, by its certificate and the registry.
     pub(crate) role: PeerRole,
+    /// The feature level before this command.
+    pub(crate) level: u32,
 }

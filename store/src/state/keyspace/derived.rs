@@ -18,7 +18,7 @@ use crate::state::keyspace::tables::Tables;
 impl StateDigest {
     /// The hash of the whole state. `keys` is the hash of all keys.
     pub(crate) fn of(tables: &Tables, keys: u64) -> u64 {
-        let Tables { revision, now_ms, swept_ms, keys: _, leases, sessions, staged, rates } = tables;
+        let Tables { revision, now_ms, swept_ms, keys: _, leases, sessions, staged, rates, writers: _ } = tables;
         let mut digest = Self::new(2);
         [revision.0, *now_ms, *swept_ms, keys].into_iter().for_each(|word| digest.word(word));
         for (id, lease) in leases.iter() {
@@ -52,7 +52,7 @@ impl StateDigest {
 pub(crate) struct Derived {
     /// Size of all entries and staged exports.
     pub(super) bytes: u64,
-    /// The sum of the hashes of all entries.
+    /// The sum of the hashes of all entries, and of their writers.
     pub(super) digest: u64,
     /// The keys that the end of a lease deletes, and the locks that it releases. Only for leases that have any.
     pub(super) lease_keys: BTreeMap<LeaseId, BTreeSet<Key>>,
@@ -69,6 +69,8 @@ pub(crate) struct Derived {
 pub(super) struct HostUsage {
     pub(super) leases: u32,
     pub(super) sessions: u32,
+    /// Size of the entries that count to its share.
+    pub(super) bytes: u64,
 }
 
 /// The size that an entry counts.
@@ -92,6 +94,10 @@ impl Derived {
         }
         for (_, session) in tables.sessions.iter() {
             derived.usage.entry(session.host.clone()).or_default().sessions += 1;
+        }
+        for (key, host) in tables.writers.iter() {
+            let entry = tables.keys.get(key.as_str()).ok_or(CommandError::Malformed)?;
+            derived.add_writer(key, entry, host);
         }
         derived.bytes += tables.staged.values().map(|staged| staged.bytes).sum::<u64>();
         Ok(derived)
@@ -144,6 +150,18 @@ impl Derived {
         if let Some(lease) = entry.lease {
             self.detach(lease, key);
         }
+    }
+
+    /// Records that an entry counts to the share of a host.
+    pub(super) fn add_writer(&mut self, key: &Key, entry: &KeyEntry, host: &HostName) {
+        self.update_usage(host, |usage| usage.bytes += entry_bytes(key, &entry.value));
+        self.digest = self.digest.wrapping_add(StateDigest::change(key, Some(host.as_str().as_bytes())));
+    }
+
+    /// Records that it no longer does.
+    pub(super) fn remove_writer(&mut self, key: &Key, entry: &KeyEntry, host: &HostName) {
+        self.update_usage(host, |usage| usage.bytes -= entry_bytes(key, &entry.value));
+        self.digest = self.digest.wrapping_sub(StateDigest::change(key, Some(host.as_str().as_bytes())));
     }
 
     pub(super) fn attach(&mut self, lease: LeaseId, key: &Key) {

@@ -42,6 +42,7 @@ impl CommandContext<'_> {
         if !is_free && lock.waiters.len() >= LOCK_WAITERS_MAX {
             return Err(CommandError::QuotaExceeded(Quota::Waiters));
         }
+        self.check_waiters(&lock)?;
         self.check_lease(lease, 1)?;
         let (revision, before) = (self.revision(), lock.waiters.len());
         lock.waiters.push(LockClaim {
@@ -53,7 +54,8 @@ impl CommandContext<'_> {
         promote_waiters(&mut lock, revision);
         let record = lock.encode();
         self.check_space(self.growth(key, &record))?;
-        self.write_key(key.clone(), record, None);
+        self.check_share(std::iter::once((key, &*record)))?;
+        self.write_own_key(key, record, None);
         self.derived.attach(lease, key);
         Ok(if is_free {
             CommandEffect::Held { fence: revision }
@@ -81,7 +83,9 @@ impl CommandContext<'_> {
         if lock.holders.is_empty() {
             self.delete_key(key.as_str());
         } else {
+            let writer = self.tables.writers.get(key.as_str()).cloned();
             self.write_record(key.clone(), &lock);
+            self.add_to_share(key, writer);
         }
     }
 

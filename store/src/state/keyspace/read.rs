@@ -18,6 +18,15 @@ const IDEAL_SIZE: u8 = 5;
 const FEATURE_LEVEL: u32 = 1;
 
 impl Keyspace {
+    /// Whether a host other than this one has published exports, or an admin has stated that none are missing.
+    #[must_use]
+    pub fn knows_other_exports(&self, host: &HostName) -> bool {
+        // '0' follows '/', so the two ranges leave out the exports of this host.
+        let (own_start, own_end) = (format!("x/{host}/"), format!("x/{host}0"));
+        let mut others = self.range("x/", &own_start).chain(self.range(&own_end, "x0"));
+        others.any(|(key, _)| key.host() != Some(host.as_str())) || self.prefix(Key::EXPORTS_COMPLETE).next().is_some()
+    }
+
     /// The index of the last command that was applied.
     #[must_use]
     pub fn revision(&self) -> Revision {

@@ -28,6 +28,8 @@ pub(crate) struct Tables {
     pub(crate) staged: BTreeMap<HostName, StagedExports>,
     /// Rate limits of the hosts that have sent commands lately.
     pub(crate) rates: BTreeMap<HostName, RateBucket>,
+    /// The host to whose share a key counts.
+    pub(crate) writers: CowMap<Key, HostName>,
 }
 
 /// Changes of a host's exports that are not published yet.

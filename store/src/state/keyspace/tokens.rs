@@ -1,11 +1,11 @@
 //! Tokens. A host that has the secret half may join, within the limits that are stored here with the public half.
 
-use crate::command::StoredRecord;
+use crate::command::{StoredRecord, admission_statement};
 use crate::model::host::HostName;
 use crate::model::key::Key;
 use crate::model::limits::{TOKEN_AGE_MS_MAX, TOKENS_MAX};
-use crate::model::outcome::{Clash, CommandEffect, CommandError, Missing, Quota};
-use crate::model::record::TokenRecord;
+use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing, Quota};
+use crate::model::record::{PeerRecord, TokenRecord};
 use crate::state::keyspace::command_context::CommandContext;
 
 impl CommandContext<'_> {
@@ -39,13 +39,41 @@ impl CommandContext<'_> {
         host: &HostName,
         used: u32,
     ) -> Result<CommandEffect, CommandError> {
+        let (key, token) = self.after_use(id, host, Some(used))?;
+        self.write_record(key, &token);
+        Ok(CommandEffect::TokenUsed { role: token.role, replace: token.replace })
+    }
+
+    pub(super) fn peer_join(
+        &mut self,
+        id: &str,
+        host: &HostName,
+        peer: PeerRecord,
+        proof: &[u8; 64],
+    ) -> Result<CommandEffect, CommandError> {
+        let (key, token) = self.after_use(id, host, None)?;
+        if !mgmt_consensus::pki::verify(&token.public_key, &admission_statement(host, peer.peer, &peer.key_hash), proof)
+        {
+            return Err(CommandError::NotAllowed(Denied::Role));
+        }
+        // Peer ids are public. Only the same key shows that this is the member itself.
+        if !token.replace && self.tables.peer(host).is_some_and(|known| known.key_hash != peer.key_hash) {
+            return Err(CommandError::Conflict(Clash::HostTaken));
+        }
+        self.peer_admit(host, PeerRecord { role: token.role, ..peer }, token.replace)?;
+        self.write_record(key, &token);
+        Ok(CommandEffect::TokenUsed { role: token.role, replace: token.replace })
+    }
+
+    /// The record of a token after this host has used it. `used` is the number of earlier uses that the sender expects.
+    fn after_use(&self, id: &str, host: &HostName, used: Option<u32>) -> Result<(Key, TokenRecord), CommandError> {
         let key = Key::token(id).map_err(|_| CommandError::Malformed)?;
         let mut token = self.token(&key).ok_or(CommandError::NotFound(Missing::Token))?;
         let clash = if self.tables.now_ms >= token.expires_ms {
             Some(Clash::TokenExpired)
         } else if token.host.as_ref().is_some_and(|allowed_host| allowed_host != host) {
             Some(Clash::TokenHost)
-        } else if token.used != used || token.uses.is_some_and(|uses| token.used >= uses) {
+        } else if used.is_some_and(|used| used != token.used) || token.uses.is_some_and(|uses| token.used >= uses) {
             Some(Clash::TokenUsed)
         } else {
             None
@@ -54,8 +82,7 @@ impl CommandContext<'_> {
             return Err(CommandError::Conflict(clash));
         }
         token.used = token.used.saturating_add(1);
-        self.write_record(key, &token);
-        Ok(CommandEffect::TokenUsed { role: token.role, replace: token.replace })
+        Ok((key, token))
     }
 
     pub(super) fn token_revoke(&mut self, id: &str) -> Result<CommandEffect, CommandError> {

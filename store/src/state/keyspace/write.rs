@@ -20,7 +20,7 @@ impl CommandContext<'_> {
         let op = TxnOp::Put { key, value, lease };
         self.check_ops(std::slice::from_ref(&op))?;
         let TxnOp::Put { key, value, lease } = op else { unreachable!("it was made above") };
-        Ok(CommandEffect::Put { version: self.write_key(key, value, lease) })
+        Ok(CommandEffect::Put { version: self.write_own_key(&key, value, lease) })
     }
 
     pub(super) fn delete(&mut self, op: TxnOp) -> Result<CommandEffect, CommandError> {
@@ -90,6 +90,10 @@ impl CommandContext<'_> {
         if changes > CHANGES_MAX {
             return Err(CommandError::TooLarge(Large::Changes));
         }
+        self.check_share(ops.iter().filter_map(|op| match op {
+            TxnOp::Put { key, value, .. } => Some((key, &**value)),
+            _ => None,
+        }))?;
         // Existing entries are only looked up if the store may be full.
         if self.check_space(bytes).is_ok() {
             return Ok(());
@@ -127,7 +131,7 @@ impl CommandContext<'_> {
     fn apply_op(&mut self, op: TxnOp) -> u32 {
         match op {
             TxnOp::Put { key, value, lease } => {
-                self.write_key(key, value, lease);
+                self.write_own_key(&key, value, lease);
                 0
             }
             TxnOp::Delete { key } => u32::from(self.delete_key(key.as_str())),
@@ -135,9 +139,17 @@ impl CommandContext<'_> {
         }
     }
 
+    /// Writes a key that counts to the sender's share, and returns its new version.
+    pub(super) fn write_own_key(&mut self, key: &Key, value: ValueBytes, lease: Option<LeaseId>) -> u64 {
+        let version = self.write_key(key.clone(), value, lease);
+        self.add_to_share(key, self.writer());
+        version
+    }
+
     /// Writes a key, and returns its new version.
     pub(super) fn write_key(&mut self, key: Key, value: ValueBytes, lease: Option<LeaseId>) -> u64 {
         let revision = self.revision();
+        self.remove_from_share(&key);
         let mut entry = KeyEntry { value, create_revision: revision, mod_revision: revision, version: 1, lease };
         if let Some(existing) = self.tables.keys.get_mut(key.as_str()) {
             entry.create_revision = existing.create_revision;
@@ -162,6 +174,7 @@ impl CommandContext<'_> {
     pub(super) fn delete_key(&mut self, key: &str) -> bool {
         let found = self.tables.keys.iter_from(key).next().filter(|(found, _)| found.as_str() == key);
         let Some(key) = found.map(|(key, _)| key.clone()) else { return false };
+        self.remove_from_share(&key);
         if let Some(entry) = self.tables.keys.remove(key.as_str()) {
             self.derived.remove_entry(&key, &entry);
         }

@@ -27,7 +27,9 @@ use crate::state::keyspace::{LeaseRecord, RateBucket, Session, StagedExports};
 
 const VERSION: u8 = 1;
 /// Number of variants of [`SectionV1`].
-const SECTIONS: u32 = 8;
+const SECTIONS: u32 = 9;
+/// The number of the section that comes last.
+const FOOT: u32 = 7;
 
 type Items<T> = BoundedList<T, SECTION_ITEMS_MAX>;
 
@@ -48,6 +50,8 @@ enum SectionV1<'a> {
     Foot {
         digest: u64,
     },
+    /// Keys, and the hosts to whose shares they count. Since feature level 2.
+    Writers(Items<(&'a str, &'a str)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -116,6 +120,7 @@ enum SectionCursor {
     Staged(usize),
     Changes(Option<Key>),
     Rates(usize),
+    Writers(Option<Key>),
     Foot,
     End,
 }
@@ -164,6 +169,7 @@ impl SectionWriter {
                 SectionCursor::Staged(skip) => self.staged(*skip),
                 SectionCursor::Changes(after) => self.changes(after.as_ref()),
                 SectionCursor::Rates(skip) => self.rates(*skip),
+                SectionCursor::Writers(after) => self.writers(after.as_ref()),
                 SectionCursor::Foot => {
                     (Some(seal_section(&SectionV1::Foot { digest: self.digest })), SectionCursor::End)
                 }
@@ -268,8 +274,19 @@ impl SectionWriter {
             let RateBucket { level, at_ms } = *bucket;
             (host.as_str().len() + 24, RateV1 { host: host.as_str(), level, at_ms })
         });
-        let cursor = if has_more { SectionCursor::Rates(skip + items.0.len()) } else { SectionCursor::Foot };
+        let cursor = if has_more { SectionCursor::Rates(skip + items.0.len()) } else { SectionCursor::Writers(None) };
         (encode_section(items, SectionV1::Rates), cursor)
+    }
+
+    fn writers(&self, after: Option<&Key>) -> (Option<Vec<u8>>, SectionCursor) {
+        let writers = self.tables.writers.iter_from(after.map_or("", Key::as_str));
+        let mut last = None;
+        let (items, has_more) = take_items(writers.skip_while(|(key, _)| Some(*key) == after), |(key, host)| {
+            last = Some(key.clone());
+            (key.as_str().len() + host.as_str().len() + 16, (key.as_str(), host.as_str()))
+        });
+        let cursor = if has_more { SectionCursor::Writers(last) } else { SectionCursor::Foot };
+        (encode_section(items, SectionV1::Writers), cursor)
     }
 }
 
@@ -329,7 +346,7 @@ impl SectionReader {
         // The head comes once and first, the tables in their order, and the foot once and last.
         let in_order = match self.section {
             None => number == 0,
-            Some(previous) => number > 0 && number >= previous && previous != SECTIONS - 1,
+            Some(previous) => number > 0 && (number >= previous || number == FOOT) && previous != FOOT,
         };
         if !in_order {
             return Err(MALFORMED);
@@ -362,6 +379,11 @@ impl SectionReader {
             SectionV1::Rates(items) => {
                 for RateV1 { host, level, at_ms } in items.0 {
                     reject_duplicate(tables.rates.insert(to_host(host)?, RateBucket { level, at_ms }))?;
+                }
+            }
+            SectionV1::Writers(items) => {
+                for (key, host) in items.0 {
+                    reject_duplicate(tables.writers.insert(to_key(key)?, to_host(host)?))?;
                 }
             }
             SectionV1::Foot { digest } => self.digest = Some(digest),

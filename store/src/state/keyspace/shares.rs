@@ -1,0 +1,106 @@
+//! Shares: no host other than an admin can take the room that all hosts need. An entry counts to the host that has
+//! written it last. Exports have a limit of their own.
+
+use std::collections::BTreeMap;
+
+use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_consensus::pki::PeerRole;
+
+use crate::model::host::HostName;
+use crate::model::key::{Key, Space};
+use crate::model::limits::{HOST_BYTES_MAX, HOST_WAITERS_MAX, LEVEL_SHARES};
+use crate::model::outcome::{CommandError, Quota};
+use crate::model::record::LockRecord;
+use crate::state::keyspace::command_context::{CommandContext, Keyspace};
+use crate::state::keyspace::derived::entry_bytes;
+
+/// What one host uses of the store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HostShare {
+    /// Size of the entries that count to its share.
+    pub bytes: u64,
+    /// Size of its exports.
+    pub export_bytes: u64,
+    /// Its waiters, of all locks together.
+    pub waiters: usize,
+}
+
+impl Keyspace {
+    /// What each host in the registry uses, and each former one that has left entries.
+    #[must_use]
+    pub fn shares(&self) -> BTreeMap<HostName, HostShare> {
+        let mut shares: BTreeMap<HostName, HostShare> = BTreeMap::new();
+        for host in self.derived.members.keys() {
+            shares.entry(host.clone()).or_default().export_bytes =
+                self.manifest(host).map_or(0, |(_, manifest)| manifest.bytes);
+        }
+        for (host, usage) in self.derived.usage.iter().filter(|(_, usage)| usage.bytes > 0) {
+            shares.entry(host.clone()).or_default().bytes = usage.bytes;
+        }
+        let locks = self.prefix(Space::Locks.prefix()).filter_map(|(key, _)| self.lock(key));
+        for claim in locks.flat_map(|lock| lock.waiters) {
+            shares.entry(claim.host).or_default().waiters += 1;
+        }
+        shares
+    }
+}
+
+impl CommandContext<'_> {
+    fn has_share(&self) -> bool {
+        self.level >= LEVEL_SHARES && self.role < PeerRole::Admin && !mutant::is(Mutant::SharesIgnored)
+    }
+
+    /// Checks that these values fit into the sender's share.
+    pub(super) fn check_share<'v>(
+        &self,
+        values: impl Iterator<Item = (&'v Key, &'v [u8])>,
+    ) -> Result<(), CommandError> {
+        if !self.has_share() {
+            return Ok(());
+        }
+        let host = &self.origin.host;
+        let growth = |(key, value): (&Key, &[u8])| match self.tables.writers.get(key.as_str()) == Some(host) {
+            true => self.growth(key, value),
+            false => entry_bytes(key, value),
+        };
+        let used = self.derived.usage.get(host).map_or(0, |usage| usage.bytes);
+        if used + values.map(growth).sum::<u64>() > HOST_BYTES_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::HostBytes));
+        }
+        Ok(())
+    }
+
+    /// Checks that the sender may have one more waiter for this lock.
+    pub(super) fn check_waiters(&self, lock: &LockRecord) -> Result<(), CommandError> {
+        let own = lock.waiters.iter().filter(|claim| claim.host == self.origin.host);
+        if self.has_share() && own.count() >= HOST_WAITERS_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::HostWaiters));
+        }
+        Ok(())
+    }
+
+    /// The host to whose share the writes of this command count.
+    pub(super) fn writer(&self) -> Option<HostName> {
+        self.has_share().then(|| self.origin.host.clone())
+    }
+
+    /// Takes an entry out of the share that it counts to, before it is changed or deleted.
+    pub(super) fn remove_from_share(&mut self, key: &Key) {
+        if let Some(host) = self.tables.writers.get(key.as_str())
+            && let Some(entry) = self.tables.keys.get(key.as_str())
+        {
+            self.derived.remove_writer(key, entry, host);
+            self.tables.writers.remove(key.as_str());
+        }
+    }
+
+    /// Counts an entry that was just written to the share of a host.
+    pub(super) fn add_to_share(&mut self, key: &Key, host: Option<HostName>) {
+        if let Some(host) = host
+            && let Some(entry) = self.tables.keys.get(key.as_str())
+        {
+            self.derived.add_writer(key, entry, &host);
+            self.tables.writers.insert(key.clone(), host);
+        }
+    }
+}

@@ -44,6 +44,7 @@ use shared::SharedLog;
 use writer::{WriteCallback, WriterRequest};
 
 pub use fault::LogFault;
+pub(crate) use journal::find_newer_segment;
 pub use journal::recover::{JournalDamage, LogOpenError};
 pub use journal::{quarantine, quarantine_folder};
 

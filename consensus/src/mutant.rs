@@ -41,11 +41,27 @@ pub enum Mutant {
     CollectedForgotten,
     /// The cache of exports is taken for complete, although more exports were seen before it was written.
     StaleMemoryTrusted,
+    /// A host that enters again keeps its former place in the group.
+    FormerPlaceKept,
+    /// A leader that no known voter names is accepted.
+    UnknownLeaderAccepted,
+    /// A slow member keeps the leader from purging its log.
+    SlowMemberHoldsLog,
+    /// Learners that come and go delay changes of the voters.
+    LearnersDelayVoters,
+    /// A snapshot that the receiver has installed already is sent again.
+    SnapshotSentAgain,
+    /// Entries that contradict a received snapshot stay in the log.
+    ConflictingTailKept,
+    /// A master may admit a host with any role.
+    MasterGrantsAdmin,
+    /// One host may use all of the store.
+    SharesIgnored,
 }
 
 impl Mutant {
-    /// All defects.
-    pub const ALL: [Self; 18] = [
+    /// The defects that random faults must reveal. Each of the others has a scripted test.
+    pub const ALL: [Self; 19] = [
         Self::AcknowledgeBeforeSync,
         Self::VoteNotSynced,
         Self::IncarnationNotChecked,
@@ -64,6 +80,7 @@ impl Mutant {
         Self::PublicationGivenUp,
         Self::CollectedForgotten,
         Self::StaleMemoryTrusted,
+        Self::FormerPlaceKept,
     ];
 
     /// Defects in the exchange of exports, which only whole nodes can show.

@@ -41,6 +41,7 @@ use crate::pki;
 pub use answers::QuicReply;
 pub use endpoint::Endpoint;
 pub use preauth::{PreauthError, PreauthRequest, PreauthRequests, PreauthResponse};
+pub use throttled_log::LogThrottle;
 pub use transport::QuicTransport;
 
 mod answers;

@@ -16,9 +16,12 @@ mod requests;
 mod rollback_detector;
 pub mod sender_check;
 pub mod settings;
+mod shares;
 pub mod startup;
 mod startup_election;
 mod status;
+pub mod stored_state;
+mod unknown_leader;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -88,6 +91,11 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     change_lock: tokio::sync::Mutex<()>,
     /// The newcomer that has a reserved id now, and when its turn ends, by [`Replica::now_ms`].
     current_reservation: Mutex<Option<(crate::identity::Incarnation, u64)>>,
+    shares: shares::MemberShares,
+    /// A leader that this replica follows although it is not in the known membership.
+    confirmed_leader: Mutex<Option<(RaftId, crate::identity::PeerId)>>,
+    /// Held while the voters are asked about such a leader.
+    confirmation_lock: tokio::sync::Mutex<()>,
     started: <Runtime<G> as AsyncRuntime>::Instant,
     commands: Arc<AtomicU64>,
     stopping: AtomicBool,
@@ -350,6 +358,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if self.0.disk_full.load(std::sync::atomic::Ordering::Relaxed) {
             return WireAnswer::unavailable("the leader's disk is full");
         }
+        let Some(_queued) = self.0.shares.queue(from.peer, request.len()) else {
+            return WireAnswer::unavailable("too many proposals of this host are waiting");
+        };
         let command = match self.0.request_handler.authorize(from, request, self.time()) {
             Ok(command) => command,
             Err(Rejected::Refused(why)) => return WireAnswer::refused(why),

@@ -220,6 +220,20 @@ impl<G: Platform> SnapshotStore<G> {
     }
 }
 
+/// Describes a snapshot that a newer version has written, if there is one. Reads only headers.
+pub(crate) fn find_newer_snapshot<D: Disk>(disk: &D) -> io::Result<Option<String>> {
+    for name in disk.list(FOLDER)?.iter().filter(|name| is_finished(name)).map(|name| snapshot_path(name)) {
+        let file = disk.open(&name)?;
+        let bytes = file.size()?;
+        if let Err(error) = SnapshotChunks::<D>::of(Arc::new(file), bytes).meta()
+            && error.kind() == io::ErrorKind::Unsupported
+        {
+            return Ok(Some(format!("{name} has {error}")));
+        }
+    }
+    Ok(None)
+}
+
 /// The file type of the platform's disk.
 type PlatformFile<G> = <<G as Platform>::Disk as Disk>::File;
 

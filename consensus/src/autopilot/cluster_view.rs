@@ -21,7 +21,7 @@ pub struct ClusterView {
     pub membership_committed: bool,
     /// Whether a change was proposed and has not finished.
     pub change_in_flight: bool,
-    /// How long the membership has not changed, as far as this leader has seen.
+    /// How long the voters have not changed, as far as this leader has seen.
     pub change_ms: u64,
     /// Time since this leader last tried to transfer its leadership.
     pub transfer_ms: Option<u64>,

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::autopilot::cluster_view::{ClusterView, MasterProfile, MemberHealth};
 use crate::autopilot::policy::MastersPolicy;
 use crate::identity::RaftId;
+use crate::mutant::{self, Mutant};
 use crate::types::RaftMember;
 
 /// How many failures of a member are remembered. More make no difference.
@@ -64,7 +65,8 @@ struct TermObservations {
     term: u64,
     since: u64,
     last: u64,
-    membership: (u64, u64),
+    /// The voters, and since when they are these.
+    voters: (Vec<BTreeSet<RaftId>>, u64),
     transfer: Option<u64>,
     members: BTreeMap<RaftId, MemberObservations>,
 }
@@ -127,13 +129,14 @@ impl HealthTracker {
             term: seen.term,
             since: now,
             last: now,
-            membership: (seen.membership_index, now),
+            voters: (seen.voter_sets.clone(), now),
             transfer: None,
             members: BTreeMap::new(),
         });
         watch.last = now;
-        if watch.membership.0 != seen.membership_index {
-            watch.membership = (seen.membership_index, now);
+        let counts_learners = mutant::is(Mutant::LearnersDelayVoters) && !watch.members.keys().eq(seen.members.keys());
+        if watch.voters.0 != seen.voter_sets || counts_learners {
+            watch.voters = (seen.voter_sets.clone(), now);
         }
         watch.members.retain(|id, _| seen.members.contains_key(id));
         let mut seats = BTreeMap::new();
@@ -156,7 +159,7 @@ impl HealthTracker {
             voter_sets: seen.voter_sets.clone(),
             membership_committed: seen.membership_committed,
             change_in_flight: seen.change_in_flight,
-            change_ms: now - watch.membership.1,
+            change_ms: now - watch.voters.1,
             transfer_ms: watch.transfer.map(|at| now.saturating_sub(at)),
             target_masters: ideal,
             members: seats,
@@ -374,7 +377,7 @@ mod tests {
         let mut world = World::new(2);
         world.profiles.insert(2, MasterProfile { sync_p99_ms: 501, ..MasterProfile::default() });
         assert_eq!(world.after(0).members[&2].slow_ms, Some(0));
-        world.seen.membership_index = 7;
+        world.seen.voter_sets.push(BTreeSet::from([1]));
         world.health_tracker.record_transfer(world.seen.now_ms);
         let view = world.through(4_000);
         assert_eq!((view.members[&2].slow_ms, view.change_ms, view.transfer_ms), (Some(4_000), 2_000, Some(4_000)));

@@ -40,6 +40,18 @@ use slots::SlotCreator;
 pub(super) use slots::{FOLDER, create_reserve};
 pub use slots::{quarantine, quarantine_folder};
 
+/// Describes a segment that a newer version has written, if there is one. Reads only headers.
+pub(crate) fn find_newer_segment(disk: &impl Disk) -> io::Result<Option<String>> {
+    for name in disk.list(FOLDER)? {
+        let (name, mut bytes) = (format!("{FOLDER}/{name}"), vec![0; segment::HEADER_BYTES]);
+        disk.open(&name)?.read_at(&mut bytes, 0)?;
+        if let Some(header) = segment::SegmentHeader::decode(&bytes).filter(|header| header.format > segment::FORMAT) {
+            return Ok(Some(LogOpenError::TooNew(name, header.format).to_string()));
+        }
+    }
+    Ok(None)
+}
+
 /// The largest size of a summary record.
 const SUMMARY_BYTES_MAX: usize = 1 + (1 + 17) + 3 * (1 + 24);
 /// The largest size of any record that is not an entry.

@@ -152,7 +152,7 @@ impl Endpoint {
         self.0.options.recheck
     }
 
-    /// Closes the endpoint and its transport, and tells the other ends.
+    /// Closes the endpoint and its transport, tells the other ends, and frees its port.
     pub async fn close(&self) {
         let transport = self.0.transport().upgrade();
         if let Some(transport) = transport {
@@ -161,6 +161,11 @@ impl Endpoint {
         self.0.quinn.close((CloseReason::Stopping as u32).into(), b"stopping");
         // A peer that misses this notices the end by its idle timeout.
         let _in_time = tokio::time::timeout(CLOSE_TIMEOUT, self.0.quinn.wait_idle()).await;
+        // quinn keeps its socket as long as any handle exists, and also the one before it.
+        let unused = SocketAddr::from((std::net::Ipv4Addr::LOCALHOST, 0));
+        if let Err(error) = (0..2).try_for_each(|_| self.0.quinn.rebind(UdpSocket::bind(unused)?)) {
+            tracing::debug!(%error, "cannot free the port yet");
+        }
     }
 }
 

@@ -49,14 +49,14 @@ impl fmt::Display for ThrottledKind {
 
 /// When a kind was last logged, and how often it has occurred since.
 #[derive(Debug, Default)]
-struct LogThrottle {
+pub struct LogThrottle {
     last_logged: Option<Instant>,
     unreported: u64,
 }
 
 impl LogThrottle {
     /// Counts one occurrence. If it is time for a log line, returns the count since the last one.
-    fn note(&mut self, now: Instant) -> Option<u64> {
+    pub fn note(&mut self, now: Instant) -> Option<u64> {
         self.unreported += 1;
         if self.last_logged.is_some_and(|last| now.duration_since(last) < LOG_INTERVAL) {
             return None;

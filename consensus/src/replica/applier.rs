@@ -95,6 +95,11 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
         Ok(Self { machine, snapshots, applied, membership, current, commands: Arc::default() })
     }
 
+    /// The last applied entry.
+    pub(crate) fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
     /// Size of the commands that were applied since the last snapshot was started.
     pub(crate) fn commands(&self) -> Arc<AtomicU64> {
         self.commands.clone()

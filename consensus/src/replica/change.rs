@@ -169,10 +169,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 return self.reserved_answer(id);
             }
         }
-        self.wait_for_turn(member.incarnation).await;
-        if members.len() >= self.0.settings.members_max {
-            return WireAnswer::unavailable(format!("the group already has {} members", members.len()));
+        if let Err(why) = self.make_room(member) {
+            return WireAnswer::unavailable(why);
         }
+        self.wait_for_turn(member.incarnation).await;
         let written = Runtime::<G>::timeout(CHANGE_DEADLINE, self.0.raft.write_blank()).await;
         match written {
             Ok(Ok(response)) => self.reserved_answer(response.log_id.index),
@@ -182,6 +182,25 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             Ok(Err(error)) => WireAnswer::unavailable(error.to_string()),
             Err(_) => WireAnswer::unavailable("the reservation was not committed in time"),
         }
+    }
+
+    /// Checks that a host may take a place now, and returns its former places, which it gives up. One that still votes
+    /// stays until it is replaced.
+    fn make_room(&self, member: &RaftMember) -> Result<BTreeSet<RaftId>, String> {
+        if !self.0.shares.allow_join(member.peer, self.now_ms()) {
+            return Err("this host has asked to join too often".to_owned());
+        }
+        let members = self.members();
+        let own: BTreeSet<RaftId> = members
+            .iter()
+            .filter(|(_, other)| other.peer == member.peer || other.host == member.host)
+            .map(|(id, _)| *id)
+            .collect();
+        if members.len() - own.len() >= self.0.settings.members_max {
+            return Err(format!("the group already has {} members", members.len()));
+        }
+        let is_given_up = |id: &RaftId| !self.0.shared.voters.contains(*id) && !mutant::is(Mutant::FormerPlaceKept);
+        Ok(own.into_iter().filter(is_given_up).collect())
     }
 
     /// Waits until no other host has a reservation that it may still use. Without this, hosts that join at the same
@@ -232,12 +251,16 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if !mutant::is(Mutant::IdReused) && (behind || standing.last.is_none_or(|last| last < raft_id)) {
             return WireAnswer::refused(format!("the reservation of id {raft_id} is void; reserve another one"));
         }
+        let former = match self.make_room(member) {
+            Ok(former) => former,
+            Err(why) => return WireAnswer::unavailable(why),
+        };
         let decided_on = standing.membership.log_id().as_ref().map(|id| id.index);
         let nodes = BTreeMap::from([(raft_id, member.clone())]);
         let change = if members.contains_key(&raft_id) {
             ChangeMembers::SetNodes(nodes)
         } else {
-            ChangeMembers::AddNodes(nodes)
+            ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(former), ChangeMembers::AddNodes(nodes)])
         };
         let changed = self.change_membership(change, decided_on).await;
         self.0

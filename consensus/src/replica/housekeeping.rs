@@ -35,6 +35,8 @@ pub(super) async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, 
         {
             return;
         }
+        let snapshot = replica.0.raft.data_metrics().borrow_watched().snapshot.map_or(0, |id| id.index);
+        replica.0.shared.oldest_sent.store(snapshot.saturating_sub(replica.0.settings.lag_max()), Ordering::Relaxed);
         let full = matches!(replica.0.log.disk_space(), Ok(DiskSpace::None));
         if full != replica.0.disk_full.swap(full, Ordering::Relaxed) {
             if full {

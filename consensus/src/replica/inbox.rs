@@ -14,6 +14,7 @@ use openraft::raft::{
 use crate::identity::RaftId;
 use crate::limits::{REQUESTS_MAX, SNAPSHOT_BYTES_MAX};
 use crate::machine::StateMachine;
+use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
 use crate::replica::network::encode_mismatch;
 use crate::replica::{Replica, Runtime, SnapshotTransfer, sender_check};
@@ -78,6 +79,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if let Err(why) = self.check_vote(envelope.from, &request) {
             self.0.shared.log_rejected_vote(sender, &why);
             return wire::encode_answer(&back, &WireAnswer::unavailable(why.to_string())).ok();
+        }
+        let acts_as_leader =
+            matches!(request, WireRequest::Append(_) | WireRequest::SnapshotOffer { .. } | WireRequest::Transfer(_));
+        if acts_as_leader && !self.accepts_leader(envelope.from, sender).await {
+            return wire::encode_answer(&back, &WireAnswer::unavailable("no known voter names this leader")).ok();
         }
         let answer = self.answer_request(envelope.from, request).await?;
         Some(wire::encode_answer(&back, &answer).unwrap_or_else(|error| {
@@ -241,6 +247,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         bytes: u64,
     ) -> Option<WireAnswer> {
         let mut place = self.0.incoming_snapshot.lock().await;
+        if self.has_snapshot(&vote, &meta) && !mutant::is(Mutant::SnapshotSentAgain) {
+            // The installation took longer than the leader has waited.
+            return Some(WireAnswer::SnapshotDone { vote });
+        }
         let incoming = match place.take() {
             Some(stopped) if stopped.incoming.matches_offer(&meta, bytes) => stopped.incoming,
             _ => self.log_disk_error(IncomingSnapshot::begin(
@@ -253,6 +263,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let offset = incoming.received();
         *place = Some(SnapshotTransfer { from, transfer, vote, meta, incoming });
         Some(WireAnswer::SnapshotNext { offset })
+    }
+
+    /// Whether this replica follows the leader with this vote, and has installed its snapshot or a later one.
+    fn has_snapshot(&self, vote: &Vote, meta: &SnapshotMeta) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.vote == *vote && metrics.snapshot >= meta.last_log_id
     }
 
     async fn handle_snapshot_piece(

@@ -19,6 +19,7 @@ use openraft::type_config::alias::SnapshotOf;
 
 use crate::identity::{PeerId, RaftId};
 use crate::limits::{APPEND_BYTES_MAX, MEMBERS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
 use crate::replica::rollback_detector::RollbackDetector;
 use crate::replica::sender_check::{self, VoteRejected};
@@ -50,6 +51,8 @@ pub(crate) struct ReplicaNetwork<T> {
     pub(crate) acknowledged: Mutex<RollbackDetector>,
     /// The number of the next snapshot transfer.
     pub(crate) transfers: AtomicU64,
+    /// A member that needs entries before this index gets a snapshot instead.
+    pub(crate) oldest_sent: AtomicU64,
     /// The current voters.
     pub(crate) voters: VoterLookup,
     /// Peers whose votes were rejected, so that each is logged once.
@@ -93,6 +96,8 @@ pub(crate) enum MemberRequestError {
     UnexpectedAnswer,
     #[error("the member lacks entries that it had acknowledged")]
     RolledBack,
+    #[error("the member is too far behind for entries")]
+    FarBehind,
     #[error(transparent)]
     VoteRejected(#[from] VoteRejected),
 }
@@ -108,6 +113,7 @@ impl<T: crate::transport::Transport> ReplicaNetwork<T> {
             accusers: Mutex::default(),
             acknowledged: Mutex::default(),
             transfers,
+            oldest_sent: AtomicU64::new(0),
             voters: VoterLookup::default(),
             rejected_voters: Mutex::default(),
         }
@@ -200,6 +206,14 @@ impl<G: Platform> MemberConnection<G> {
         self.shared.request((self.target, self.member.peer), lane, request, deadline).await
     }
 
+    /// Fails for a member that is far behind. openraft purges nothing while it sends old entries to any member, and only
+    /// a failure makes it change to a snapshot.
+    fn check_lag(&self, entries: &[LogEntry]) -> Result<(), MemberRequestError> {
+        let is_old =
+            entries.first().is_some_and(|first| first.log_id.index < self.shared.oldest_sent.load(Ordering::Relaxed));
+        if is_old && !mutant::is(Mutant::SlowMemberHoldsLog) { Err(MemberRequestError::FarBehind) } else { Ok(()) }
+    }
+
     /// Records that the member has all entries up to `matched`.
     fn record_progress(&self, term: u64, matched: Option<LogId>, commit: Option<LogId>) {
         let index = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index);
@@ -283,6 +297,7 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
         request: AppendEntriesRequest<RaftTypes<G>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftTypes<G>>, RaftRpcError<G>> {
+        self.check_lag(&request.entries).map_err(|error| rpc_error::<G>(&error))?;
         let mut entries = request.entries;
         // Heartbeats have a lane of their own, because the answer to entries may wait for a disk.
         let heartbeat = entries.is_empty();

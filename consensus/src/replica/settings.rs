@@ -6,6 +6,9 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::limits::{APPEND_ENTRIES_MAX, RAFT_MEMBERS_MAX};
 
+/// The log is purged in steps of at least this many entries.
+const PURGE_BATCH: u64 = 256;
+
 /// Timing and size settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftSettings {
@@ -47,6 +50,11 @@ impl RaftSettings {
         self.election_max.max(self.heartbeat)
     }
 
+    /// How far a member may be behind the newest snapshot and still get entries.
+    pub(crate) fn lag_max(&self) -> u64 {
+        self.entries_kept + self.snapshot_entries + PURGE_BATCH
+    }
+
     /// These settings as openraft's configuration.
     pub(crate) fn to_openraft(&self) -> Config {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -62,8 +70,7 @@ impl RaftSettings {
             allow_log_reversion: None,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.entries_kept,
-            replication_lag_threshold: self.entries_kept + self.snapshot_entries,
-            purge_batch_size: 256,
+            purge_batch_size: PURGE_BATCH,
             max_payload_entries: APPEND_ENTRIES_MAX,
             install_snapshot_timeout: 60_000,
             ..Config::default()

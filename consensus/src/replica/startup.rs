@@ -28,6 +28,8 @@ use crate::replica::applier::Applier;
 use crate::replica::network::{MemberConnections, ReplicaNetwork};
 use crate::replica::request_handler::RequestHandler;
 use crate::replica::settings::RaftSettings;
+use crate::replica::shares::MemberShares;
+use crate::replica::stored_state::{cut_conflicting_tail, find_newer_file};
 use crate::replica::{
     Replica, ReplicaInner, ReplicaStartError, Runtime, housekeeping, inbox, sender_check, startup_election,
 };
@@ -54,6 +56,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let snapshots = SnapshotStore::<G>::new(disk);
         let purged = openraft::storage::RaftLogStorage::get_log_state(&mut log).await?.last_purged_log_id;
         let applier = Applier::open(snapshots.clone(), machine, purged.as_ref())?;
+        cut_conflicting_tail(&mut log, applier.applied()).await?;
         let commands = applier.commands();
         let me = Envelope { cluster: identity.cluster, from: id, incarnation: identity.incarnation, to: NO_RAFT_ID };
         let shared = Arc::new(ReplicaNetwork::new(transport, me, settings.append_deadline()));
@@ -77,6 +80,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             incoming_snapshot: tokio::sync::Mutex::new(None),
             change_lock: tokio::sync::Mutex::new(()),
             current_reservation: Mutex::new(None),
+            shares: MemberShares::default(),
+            confirmed_leader: Mutex::new(None),
+            confirmation_lock: tokio::sync::Mutex::new(()),
             started: <Runtime<G> as AsyncRuntime>::Instant::now(),
             commands,
             stopping: AtomicBool::new(false),
@@ -156,6 +162,9 @@ pub enum StartupError {
     /// The replica cannot be started.
     #[error(transparent)]
     Start(#[from] ReplicaStartError),
+    /// A newer version has written a file. Nothing was changed.
+    #[error("{0}")]
+    TooNew(String),
     /// The identity on disk belongs to another group.
     #[error("this directory belongs to cluster {0}")]
     OtherCluster(ClusterId),
@@ -209,6 +218,9 @@ impl<G: Platform> ReplicaStartup<G> {
 
     /// Looks for an earlier identity and its log. If they are not usable, they are moved aside.
     async fn find_prior_state(&self) -> Result<PriorState<G>, StartupError> {
+        if let Some(why) = find_newer_file(&self.disk).map_err(ReplicaStartError::Disk)? {
+            return Err(StartupError::TooNew(why));
+        }
         let stored = load(&self.disk)?;
         let incarnation = match &stored {
             IdentityFile::Valid(identity) => identity.incarnation,
@@ -357,7 +369,7 @@ impl<G: Platform> ReplicaStartup<G> {
                     stop_log(log).await;
                     self.archive_state(false).await?;
                 }
-                Some(answer) => last = format!("{answer:?}"),
+                Some(answer) => last = answer_text(answer),
                 None => {}
             }
             if now::<G>() >= until {
@@ -383,7 +395,7 @@ impl<G: Platform> ReplicaStartup<G> {
             match self.ask_leader(identity, seeds, &enter, &mut last).await {
                 Some(WireAnswer::Admitted { .. }) => return Ok(true),
                 Some(WireAnswer::Refused { .. }) => return Ok(false),
-                Some(answer) => last = format!("{answer:?}"),
+                Some(answer) => last = answer_text(answer),
                 None => {}
             }
             if now::<G>() >= until {
@@ -450,6 +462,13 @@ pub async fn archive_old_state<G: Platform>(disk: &G::Disk, keep: bool) -> std::
         empty(&folder)?;
     }
     Ok(folder)
+}
+
+fn answer_text(answer: WireAnswer) -> String {
+    match answer {
+        WireAnswer::Refused { why } | WireAnswer::Unavailable { why } | WireAnswer::Unknown { why } => why,
+        other => format!("{other:?}"),
+    }
 }
 
 /// Stops a log that is no longer needed.

@@ -38,6 +38,8 @@ pub struct ReplicaStatus {
     pub applied: Option<u64>,
     /// The last index that its newest snapshot covers.
     pub snapshot: Option<u64>,
+    /// The last index that was purged from its log.
+    pub purged: Option<u64>,
     /// Whether a voter or a seed has answered that this host is no longer a member, or cannot be one because its disk
     /// was rolled back.
     pub removed: bool,
@@ -96,6 +98,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             last: metrics.last_log_index,
             applied: metrics.last_applied.as_ref().map(|id| id.index),
             snapshot: metrics.snapshot.as_ref().map(|id| id.index),
+            purged: metrics.purged.as_ref().map(|id| id.index),
             removed,
             fault,
         }

@@ -129,10 +129,6 @@ impl<D: Disk> SnapshotChunks<D> {
         if &header[..8] != MAGIC {
             return Err(damaged("it is not a snapshot"));
         }
-        let format = read_number(&header[8..12]);
-        if format != FORMAT {
-            return Err(damaged(&format!("format {format} is unknown to this program")));
-        }
         let length = read_number(&header[12..16]) as usize;
         if length > META_BYTES_MAX {
             return Err(damaged("the header is too long"));
@@ -141,6 +137,12 @@ impl<D: Disk> SnapshotChunks<D> {
         self.sum = envelope::continue_checksum(envelope::checksum(&header[..16]), &meta);
         if self.sum != read_number(&header[16..]) {
             return Err(damaged("the checksum of the header is wrong"));
+        }
+        // Read after the checksum, so that a flipped bit is not taken for a newer format.
+        let format = read_number(&header[8..12]);
+        if format != FORMAT {
+            let why = format!("format {format}, but this mgmt reads only {FORMAT}");
+            return Err(if format > FORMAT { io::Error::new(io::ErrorKind::Unsupported, why) } else { damaged(&why) });
         }
         wire::decode_meta(&meta).map_err(|error| damaged(&error.to_string()))
     }

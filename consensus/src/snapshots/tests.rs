@@ -180,3 +180,14 @@ fn a_wrong_snapshot_is_refused_and_leaves_nothing() {
         assert_eq!(too_large.kind(), io::ErrorKind::FileTooLarge);
     });
 }
+
+/// These bytes are on the disks of users. They must stay readable.
+#[test]
+fn format_1_has_its_golden_bytes() {
+    SimRuntime::with_seed(1).block_on(async {
+        let store = SnapshotStore::<SimulatedPlatform>::new(SimulatedDisk::new(1, 1 << 20));
+        let file = store.write(meta(5), Pieces(vec!["one".into(), "two".into()])).await.unwrap();
+        let hex = file.read_piece(0, 4096).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
+        expect_test::expect_file!["../../testdata/snapshot-v1.hex"].assert_eq(&(hex.concat() + "\n"));
+    });
+}

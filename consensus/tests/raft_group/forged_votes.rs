@@ -51,7 +51,7 @@ async fn impersonate(
     transport
 }
 
-fn envelope(identity: &PeerIdentity) -> Envelope {
+pub(super) fn envelope(identity: &PeerIdentity) -> Envelope {
     Envelope { cluster: identity.cluster, from: identity.raft.unwrap(), incarnation: identity.incarnation, to: 0 }
 }
 

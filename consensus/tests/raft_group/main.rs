@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 mod forged_votes;
+mod guards;
 
 use std::collections::BTreeMap;
 use std::future::Future;

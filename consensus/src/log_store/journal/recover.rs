@@ -66,6 +66,9 @@ pub enum LogOpenError {
     /// Data that was synced is missing or wrong. A voter must not continue with this log.
     #[error(transparent)]
     Damaged(#[from] JournalDamage),
+    /// A newer version has written the journal, which must stay as it is.
+    #[error("{0} has format {1}, but this mgmt reads only {FORMAT}")]
+    TooNew(String, u32),
     /// The journal belongs to another incarnation.
     #[error("the journal belongs to incarnation {0}")]
     OtherIncarnation(Incarnation),
@@ -205,7 +208,7 @@ fn read_headers(
     for (slot, header) in headers.iter().enumerate() {
         let header = header.unwrap_or(known);
         if header.format > FORMAT {
-            return Err(damage_at(slots, slot, 8, format!("format {} is newer than this program", header.format)));
+            return Err(LogOpenError::TooNew(slots.names()[slot].clone(), header.format));
         }
         if header.incarnation != mine {
             return Err(LogOpenError::OtherIncarnation(header.incarnation));

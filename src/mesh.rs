@@ -23,18 +23,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
-use mgmt_store::StoreHandle;
+use mgmt_consensus::identity;
+use mgmt_store::{StoreHandle, StoreMachine};
 
+use crate::common::failure::{Exit, Failure};
+
+use join::fresh_token::JoinOrder;
 use members::versions;
 use node::NodeEnd;
 use node::local_token::LocalTokenKeeper;
 use queries::server::PeerQueryServer;
-use settings::MESH_STOP_TIMEOUT;
+use settings::{JOIN_TIMEOUT, MESH_STOP_TIMEOUT};
 use startup::member_start::{StartedMember, start_member};
 use startup::start_decision::StartDecision;
-use state::{Inner, MembershipAttempt, Mesh, MeshState, RuntimeGuard};
+use state::{ConfirmedToken, Inner, MembershipAttempt, Mesh, MeshState, RuntimeGuard};
 use state_dir::MeshStateDir;
 
 pub use settings::MeshSettings;
@@ -46,6 +51,10 @@ const WORKER_THREADS: usize = 1;
 /// Pause between two attempts to start a member: doubles from the first value to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Pause before a host that the mesh has rejected asks again.
+const REJECTED_PAUSE: Duration = Duration::from_secs(30);
+/// How long a member waits for the trial of a new token before it resumes.
+const TRIAL_WAIT: Duration = Duration::from_secs(2);
 
 impl Mesh {
     /// Starts the mesh on its own threads. [`Mesh::state`] reports later failures. `decision` says how this host takes
@@ -60,6 +69,7 @@ impl Mesh {
             .enable_all()
             .build()?;
         let store = Arc::<StoreHandle>::default();
+        let (confirmed_tokens, tokens) = mpsc::channel(1);
         let mesh = Self(Arc::new(Inner {
             query_server: Arc::new(PeerQueryServer::new(store.clone())),
             settings,
@@ -67,12 +77,16 @@ impl Mesh {
             node: Mutex::new(None),
             store,
             stop: watch::Sender::new(false),
+            confirmed_tokens,
             runtime: runtime.handle().clone(),
             admitted: AtomicBool::new(false),
             pending_work: Arc::default(),
             task: Mutex::new(None),
         }));
-        let task = runtime.spawn(mesh.clone().run(decision));
+        let resumes = matches!(decision, Some(StartDecision::Resume { .. }));
+        let order = JoinOrder::from_flags(mesh.settings()).filter(|_| resumes);
+        let trial = order.map(|order| runtime.spawn(mesh.clone().use_token_of_flags(order)));
+        let task = runtime.spawn(mesh.clone().run(decision, tokens, trial));
         *mesh.0.task.lock().unwrap_or_else(PoisonError::into_inner) = Some((task, RuntimeGuard(Some(runtime))));
         Ok(mesh)
     }
@@ -93,33 +107,71 @@ impl Mesh {
 
     /// Runs one node after the other until the mesh stops. Only the first attempt uses the given decision. Each retry
     /// decides again, because the last attempt or another host may have changed the facts.
-    async fn run(self, mut decision: Option<StartDecision>) {
+    async fn run(
+        self,
+        mut decision: Option<StartDecision>,
+        mut tokens: mpsc::Receiver<ConfirmedToken>,
+        mut trial: Option<JoinHandle<()>>,
+    ) {
         let mut stop = self.0.stop.subscribe();
-        let mut pause = PAUSE_MIN;
+        let (mut pause, mut delay) = (PAUSE_MIN, Some(Duration::ZERO));
+        // The order of `mgmt join` counts more than the flags.
+        let mut order: Option<JoinOrder> = None;
         loop {
-            let attempt = tokio::select! {
+            if let Some(JoinOrder { seeds, token }) =
+                order.clone().filter(|_| !self.0.settings.state.join(identity::FILE).exists())
+            {
+                decision = Some(StartDecision::JoinSeeds { seeds, token });
+            }
+            let next_node = async {
+                match (trial.take(), delay) {
+                    // Without an answer, the trial continues beside the node.
+                    (Some(trial), _) => drop(tokio::time::timeout(TRIAL_WAIT, trial).await),
+                    (None, Some(Duration::ZERO)) => {}
+                    (None, Some(delay)) => tokio::time::sleep(delay).await,
+                    (None, None) => std::future::pending().await,
+                }
+                self.run_node(decision.take(), &mut pause).await
+            };
+            let (attempt, token) = tokio::select! {
                 biased;
-                () = self.stop_requested(&mut stop) => MembershipAttempt::StopRequested,
-                attempt = self.run_node(decision.take(), &mut pause) => attempt,
+                () = self.stop_requested(&mut stop) => (MembershipAttempt::StopRequested, None),
+                Some(token) = tokens.recv() => (MembershipAttempt::Restart("using a new token".to_owned()), Some(token)),
+                attempt = next_node => (attempt, None),
             };
             self.clean_up(&attempt).await;
-            let (state, is_final) = match attempt {
+            let state;
+            (state, delay) = match attempt {
                 MembershipAttempt::StopRequested => return,
-                MembershipAttempt::Retry(why) => (MeshState::Joining(why), false),
-                MembershipAttempt::Left => (MeshState::Left, true),
-                MembershipAttempt::Failed(why) => (MeshState::Stopped(why), true),
-                MembershipAttempt::Outdated(why) => (MeshState::Outdated(why), true),
+                MembershipAttempt::Retry(why) => (MeshState::Joining(why), Some(pause)),
+                MembershipAttempt::Restart(why) => (MeshState::Joining(why), Some(PAUSE_MIN)),
+                MembershipAttempt::Rejected(why) => (MeshState::Stopped(why), Some(REJECTED_PAUSE)),
+                MembershipAttempt::Left => (MeshState::Left, None),
+                MembershipAttempt::Failed(why) => (MeshState::Stopped(why), None),
+                MembershipAttempt::Outdated(why) => (MeshState::Outdated(why), None),
             };
+            pause = (pause * 2).min(PAUSE_MAX);
             self.set_state(state);
-            if is_final {
-                drop(stop.wait_for(|stop| *stop).await);
+            if let Some(ConfirmedToken { order: confirmed, effect, reply }) = token {
+                // The registry of the former mesh must not judge the members of the next one.
+                drop(StoreMachine::restart(self.0.store.clone(), self.0.settings.versions));
+                drop(reply.send(confirmed.carry_out(&effect, &self.0.settings.state)));
+                order = Some(confirmed);
+            }
+        }
+    }
+
+    /// Uses the new token in the flags of a host that is a member already.
+    async fn use_token_of_flags(self, order: JoinOrder) {
+        let mut is_logged = false;
+        while let Err(failure) = self.use_token(order.clone(), JOIN_TIMEOUT).await {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!("mesh: keeping the present membership, and not using the token: {}", failure.message);
+            }
+            if failure.exit != Exit::TryAgain {
                 return;
             }
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
-            }
+            tokio::time::sleep(PAUSE_MAX).await;
         }
     }
 
@@ -158,15 +210,21 @@ impl Mesh {
                 self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Retry(why))
             }
             NodeEnd::Removed => {
-                MembershipAttempt::Retry("this host was removed from the mesh; it tries to join again".to_owned())
+                MembershipAttempt::Retry("this host was removed from the Raft group; it tries to join again".to_owned())
             }
+            NodeEnd::AddressGone => MembershipAttempt::Restart(format!(
+                "this machine has lost the address {}",
+                node.setup.endpoint.local_address().ip()
+            )),
             NodeEnd::Left => MembershipAttempt::Left,
         }
     }
 
-    /// Returns how the attempt ends if the mesh uses a feature level that this program does not support.
+    /// Returns how the attempt ends if the mesh uses a feature level or data that this program does not support.
     fn unsupported_level_attempt(&self) -> Option<MembershipAttempt> {
-        let level = self.0.store.unsupported_level()?;
+        let Some(level) = self.0.store.unsupported_level() else {
+            return Some(MembershipAttempt::Outdated(Failure::too_new(self.0.store.unknown_data()?).message));
+        };
         // The next start with this program then stops before it changes anything.
         if let Ok(mesh_dir) = MeshStateDir::open(&self.0.settings.state) {
             versions::save_level(&mesh_dir, level);

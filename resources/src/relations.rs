@@ -199,6 +199,8 @@ pub struct GraphPaths {
     pub users: BTreeSet<String>,
     /// The symbolic links that resources create, with their targets.
     pub links: BTreeMap<PathBuf, PathBuf>,
+    /// Directories whose purge waits until the exports of other hosts are known.
+    pub waiting_purges: BTreeSet<PathBuf>,
 }
 
 impl GraphPaths {

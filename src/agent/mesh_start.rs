@@ -9,6 +9,7 @@ use crate::exchange::Exchange;
 use crate::exchange::cache_file::ExportCacheFile;
 use crate::mesh::MeshSettings;
 use crate::mesh::control::handle::MeshHandle;
+use crate::mesh::join::fresh_token::JoinOrder;
 use crate::mesh::settings::GraphMeshUse;
 use crate::mesh::startup::start_decision::StartDecision;
 use crate::mesh::state::Mesh;
@@ -42,6 +43,24 @@ impl Agent {
             StartDecision::Refuse(failure) => Err(failure),
             decision => self.start_mesh(settings, decision, mesh_handle),
         }
+    }
+
+    /// Starts the mesh of a run that has none, for `mgmt join`.
+    pub(super) fn join_mesh(&mut self, order: JoinOrder) -> Result<(), Failure> {
+        let mut settings =
+            self.settings.mesh.clone().ok_or_else(|| Failure::new(Exit::TryAgain, "the agent is joining already"))?;
+        if settings.flags.no_network {
+            return Err(Failure::new(Exit::Usage, "the agent runs with --no-network: restart it without that option"));
+        }
+        let JoinOrder { seeds, token } = order;
+        (settings.flags.seeds, settings.flags.token) = (seeds.clone(), Some(Ok(token.to_string())));
+        self.start_mesh(
+            settings,
+            StartDecision::JoinSeeds { seeds, token },
+            MeshHandle::from_host_extensions(&self.host),
+        )?;
+        self.exchange.update_requests(&self.settings, &self.host);
+        Ok(())
     }
 
     fn start_mesh(

@@ -31,9 +31,10 @@ pub struct EventRecord {
     pub host: Option<String>,
     /// The time: RFC 3339 in UTC with milliseconds.
     pub time: String,
-    /// The resource, as `kind[name]`.
+    /// The resource, as `kind[name]`; for an event of the mesh, `host[name]`.
     pub resource: String,
     /// The type: `changed`, `refreshed`, `would-change`, `failed`, `retrying`, `recovered`, `contested`, `settled`.
+    /// Of the mesh: `down`, `up`, `joined`, `removed`, `leader`, `clock`.
     pub event: String,
     /// Why the resource was checked.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -53,19 +54,24 @@ pub struct EventRecord {
 }
 
 impl EventRecord {
-    /// Creates an event from a report of the engine.
-    pub fn from_report(report: &Report, time: SystemTime) -> Self {
-        let mut event = Self {
+    /// Creates an event without details.
+    pub fn new(resource: String, event: &str, time: SystemTime) -> Self {
+        Self {
             host: None,
             time: rfc3339(time),
-            resource: report.id.to_string(),
-            event: String::new(),
+            resource,
+            event: event.to_owned(),
             cause: None,
             drift: None,
             text: None,
             since_event_ms: None,
             took_ms: None,
-        };
+        }
+    }
+
+    /// Creates an event from a report of the engine.
+    pub fn from_report(report: &Report, time: SystemTime) -> Self {
+        let mut event = Self::new(report.id.to_string(), "", time);
         let name = match &report.kind {
             ReportKind::Changed { cause, drift, summary, since_event, took } => {
                 event.cause = Some(cause.to_string());
@@ -127,7 +133,8 @@ impl fmt::Display for EventRecord {
                 "contested: repaired more than 20 times within 10 s; something else keeps changing it, so repairs back off",
             ),
             "settled" => f.write_str("no longer contested: unchanged for a minute"),
-            other => f.write_str(other),
+            other if text.is_empty() => f.write_str(other),
+            other => write!(f, "{other}: {text}"),
         }
     }
 }

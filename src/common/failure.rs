@@ -156,6 +156,14 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// The failure for data that a newer version has written.
+    pub fn too_new(what: impl std::fmt::Display) -> Self {
+        Self::new(
+            Exit::Outdated,
+            format!("{what}: a newer mgmt has written it. Upgrade mgmt on this host; its data is unchanged"),
+        )
+    }
+
     /// Creates a failure.
     pub fn new(exit: Exit, message: impl Display) -> Self {
         Self { exit, message: message.to_string() }

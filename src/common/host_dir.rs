@@ -12,14 +12,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::common::failure::{Exit, Failure};
-
-/// Longest host name, in bytes.
-const HOSTNAME_BYTES_MAX: usize = 253;
+use crate::common::host_name;
 
 /// The host name of an agent, and the directory for its state.
 #[derive(Debug, Clone, Default, ArgGroup)]
 pub struct HostDirArgs {
-    /// Host name of the agent on this machine [default: the name of the machine]
+    /// Host name of the agent on this machine [default: the name of the machine at the first start]
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
     /// State directory of the agent, which uses DIR/NAME [default: $MGMT_PREFIX, $STATE_DIRECTORY, /var/lib/mgmt for root, otherwise
@@ -43,16 +41,24 @@ impl HostDir {
     /// # Errors
     /// The name is invalid, or there is no default directory.
     pub fn from_args(args: &HostDirArgs) -> Result<Self, Failure> {
-        let hostname = resolve_hostname(args.hostname.as_deref())?;
         let prefix = match &args.prefix {
             Some(prefix) => prefix.clone(),
-            None => directory_variable("MGMT_PREFIX").or_else(default_prefix).ok_or_else(|| {
+            None => implicit_prefix().ok_or_else(|| {
                 Failure::new(Exit::CannotCreate, "no directory for state: use --prefix, or set HOME or XDG_STATE_HOME")
             })?,
         };
         let prefix = std::path::absolute(&prefix)
             .map_err(|e| Failure::new(Exit::CannotCreate, format!("cannot find {}: {e}", prefix.display())))?;
-        Ok(Self { hostname, prefix })
+        Ok(Self { hostname: host_name::resolve(args.hostname.as_deref(), Some(&prefix))?, prefix })
+    }
+
+    /// Makes this the name of the machine for later commands, unless it comes from `--hostname`.
+    pub fn remember_name(&self, args: &HostDirArgs) {
+        if args.hostname.is_none()
+            && let Err(error) = host_name::remember(&self.prefix, &self.hostname)
+        {
+            tracing::warn!("cannot save the host name in {}: {error}", self.prefix.display());
+        }
     }
 
     /// The state directory of this host name.
@@ -61,25 +67,16 @@ impl HostDir {
     }
 }
 
-/// Validates the given host name, or the machine's.
+/// The given host name, or that of this machine, for commands without `--prefix`.
 ///
 /// # Errors
-/// The name does not match `[a-z0-9][a-z0-9.-]{0,252}`, ignoring case.
+/// The name is invalid.
 pub fn resolve_hostname(hostname: Option<&str>) -> Result<String, Failure> {
-    let name = match hostname {
-        Some(name) => name.to_ascii_lowercase(),
-        None => rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase(),
-    };
-    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'.' || b == b'-';
-    let is_valid = name.len() <= HOSTNAME_BYTES_MAX
-        && name.bytes().all(is_allowed)
-        && name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric());
-    if is_valid {
-        return Ok(name);
-    }
-    let hint = if hostname.is_some() { "" } else { "; set one with --hostname" };
-    let message = format!("'{name}' is not a valid host name: use only letters, digits, '.' and '-'{hint}");
-    Err(Failure::new(Exit::Usage, message))
+    host_name::resolve(hostname, implicit_prefix().as_deref())
+}
+
+fn implicit_prefix() -> Option<PathBuf> {
+    directory_variable("MGMT_PREFIX").or_else(default_prefix)
 }
 
 /// The directory in an environment variable, if that is set.

@@ -14,6 +14,20 @@ pub fn rfc3339(time: SystemTime) -> String {
     jiff::Timestamp::try_from(time).map_or_else(|_| "?".to_owned(), |timestamp| format!("{timestamp:.3}"))
 }
 
+/// Formats milliseconds since 1970 like [`rfc3339`].
+pub fn rfc3339_of_ms(unix_ms: u64) -> String {
+    rfc3339(UNIX_EPOCH + Duration::from_millis(unix_ms))
+}
+
+/// A length of time in the largest unit that suits it.
+pub fn rough_duration(ms: u64) -> String {
+    match ms.saturating_add(500) / 1000 {
+        seconds @ ..7200 => format!("{seconds} s"),
+        seconds @ ..172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// Milliseconds since 1970.
 #[must_use]
 pub fn unix_ms() -> u64 {

@@ -21,6 +21,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_resources::system::files::{Durability, replace_file};
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
+use crate::common::failure::Failure;
 use crate::common::hex::hex;
 use crate::common::time::unix_ms;
 use crate::graph::assemble::KnownExports;
@@ -42,6 +43,8 @@ struct CacheHeader {
     at_ms: u64,
     #[serde(rename = "asked")]
     kinds: Vec<CachedKind>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
 }
 
 /// A kind whose exports the cache contains.
@@ -96,9 +99,13 @@ impl CachedExports {
         let (mut checksum, mut line) = (Sha256::new(), String::new());
         file.read_line(&mut line)?;
         checksum.update(&line);
+        let version = serde_json::from_str::<serde_json::Value>(&line)?["v"].as_u64();
+        if let Some(version) = version.filter(|version| *version > CACHE_FORMAT_VERSION.into()) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, format!("it has the unknown format {version}")));
+        }
         let header: CacheHeader = serde_json::from_str(&line)?;
         if header.v != CACHE_FORMAT_VERSION {
-            return Err(damaged("it was written by another version of mgmt"));
+            return Err(damaged("its header is damaged"));
         }
         let (mut entries, mut earlier_entries) = (Vec::new(), BTreeMap::new());
         loop {
@@ -131,6 +138,7 @@ impl CachedExports {
                 mesh: ClusterId::from_hex(&header.cluster),
                 view: ExportView::from_entries(Revision(header.revision), kinds, entries),
                 earlier: Arc::new(earlier_entries),
+                unconfirmed: header.unconfirmed,
             },
             written_at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(header.at_ms)),
         })
@@ -149,10 +157,15 @@ impl ExportCacheFile {
     }
 
     /// Loads the cache. If the file cannot be read, a warning is logged and the cache is empty.
-    #[must_use]
-    pub fn load(&self) -> CachedExports {
+    ///
+    /// # Errors
+    /// A newer version has written it.
+    pub fn load(&self) -> Result<CachedExports, Failure> {
         let mut cached = match self.read() {
             Ok(cached) => cached,
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                return Err(Failure::too_new(format_args!("{}: {error}", self.path.display())));
+            }
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
                     tracing::warn!(
@@ -160,7 +173,7 @@ impl ExportCacheFile {
                         self.path.display()
                     );
                 }
-                return CachedExports::default();
+                return Ok(CachedExports::default());
             }
         };
         if self.marker_path().exists() && !mutant::is(Mutant::StaleMemoryTrusted) {
@@ -169,7 +182,7 @@ impl ExportCacheFile {
             let entries = view.entries().map(|(key, value)| (key.clone(), value.clone()));
             cached.known.view = ExportView::from_entries(view.revision(), BTreeSet::new(), entries);
         }
-        cached
+        Ok(cached)
     }
 
     fn read(&self) -> io::Result<CachedExports> {
@@ -226,6 +239,7 @@ impl ExportCacheFile {
             cluster: known.mesh.map(|mesh| mesh.to_string()).unwrap_or_default(),
             revision: known.view.revision().0,
             at_ms: unix_ms(),
+            unconfirmed: known.unconfirmed,
             kinds: known.view.kinds().iter().map(|kind| CachedKind { kind: kind.clone() }).collect(),
         };
         write_line(serde_json::to_vec(&header)?)?;
@@ -253,6 +267,7 @@ mod tests {
     fn known() -> KnownExports {
         let entries = [entry("x/a/file/one", b"{}"), entry("x/b/file/two \u{fc}", b"\xff\x00")];
         KnownExports {
+            unconfirmed: false,
             mesh: Some(MESH),
             view: ExportView::from_entries(Revision(7), BTreeSet::from(["file".to_owned()]), entries),
             earlier: Arc::new(BTreeMap::from([entry("x/c/file/three", b"{}")])),
@@ -264,9 +279,9 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
-        assert!(cache.load().written_at.is_none());
+        assert!(cache.load().unwrap().written_at.is_none());
         cache.persist(1, &known()).unwrap();
-        let loaded = cache.load();
+        let loaded = cache.load().unwrap();
         assert!(loaded.written_at.is_some());
         assert_eq!((&loaded.known, loaded.known.view.revision()), (&known(), Revision(7)));
         assert_eq!(std::fs::metadata(&cache.path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -304,9 +319,9 @@ mod tests {
         let cache = ExportCacheFile::in_directory(directory.path());
         cache.persist(2, &known()).unwrap();
         cache.clone().persist(1, &KnownExports::default()).unwrap();
-        assert_eq!(cache.load().known, known());
+        assert_eq!(cache.load().unwrap().known, known());
         cache.persist(3, &KnownExports::default()).unwrap();
-        assert_eq!(cache.load().known, KnownExports::default());
+        assert_eq!(cache.load().unwrap().known, KnownExports::default());
     }
 
     #[test]
@@ -314,7 +329,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
         let is_complete = || {
-            let loaded = ExportCacheFile::in_directory(directory.path()).load().known;
+            let loaded = ExportCacheFile::in_directory(directory.path()).load().unwrap().known;
             assert!(loaded.exports().eq(known().exports()), "all written exports are loaded");
             loaded.covers("file")
         };

@@ -109,7 +109,10 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 self.state.requests_changed(requests.version).await;
                 continue;
             }
+            let before = self.state.status().exports.known;
             let mut known = KnownExports {
+                // Read before the view, which then has the exports that confirm it.
+                unconfirmed: (before.mesh != Some(self.mesh) || before.unconfirmed) && !self.knows_other_exports(),
                 mesh: Some(self.mesh),
                 earlier: self.exports_before_this_mesh(),
                 view: ExportView::read(&self.store, requests.kinds),
@@ -122,6 +125,9 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                     () = self.state.requests_changed(requests.version) => break,
                     view = known.view.next(&self.store) => view,
                 };
+                if known.unconfirmed && self.knows_other_exports() {
+                    break;
+                }
                 if view != known.view {
                     // Another host may have published its exports in this mesh for the first time.
                     known.earlier = self.exports_before_this_mesh();
@@ -129,6 +135,10 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 known.view = view;
             }
         }
+    }
+
+    fn knows_other_exports(&self) -> bool {
+        self.store.read(|keyspace| keyspace.knows_other_exports(&self.host))
     }
 
     /// Waits for a linearizable read, after which this host's replica is not older than any state that it has used.

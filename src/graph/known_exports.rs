@@ -16,13 +16,15 @@ pub struct KnownExports {
     pub view: ExportView,
     /// Exports from earlier meshes, of hosts that have not published anything in this one.
     pub earlier: Arc<BTreeMap<Key, ValueBytes>>,
+    /// No other host has exported anything in this mesh yet. It may be one that a host has founded after losing its state.
+    pub unconfirmed: bool,
 }
 
 impl KnownExports {
     /// Whether all exports of this kind are known.
     #[must_use]
     pub fn covers(&self, kind: &str) -> bool {
-        self.view.kinds().contains(kind)
+        !self.unconfirmed && self.view.kinds().contains(kind)
     }
 
     /// All exports. Those of one host are in the order of their kinds and names.

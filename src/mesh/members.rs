@@ -3,4 +3,5 @@
 pub mod address_book;
 pub mod member_health;
 pub mod own_host;
+pub mod removed_peers;
 pub mod versions;

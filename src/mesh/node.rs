@@ -27,20 +27,19 @@ use mgmt_consensus::replica::autopilot::run_autopilot;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
 use mgmt_consensus::{PeerId, RaftMember, RaftSettings};
 use mgmt_store::leader::LeaderService;
-use mgmt_store::{HostName, PeerRole, StoreHandle, StoreMachine, StoreWatches};
+use mgmt_store::{PeerRole, StoreHandle, StoreMachine, StoreWatches};
 
 use crate::common::hex::hex;
-use crate::mesh::bootstrap::{self, BootstrapConfig};
-use crate::mesh::credentials::ca_keys::{self, CaKeyManager, CaKeyReceiver, CaKeySender};
+use crate::mesh::bootstrap::BootstrapConfig;
+use crate::mesh::credentials::ca_keys::{self, CaKeySender};
 use crate::mesh::credentials::keyring::Keyring;
 use crate::mesh::credentials::member_credentials::CredentialsError;
-use crate::mesh::join::renewal::{self, RenewalContext};
-use crate::mesh::join::server::JoinServer;
+use crate::mesh::discovery::seeds::Seed;
+use crate::mesh::join::member_search::{MemberSearch, SEARCH_PAUSE};
 use crate::mesh::members::address_book::{self, AddressBook, PeerAddresses};
 use crate::mesh::members::member_health::{LeaderTransferRequest, MemberHealthTable};
 use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::members::versions;
-use crate::mesh::messages::bootstrap::BootstrapHost;
+use crate::mesh::members::removed_peers::RemovedPeers;
 use crate::mesh::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
 use crate::mesh::queries::server::PeerQueryServer;
@@ -51,7 +50,10 @@ use requests::MemberRequestRouter;
 
 pub use leaving::LeaveError;
 
+mod digests;
 mod leaving;
+mod mesh_events;
+mod tasks;
 
 /// Time limit for one publish before the caller retries.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,6 +77,8 @@ pub struct NodeSetup {
     pub mesh_dir: MeshStateDir,
     /// The QUIC socket.
     pub endpoint: Endpoint,
+    /// Where to look for other members if none is at its known address.
+    pub seeds: Vec<Seed>,
     /// The bootstrap configuration, if this host was given one.
     pub bootstrap_config: Option<BootstrapConfig>,
     /// The run ends by itself: this host never becomes a master, and its member id is released at the end.
@@ -83,6 +87,13 @@ pub struct NodeSetup {
     pub store: Arc<StoreHandle>,
     /// The server for queries from other members.
     pub query_server: Arc<PeerQueryServer>,
+}
+
+impl NodeSetup {
+    fn member_search(&self, own_peer: PeerId, keyring: &Arc<Keyring>, address_book: &Arc<AddressBook>) -> MemberSearch {
+        let (seeds, endpoint) = (self.seeds.clone(), self.endpoint.clone());
+        MemberSearch { own_peer, seeds, endpoint, keyring: keyring.clone(), address_book: address_book.clone() }
+    }
 }
 
 /// Why the member did not start.
@@ -94,6 +105,9 @@ pub enum NodeError {
     /// The member credentials cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    /// The mesh no longer accepts this host.
+    #[error("{0}")]
+    Rejected(String),
     /// The Raft replica did not start.
     #[error(transparent)]
     Startup(Box<StartupError>),
@@ -131,6 +145,8 @@ pub struct Node {
     pub quic: QuicTransport,
     /// Since when the leader reports that it has no quorum, in clock milliseconds; `u64::MAX` if it has one.
     no_quorum_since_ms: AtomicU64,
+    /// Why the mesh no longer accepts this host, according to another member.
+    rejection: Mutex<Option<String>>,
     draining: AtomicBool,
     left: AtomicBool,
     joined_by_this_run: AtomicBool,
@@ -145,6 +161,8 @@ pub enum NodeEnd {
     Failed(String),
     /// Another member has removed this host.
     Removed,
+    /// This machine no longer has the address that the node listens at.
+    AddressGone,
     /// This host has left for good.
     Left,
 }
@@ -168,7 +186,8 @@ impl Node {
         let own_role = (host.peer, role);
         let member_health =
             Arc::new(MemberHealthTable::new(setup.store.clone(), own_role, MastersPolicy::LAN, transfers));
-        let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, member_health.clone()));
+        let removed = RemovedPeers::load(&setup.mesh_dir);
+        let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, removed, member_health.clone()));
         let roles = member_health.clone();
         let role_of = Box::new(move |member: &RaftMember| roles.role(member.peer));
         let leader_service = Arc::new(LeaderService::new(role_of, setup.store.clone()));
@@ -184,15 +203,8 @@ impl Node {
             credentials.transport_credentials(),
             address_book.clone(),
         )?;
-        let startup = ReplicaStartup::<NativePlatform> {
-            settings: RaftSettings::LAN,
-            log_options: LogStoreOptions::new(Arc::new(SledIndexOpener::new(setup.state_dir.join("index")))),
-            disk: FsDisk::open(&setup.state_dir)?,
-            transport: quic.clone(),
-            host: host.name.to_string(),
-            request_handler: router.clone(),
-        };
-        let replica = startup.start(mode, || StoreMachine::restart(setup.store.clone(), host.versions)).await?;
+        let search = setup.member_search(host.peer, &keyring, &address_book);
+        let replica = start_replica(&host, &setup, (quic.clone(), router.clone()), mode, &search).await?;
         let (client, watches) = open_store_client(&host, &setup, &replica);
         let node = Arc::new(Self {
             host,
@@ -206,6 +218,7 @@ impl Node {
             quic,
             keyring,
             no_quorum_since_ms: AtomicU64::new(u64::MAX),
+            rejection: Mutex::new(None),
             draining: AtomicBool::new(false),
             left: AtomicBool::new(false),
             joined_by_this_run: AtomicBool::new(false),
@@ -220,65 +233,9 @@ impl Node {
         node.spawn_registry_tasks();
         node.spawn_preauth_tasks();
         node.spawn(run_health_reports(node.clone()));
+        node.spawn(run_member_search(node.clone(), search));
+        node.spawn(node.clone().report_mesh_events());
         Ok(node)
-    }
-
-    /// Starts the tasks that distribute the CA key and renew the certificate of this host.
-    fn spawn_credential_tasks(&self, ca_key_tasks: CaKeyReceiver) {
-        let ca_keys =
-            CaKeyManager::new(self.replica.clone(), self.client.clone(), self.store.clone(), self.keyring.clone());
-        let renewal = RenewalContext {
-            replica: self.replica.clone(),
-            ca_keys: ca_keys.clone(),
-            keyring: self.keyring.clone(),
-            address_book: self.address_book.clone(),
-            quic: self.quic.clone(),
-            endpoint: self.setup.endpoint.clone(),
-        };
-        self.spawn(async move { renewal::run_renewal(&renewal).await });
-        self.spawn(ca_keys.clone().run_rotation_cleanup(self.member_health.clone()));
-        self.spawn(ca_keys.clone().run_key_check());
-        self.spawn(ca_keys.process_tasks(ca_key_tasks));
-    }
-
-    /// Starts the tasks that follow the registry, and that keep the entry of this host current.
-    fn spawn_registry_tasks(&self) {
-        let NodeSetup { mesh_dir, endpoint, .. } = self.setup.clone();
-        let own_entry = (endpoint.local_address(), self.keyring.credentials().certificate.key_hash());
-        let (address_book, store, quic) = (self.address_book.clone(), self.store.clone(), self.quic.clone());
-        self.spawn(versions::run_level_saver(store.clone(), mesh_dir.clone()));
-        self.spawn(address_book::run_registry_follower(address_book.clone(), store.clone(), mesh_dir, move || {
-            quic.recheck();
-        }));
-        self.spawn(address_book::run_entry_publisher(
-            self.host.clone(),
-            own_entry,
-            address_book,
-            store,
-            self.client.clone(),
-        ));
-    }
-
-    /// Starts the tasks for hosts that are not members yet: they may join, or bootstrap a mesh.
-    fn spawn_preauth_tasks(&self) {
-        let NodeSetup { mesh_dir, endpoint, bootstrap_config, .. } = self.setup.clone();
-        let (host, listen) = (self.host.clone(), endpoint.local_address());
-        let cluster = host.cluster;
-        let join_server = JoinServer::new(host, self.client.clone(), self.store.clone(), self.keyring.clone());
-        let responder = bootstrap_config
-            .map(|config| Arc::new(preauth_server::BootstrapResponder { config, cluster, mesh_dir, listen }));
-        self.spawn(preauth_server::serve_preauth(
-            endpoint.take_preauth_requests(),
-            self.replica.clone(),
-            Arc::new(join_server),
-            responder.clone(),
-        ));
-        if let Some(responder) = responder {
-            let own_host = BootstrapHost::new(self.host.peer, self.host.name.as_str());
-            let config = responder.config.clone();
-            let invitation = move || responder.invitation();
-            self.spawn(bootstrap::announce_to_seeds(endpoint, config, own_host, listen, invitation));
-        }
     }
 
     /// Runs a task until this node stops.
@@ -288,6 +245,25 @@ impl Node {
 
     /// Waits until the node ends without being stopped. Cancel safe.
     pub async fn wait_for_end(&self) -> NodeEnd {
+        tokio::select! {
+            biased;
+            end = self.watch_replica() => end,
+            why = digests::wait_for_difference(&self.replica, &self.store) => NodeEnd::Failed(why),
+        }
+    }
+
+    /// Why the mesh no longer accepts this host, according to another member.
+    #[must_use]
+    pub fn rejection(&self) -> Option<String> {
+        self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
+    fn is_cut_off(&self) -> bool {
+        self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_PAUSE / 2
+    }
+
+    async fn watch_replica(&self) -> NodeEnd {
         loop {
             if self.has_left() {
                 return NodeEnd::Left;
@@ -297,6 +273,9 @@ impl Node {
             }
             if self.replica.status().removed {
                 return NodeEnd::Removed;
+            }
+            if address_book::is_address_gone(self.setup.endpoint.local_address()) {
+                return NodeEnd::AddressGone;
             }
             if self.replica.time_without_leader() > LEADER_SILENCE_MAX {
                 self.replica.check_membership(&self.possible_leaders()).await;
@@ -358,8 +337,7 @@ impl Node {
     /// Whether the local registry contains this member. A host that has left may stay in the Raft group for a while; it
     /// no longer counts.
     pub fn is_registered(&self, member: &RaftMember) -> bool {
-        let peer = HostName::parse(&member.host).ok().and_then(|host| self.store.read(|keyspace| keyspace.peer(&host)));
-        peer.is_some_and(|peer| peer.peer == member.peer)
+        self.member_health.registered(member).is_some()
     }
 
     /// The state of all members as the leader sees it; `None` if no leader answers.
@@ -380,6 +358,7 @@ impl Node {
             draining: self.draining.load(Ordering::Relaxed),
             gone: releases_id,
             signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),
+            unix_ms: Some(crate::common::time::unix_ms()),
             ..HealthReport::default()
         };
         match self.request_leader(LeaderRequest::Health(health)).await {
@@ -440,6 +419,51 @@ impl Node {
             .filter(is_alive)
             .max_by_key(|id| observation.progress.get(*id).and_then(|progress| progress.matched))
             .copied()
+    }
+}
+
+/// Starts the replica. One that needs a new member id may have to find the other members first.
+async fn start_replica(
+    host: &OwnHost,
+    setup: &NodeSetup,
+    (transport, request_handler): (QuicTransport, Arc<MemberRequestRouter>),
+    mode: NewMemberMode,
+    search: &MemberSearch,
+) -> Result<StoreReplica, NodeError> {
+    let startup = ReplicaStartup::<NativePlatform> {
+        settings: RaftSettings::LAN,
+        log_options: LogStoreOptions::new(Arc::new(SledIndexOpener::new(setup.state_dir.join("index")))),
+        disk: FsDisk::open(&setup.state_dir)?,
+        transport,
+        host: host.name.to_string(),
+        request_handler,
+    };
+    let has_id = AtomicBool::new(false);
+    let mut start = std::pin::pin!(startup.start(mode, || {
+        has_id.store(true, Ordering::Relaxed);
+        StoreMachine::restart(setup.store.clone(), host.versions)
+    }));
+    tokio::select! {
+        biased;
+        replica = &mut start => Ok(replica?),
+        why = search.until_rejected() => match has_id.load(Ordering::Relaxed) {
+            true => Ok(start.await?),
+            false => Err(NodeError::Rejected(why)),
+        },
+    }
+}
+
+/// Looks for the other members whenever this host is cut off from them, until dropped.
+async fn run_member_search(node: Arc<Node>, search: MemberSearch) {
+    loop {
+        tokio::time::sleep(SEARCH_PAUSE).await;
+        let known = node.rejection();
+        let rejection = match &known {
+            _ if !node.is_cut_off() => None,
+            Some(_) => continue,
+            None => search.search().await.inspect(|why| tracing::error!("mesh: {why}")),
+        };
+        *node.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
     }
 }
 

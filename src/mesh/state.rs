@@ -2,13 +2,16 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use mgmt_store::StoreHandle;
 
+use crate::common::failure::{Exit, Failure};
 use crate::common::wait_group::WaitGroup;
+use crate::mesh::join::fresh_token::{JoinOrder, TokenEffect};
 use crate::mesh::node::Node;
 use crate::mesh::queries::server::PeerQueryServer;
 use crate::mesh::settings::{GraphMeshUse, MeshSettings};
@@ -48,6 +51,8 @@ pub(crate) struct Inner {
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) query_server: Arc<PeerQueryServer>,
     pub(crate) stop: watch::Sender<bool>,
+    /// Tokens that need another node.
+    pub(crate) confirmed_tokens: mpsc::Sender<ConfirmedToken>,
     /// The runtime of the mesh.
     pub(crate) runtime: tokio::runtime::Handle,
     /// Another member has admitted this run. It may not be a member yet.
@@ -55,6 +60,13 @@ pub(crate) struct Inner {
     /// Resources of the mesh that must be released before it stops.
     pub(crate) pending_work: Arc<WaitGroup>,
     pub(crate) task: Mutex<Option<(JoinHandle<()>, RuntimeGuard)>>,
+}
+
+/// A token that a master has confirmed. The reply comes when the state directory is ready for the next node.
+pub(crate) struct ConfirmedToken {
+    pub(crate) order: JoinOrder,
+    pub(crate) effect: TokenEffect,
+    pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
 }
 
 /// The runtime of the mesh. Dropping it does not block: the thread that drops it may be an async worker, which must not
@@ -76,12 +88,40 @@ impl Mesh {
         self.0.state.borrow().clone()
     }
 
-    /// Waits for the next change of the state and returns the new one. Cancel safe.
-    pub async fn next_state(&self) -> MeshState {
-        let mut state = self.0.state.subscribe();
-        // The sender lives as long as `self`.
-        drop(state.changed().await);
-        state.borrow().clone()
+    /// Waits until this host is a member. Cancel safe.
+    ///
+    /// # Errors
+    /// It cannot become one, or is not one in time.
+    pub async fn wait_until_member(&self, timeout: Duration) -> Result<Arc<Node>, Failure> {
+        let mut states = self.subscribe_state();
+        // After a timeout, the state has the reason.
+        drop(tokio::time::timeout(timeout, states.wait_for(|state| !matches!(state, MeshState::Joining(_)))).await);
+        let (exit, why) = match self.state() {
+            MeshState::Member if let Some(node) = self.node() => return Ok(node),
+            MeshState::Member => (Exit::TryAgain, "the membership has just ended: see `mgmt status`".to_owned()),
+            MeshState::Joining(why) => {
+                (Exit::TryAgain, format!("this host is not in a mesh after {} s: {why}", timeout.as_secs()))
+            }
+            MeshState::Left => (Exit::Unavailable, "this host has left the mesh".to_owned()),
+            MeshState::Stopped(why) => (Exit::NotAllowed, why),
+            MeshState::Outdated(why) => (Exit::Outdated, why),
+        };
+        Err(Failure::new(exit, why))
+    }
+
+    /// Uses a token, whatever the state is. A present membership ends only if the token is confirmed and needs that.
+    ///
+    /// # Errors
+    /// The token is not confirmed, or the state directory cannot be changed.
+    pub async fn use_token(&self, order: JoinOrder, timeout: Duration) -> Result<(), Failure> {
+        let effect = order.confirm(self.settings(), timeout).await?;
+        if matches!(effect, TokenEffect::Nothing) {
+            return order.carry_out(&effect, &self.settings().state);
+        }
+        let (reply, result) = oneshot::channel();
+        // A closed queue drops the reply, which ends the wait.
+        drop(self.0.confirmed_tokens.send(ConfirmedToken { order, effect, reply }).await);
+        result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))
     }
 
     /// A receiver of the current state and its changes.
@@ -178,6 +218,10 @@ pub(crate) enum MembershipAttempt {
     StopRequested,
     /// The attempt failed; another one may succeed.
     Retry(String),
+    /// The node has to start again, with the same log.
+    Restart(String),
+    /// A member says that the mesh no longer accepts this host. That proves nothing, so attempts continue.
+    Rejected(String),
     /// The host has left for good.
     Left,
     /// The attempt failed, and so would any other.

@@ -7,6 +7,10 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::common::failure::Failure;
+
+use mgmt_consensus::disk::files::FsDisk;
+use mgmt_consensus::replica::stored_state::find_newer_file;
 use mgmt_resources::system::files::{
     Durability, create_private_directory, ignore_missing, replace_file, sync_directory,
 };
@@ -28,9 +32,16 @@ pub enum StateFile {
     CaKey,
     /// The address book, with the last known addresses of the members.
     Addresses,
-    /// The local token: processes of the same user on this machine, or hosts with the same bootstrap secret, join with
-    /// it.
+    /// The local token: processes of the same user on this machine join with it.
     LocalToken,
+    /// The token with which the other hosts of a bootstrap join.
+    BootstrapToken,
+    /// The ids of the tokens that this host has used, one on each line.
+    UsedTokens,
+    /// The seeds that this host has joined through, separated by commas.
+    Seeds,
+    /// The removed peers whose certificates may still be valid.
+    RemovedPeers,
     /// The address that this host listened at last.
     ListenAddress,
     /// The secret of the QUIC stateless reset tokens, by which peers notice a restart of this host.
@@ -50,12 +61,32 @@ impl StateFile {
             Self::CaKey => "authority-key.pem",
             Self::Addresses => "addresses.json",
             Self::LocalToken => "house-token",
+            Self::BootstrapToken => "bootstrap-token",
+            Self::UsedTokens => "used-tokens",
+            Self::Seeds => "seeds",
+            Self::RemovedPeers => "removed.json",
             Self::ListenAddress => "port",
             Self::ResetSecret => "reset-secret",
             Self::BootstrapVote => "promise.json",
             Self::FeatureLevel => "level",
         }
     }
+}
+
+/// The message about a file that a newer version has written, if there is one.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn describe_newer_file(state_dir: &Path) -> io::Result<Option<String>> {
+    let mesh_dir = MeshStateDir(state_dir.join("mesh"));
+    // Other faults of these files are reported by the code that reads them.
+    let newer_json = |file: StateFile| {
+        let version = serde_json::from_str::<serde_json::Value>(&mesh_dir.load(file).ok()??).ok()?["v"].as_u64()?;
+        (version > 1).then(|| format!("mesh/{} has the unknown format {version}", file.file_name()))
+    };
+    let json_files = [StateFile::Addresses, StateFile::RemovedPeers, StateFile::BootstrapVote];
+    let newer = find_newer_file(&FsDisk::open(state_dir)?)?.or_else(|| json_files.into_iter().find_map(newer_json));
+    Ok(newer.map(|what| Failure::too_new(format_args!("{}: {what}", state_dir.display())).message))
 }
 
 /// The mesh directory, `PREFIX/HOSTNAME/mesh`.
@@ -128,13 +159,16 @@ impl MeshStateDir {
     /// # Errors
     /// A file cannot be removed; the remaining ones then stay.
     pub fn clear(&self) -> io::Result<()> {
-        const FILES: [StateFile; 8] = [
+        const FILES: [StateFile; 11] = [
             StateFile::Certificate,
             StateFile::CaKey,
             StateFile::Key,
             StateFile::CaCertificates,
             StateFile::Addresses,
             StateFile::LocalToken,
+            StateFile::BootstrapToken,
+            StateFile::Seeds,
+            StateFile::RemovedPeers,
             StateFile::BootstrapVote,
             StateFile::FeatureLevel,
         ];

@@ -325,6 +325,10 @@ impl StoreAndModel {
         let (bytes, mut events) = (command.encode(), Vec::new());
         let attested = Command::attest(&command.request.encode(), &command.origin, command.at_ms);
         assert_eq!(Command::decode(&bytes).is_ok(), attested.is_ok());
+        if attested.is_err() {
+            // No leader writes it into the log.
+            return;
+        }
         let outcome = self.machine.apply(index, &bytes).expect("this program knows its own commands");
         let same =
             self.second_replica.apply_bytes(index, &bytes, &mut events).expect("this program knows its own commands");

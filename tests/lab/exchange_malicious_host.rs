@@ -336,11 +336,8 @@ fn a_host_cannot_export_as_another_nor_fill_the_store() {
     assert!((1..=8).contains(&taken), "the store accepted {taken} MB");
     let body = || CommandBody::Put { key: Key::parse("k/lab/x").unwrap(), value: (&b"x"[..]).into(), lease: None };
     let came: Vec<ExportProposalResult> = (0..400).map(|_| scene.propose(body())).collect();
-    let busy = came.iter().filter(|came| matches!(came, Err(CommandError::Busy { .. }))).count();
     assert!(came.iter().all(Result::is_err), "an agent may not write this key");
-    requirements::print_result(&format!(
-        "a malicious host: 1,000 exports and {taken} MB accepted, then rejected; {busy} of 400 proposals over the limit"
-    ));
+    requirements::print_result(&format!("a malicious host: 1,000 exports and {taken} MB accepted, then rejected"));
     assert_eq!(theirs(&scene), before, "the exports of other hosts have changed");
     scene.check_honest_export("meanwhile\n");
 }

@@ -226,16 +226,21 @@ async fn request_join(
 fn join_request(token: &JoinToken, host: &str) -> JoinRequest {
     let key = KeyPair::generate().unwrap().public_key();
     let (first, _) = key.split_first_chunk::<16>().unwrap();
+    let (name, peer) = (mgmt_store::HostName::parse(host).unwrap(), PeerId(u128::from_be_bytes(*first)));
+    let admission = mgmt_store::command::admission_statement(&name, peer, &mgmt_consensus::pki::key_hash(&key));
     JoinRequest {
         token: token.id.clone(),
         cluster: token.cluster.into(),
         host: host.to_owned(),
-        peer: PeerId(u128::from_be_bytes(*first)).into(),
+        peer: peer.into(),
         public_key: HexBytes(key),
         replace: true,
         zone: Vec::new(),
         level_min: 0,
-        level_max: 1,
+        level_max: mgmt::mesh::members::versions::SUPPORTED_LEVELS.max,
+        admission: Some(HexBytes(token.sign(&admission))),
+        unix_ms: None,
+        trial_level: None,
     }
 }
 

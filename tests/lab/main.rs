@@ -44,6 +44,7 @@ mod linearizability;
 mod log_power_cuts;
 mod master_disks;
 mod masters;
+mod mesh_addresses;
 mod mesh_forming;
 mod packages;
 mod partitions;

@@ -197,3 +197,44 @@ fn hosts_of_both_versions_join() {
     });
     check_outcome("two versions, newcomers of both", &outcome);
 }
+
+/// `.ci/upgrade` builds the first release and runs this test.
+#[test]
+fn the_first_release_is_upgraded_in_both_orders_under_load() {
+    needs!(&[Requirement::Root]);
+    let Ok(program) = std::env::var("MGMT_FIRST_RELEASE") else {
+        return requirements::print_result("not run: the upgrade from the first release needs .ci/upgrade");
+    };
+    let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
+    let first = |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe };
+    for leader_first in [true, false] {
+        let mut field = TestMesh::machine();
+        let mut order = ["p1", "p2", "p3"];
+        for host in order {
+            let recipe = first(field.local(host));
+            field.peers.start(recipe);
+        }
+        field.peers.wait_until_formed(3, 0);
+        field.allow_test_keys();
+        wait_for_level(&mut field, 1);
+        let (leader, peers) = (field.leader(), field.recipes());
+        order.sort_by_key(|host| (*host == leader) != leader_first);
+        let before: Vec<_> = peers.iter().map(identity).collect();
+        let outcome = clients::run(&peers, ClientLoad { clients: 16, ..ClientLoad::light() }, |progress| {
+            let [one, two, three] = order;
+            for (host, upgrade) in [(one, true), (two, true), (one, false), (three, true), (one, true)] {
+                assert_eq!(level_of_all(&mut field), Some(1), "while one host has the first release");
+                restart_with_version(&mut field, host, |recipe| if upgrade { old(recipe) } else { first(recipe) });
+                field.peers.wait_until_formed(3, 0);
+                assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
+            }
+            wait_for_level(&mut field, OLD);
+            restart_with_version(&mut field, "p3", first);
+            expect_outdated_exit(&mut field, "p3", &before[2], "level");
+            assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
+            progress.stop();
+        });
+        assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
+        check_outcome(&format!("from the first release, in the order {order:?}"), &outcome);
+    }
+}

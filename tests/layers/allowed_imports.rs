@@ -23,8 +23,8 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
         &[
             (&["messages", "discovery", "state_dir"], ImportAbove),
             (&["replica"], ImportAbove),
-            (&["bootstrap", "members", "queries", "settings"], ImportAbove),
-            (&["credentials"], ImportAbove),
+            (&["bootstrap", "members", "queries"], ImportAbove),
+            (&["credentials", "settings"], ImportAbove),
             (&["join", "admin"], ImportAbove),
             (&["node"], ImportAbove),
             (&["state"], ImportAbove),

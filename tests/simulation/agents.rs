@@ -198,7 +198,14 @@ impl SimAgents {
             }
             wanted.extend(files_of(*number, &set));
         }
-        hosts.iter().filter(|(_, gone)| !gone).find_map(|(number, _)| self.agent_state(*number).difference(&wanted))
+        hosts.iter().filter(|(_, gone)| !gone).find_map(|(number, _)| {
+            let host = HostName::parse(&name_of(*number)).expect("it is a name");
+            // A purge waits in a mesh in which no other host has exported anything.
+            let may_purge = stage
+                .running_host(*number)
+                .is_none_or(|running| running.shared.read(|keyspace| keyspace.knows_other_exports(&host)));
+            self.agent_state(*number).difference(&wanted, may_purge)
+        })
     }
 }
 
@@ -318,9 +325,9 @@ impl SimAgentState {
     }
 
     /// The difference between its files and the wanted ones, if any.
-    fn difference(&self, wanted: &BTreeMap<PathBuf, String>) -> Option<String> {
+    fn difference(&self, wanted: &BTreeMap<PathBuf, String>, may_purge: bool) -> Option<String> {
         let mut files = self.files.all();
-        if !self.purges {
+        if !self.purges || !may_purge {
             files.retain(|path, _| wanted.contains_key(path));
         }
         let name = &self.name;

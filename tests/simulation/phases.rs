@@ -110,6 +110,12 @@ async fn simulate(plan: SimulationPlan, book: RunRecord) -> (Option<Violation>, 
             MessageFact::Observed(sighting) => book.observe(&sighting),
             MessageFact::Entry { index, term, writer, sum, membership } => {
                 book.observe(&SimObservation::EntrySent { index, term, writer, entry: sum });
+                if let Some(all) = &membership {
+                    let votes = |id: &u64| all.get_joint_config().iter().any(|set| set.contains(id));
+                    book.observe(&SimObservation::Places(
+                        all.nodes().map(|(id, member)| (*id, member.host.clone(), votes(id))).collect(),
+                    ));
+                }
                 book.entry(index, (term, writer), membership.map(|membership| membership.get_joint_config().clone()));
             }
         })

@@ -95,6 +95,9 @@ pub struct ExportsArgs {
     /// Withdraw everything that HOST exports
     #[arg(long, value_name = "HOST")]
     pub forget: Option<String>,
+    /// State that no other host exports anything, so that purges stop waiting for that
+    #[arg(long, conflicts_with = "forget")]
+    pub none: bool,
     /// Print one JSON object
     #[arg(long)]
     pub json: bool,
@@ -127,11 +130,11 @@ pub struct DoctorArgs {
 
 /// `mgmt join`
 #[derive(Debug, ArgGroup)]
-#[command(
-    after_help = "Create the token with `mgmt token create` on a member. A running agent without a mesh joins at once. \
+#[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins at once. \
     If no agent runs, the state directory is prepared, and the next `mgmt run` continues as a member.\n\n\
-    Example:\n  mgmt join --seeds 10.0.0.1 mgmt1_..."
-)]
+        A member gets the role of the token if that is higher. Any other earlier membership is moved aside once the token \
+        is confirmed; what the host has collected stays in force.\n\n\
+    Example:\n  mgmt join --seeds 10.0.0.1 mgmt1_...")]
 pub struct JoinArgs {
     /// The token (`-`: read it from standard input)
     pub token: String,
@@ -154,7 +157,9 @@ pub enum ClusterCommand {
     /// Leave the mesh, after handing over what other hosts need
     Leave(ClusterLeaveArgs),
     /// Remove a host from the mesh: its connections are closed, its exports stay
-    Remove(ClusterRemoveArgs),
+    Remove(ClusterHostArgs),
+    /// Make a host an admin when all admins are lost: run it on most masters within ten minutes
+    GrantAdmin(ClusterHostArgs),
     /// Transfer leadership to the given master, or to the most suitable one
     Transfer(ClusterTransferArgs),
     /// Show or set the target number of masters: 1, 3, 5 or 7
@@ -185,7 +190,7 @@ pub struct ClusterInitArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
     /// Role of the hosts that join with the first token
-    #[arg(long, value_enum, default_value_t = RoleArg::Master)]
+    #[arg(long, value_enum, default_value_t = RoleArg::Admin)]
     pub role: RoleArg,
     /// Let the first token expire after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "1h")]
@@ -219,7 +224,7 @@ pub struct ClusterRotateCaArgs {
 
 /// A command about one host.
 #[derive(Debug, ArgGroup)]
-pub struct ClusterRemoveArgs {
+pub struct ClusterHostArgs {
     /// Name of the host in the mesh
     pub host: String,
     /// The agent to ask.

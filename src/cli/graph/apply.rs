@@ -33,7 +33,7 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     // Uses a state directory of its own, because an agent may be running for the same host name.
     let (source, host_dir, options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, Some("apply"))?;
-    let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir);
+    let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let mut host = source::local_host(&host_dir, &source, args.common.noop)?;
     Arc::get_mut(&mut host).expect("nothing else uses the host yet").single_run = true;
     batch::prepare_process()?;

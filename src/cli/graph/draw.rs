@@ -15,7 +15,6 @@ use crate::common::failure::{Exit, Failure};
 use crate::common::plural::counted;
 use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::assemble::{self, AssembledGraph, KnownExports};
-use crate::graph::facts;
 
 /// Draws a graph file. Its problems are written to `problems`, which is standard error.
 ///
@@ -33,7 +32,7 @@ pub fn run(
         Failure::new(Exit::Graph, format!("cannot find the directory of {}: {error}", path.display()))
     })?;
     options.no_autoedge = args.no_autoedges;
-    options.hostname = args.hostname.clone().unwrap_or_else(facts::hostname);
+    options.hostname = crate::common::host_dir::resolve_hostname(args.hostname.as_deref())?;
     draw(args, &assemble::load(path, &options, &KnownExports::default(), kinds, host), out, problems)
 }
 

@@ -36,7 +36,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
     options.no_autoedge = args.no_autoedges;
-    let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir);
+    let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let host = source::local_host(&host_dir, &source, true)?;
     let assembled = match &source {
         GraphSource::File(path) => assemble::load(path, &options, &known_exports, KINDS, &host),

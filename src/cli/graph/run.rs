@@ -42,6 +42,9 @@ pub fn run(
         tracing::warn!("ignoring --graphviz-filter: the file is written in dot format, and no program is run on it");
     }
     let (source, host_dir, options, state) = source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
+    if !args.common.tmp_prefix {
+        host_dir.remember_name(&args.host_dir);
+    }
     let host = source::local_host(&host_dir, &source, args.common.noop)?;
     prepare_process()?;
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
@@ -49,7 +52,7 @@ pub fn run(
     let mesh = mesh_settings(&args, &source, &host_dir, &state, transient, versions)?;
     let settings = RunSettings {
         mesh: Some(mesh),
-        known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load().known),
+        known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
         host_directory: host_dir.path(),
         state,
         hostname: host_dir.hostname.clone(),

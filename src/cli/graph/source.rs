@@ -122,9 +122,15 @@ pub fn prepare_run(
 
 /// What is known of other hosts' exports, for a run without a connection to the mesh: the cache that this host's agent
 /// writes. Also returns how old the cache is, or `None` without one.
-pub fn load_known_exports(host_dir: &HostDir, args: &args::HostDirArgs) -> (KnownExports, Option<KnownExportsAge>) {
-    let cached = ExportCacheFile::in_directory(&host_dir.path()).load();
-    let Some(written_at) = cached.written_at else { return (KnownExports::default(), None) };
+///
+/// # Errors
+/// A newer version has written the cache.
+pub fn load_known_exports(
+    host_dir: &HostDir,
+    args: &args::HostDirArgs,
+) -> Result<(KnownExports, Option<KnownExportsAge>), Failure> {
+    let cached = ExportCacheFile::in_directory(&host_dir.path()).load()?;
+    let Some(written_at) = cached.written_at else { return Ok((KnownExports::default(), None)) };
     // The agent writes the cache shortly after each change. While it follows the store, the cache is up to date.
     let args = args::HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.prefix.clone() };
     let mut live = false;
@@ -137,7 +143,7 @@ pub fn load_known_exports(host_dir: &HostDir, args: &args::HostDirArgs) -> (Know
     if let Err(failure) = result {
         tracing::debug!("{}", failure.message);
     }
-    (cached.known, Some(KnownExportsAge { written_at, live }))
+    Ok((cached.known, Some(KnownExportsAge { written_at, live })))
 }
 
 /// The age of the cached exports.

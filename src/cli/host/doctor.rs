@@ -31,14 +31,18 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let findings = match &args.host {
         Some(host) => diagnose_host(args, host, &host_dir)?,
-        None => doctor::check_own_host(&host_dir.path(), &agent_status(args)),
+        None => diagnose_own_host(args, &host_dir)?,
     };
     let has_problem = findings.iter().any(|finding| !finding.ok);
     if args.json {
         print::json(&print::versioned(json!({"ok": !has_problem, "findings": findings})), out)?;
     } else {
         for Finding { check, ok, found, remedy } in &findings {
-            let mark = if *ok { "ok   " } else { "WRONG" };
+            let mark = match (ok, remedy) {
+                (true, None) => "ok   ",
+                (true, Some(_)) => "warn ",
+                (false, _) => "WRONG",
+            };
             let mut line = format!("{mark} {check:<12} {}\n", Escaped(found));
             if let Some(remedy) = remedy {
                 line += &format!("{:19}{}\n", "", Escaped(remedy));
@@ -47,6 +51,17 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
         }
     }
     Ok(if has_problem { Exit::Failed } else { Exit::Done })
+}
+
+fn diagnose_own_host(args: &mesh::DoctorArgs, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
+    let status = agent_status(args);
+    let mut findings = doctor::check_own_host(&host_dir.path(), &status);
+    if status.is_ok_and(|status| status["mesh"]["removed"] == false) {
+        findings.extend(doctor::check_members(
+            &connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?,
+        ));
+    }
+    Ok(findings)
 }
 
 fn agent_status(args: &mesh::DoctorArgs) -> Result<Value, String> {

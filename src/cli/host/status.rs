@@ -67,7 +67,12 @@ fn text(status: &Value, style: ResultStyle) -> String {
     let total = format!("{changes} and {failures} since {}", printable(&status["started"]));
     counts = if counts.is_empty() { vec![total] } else { vec![counts.join(", "), total] };
     lines.push(style.fold(&counts.join("; ")));
-    let details = [mesh_line(&status["mesh"]), exchange_line(&status["exchange"]), watches_line(&status["watches"])];
+    let details = [
+        mesh_line(&status["mesh"]),
+        usage_line(&status["mesh"]["usage"]),
+        exchange_line(&status["exchange"]),
+        watches_line(&status["watches"]),
+    ];
     lines.extend(details.into_iter().flatten().map(|line| style.fold(&line)));
     lines.extend(status["resources"].as_array().into_iter().flatten().map(|resource| resource_line(resource, style)));
     lines.concat() + &members_table(&status["peers"], style)
@@ -179,6 +184,26 @@ fn exchange_line(exchange: &Value) -> Option<String> {
     (!is_empty).then(|| format!("exchange: {}", parts.join("; ")))
 }
 
+/// The size of the store, and the hosts that use most of it; `None` if no host uses its share.
+fn usage_line(usage: &Value) -> Option<String> {
+    const HOSTS_SHOWN_MAX: usize = 5;
+    let number = |value: &Value| value.as_u64().unwrap_or_default();
+    let bytes = |host: &Value| number(&host["bytes"]) + number(&host["export_bytes"]);
+    let mut hosts: Vec<_> =
+        usage["hosts"].as_array()?.iter().filter(|host| bytes(host) + number(&host["waiters"]) > 0).collect();
+    hosts.sort_by_key(|host| std::cmp::Reverse(bytes(host)));
+    let describe = |host: &&Value| {
+        let size = format!("{} {} KiB", printable(&host["host"]), bytes(host).div_ceil(1024));
+        match number(&host["waiters"]) {
+            0 => size,
+            waiters => format!("{size} and {}", counted(waiters, "waiter")),
+        }
+    };
+    let shown: Vec<_> = hosts.iter().take(HOSTS_SHOWN_MAX).map(describe).collect();
+    let (used_kib, max_mib) = (number(&usage["bytes"]).div_ceil(1024), number(&usage["bytes_max"]) >> 20);
+    (!shown.is_empty()).then(|| format!("store: {used_kib} KiB of {max_mib} MiB; {}", shown.join(", ")))
+}
+
 /// How many paths are checked at intervals, if the kernel cannot watch all of them.
 fn watches_line(watches: &Value) -> Option<String> {
     let shortage = watches["shortage"].as_str()?;
@@ -194,6 +219,7 @@ fn mesh_line(mesh: &Value) -> Option<String> {
         "coming" => return Some(format!("mesh: joining{why}")),
         "left" => return Some("mesh: this host has left it".to_owned()),
         "stopped" | "outdated" => return Some(format!("mesh: this host is not a member{why}")),
+        _ if mesh["removed"] == true => return Some(format!("mesh: this host is not a member{why}")),
         _ => {}
     }
     let masters: Vec<_> = mesh["masters"].as_array().into_iter().flatten().map(text).collect();

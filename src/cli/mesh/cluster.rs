@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh;
+use crate::cli::mesh::join::block_on;
+use crate::cli::mesh::token::{join_line, warn_if_only_local};
 use crate::cli::print;
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{HostDir, LockedHostDir};
@@ -18,6 +20,8 @@ use crate::mesh::admin::recovery;
 use crate::mesh::control::api::create_token;
 use crate::mesh::control::one_shot;
 use crate::mesh::members::address_book::reachable_addresses;
+use crate::mesh::members::versions::check_formats;
+use crate::mesh::messages::printable;
 
 /// Longest time that creating a mesh may take.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,6 +34,7 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
     let (host_dir, request) = match verb {
         mesh::ClusterCommand::Init(args) => return init(args, out, versions),
         mesh::ClusterCommand::Recover(args) => return recover(args, out),
+        mesh::ClusterCommand::GrantAdmin(args) => return grant_admin(args, out),
         mesh::ClusterCommand::Size(args) => return size(args, out),
         mesh::ClusterCommand::Rules(args) => return rules(args, out),
         mesh::ClusterCommand::Leave(args) => (&args.host_dir, MeshControlRequest::Leave { yes: args.yes }),
@@ -69,6 +74,7 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
     // An explicit request creates a new mesh even if this user has hosts of another mesh on this machine.
     settings.isolated = true;
     one_shot::check_no_identity(&settings)?;
+    host_dir.remember_name(&args.host_dir);
     let (role, ttl_s, uses) = (crate::cli::mesh::token::role_name(args.role), args.ttl.as_secs(), args.uses);
     let mut answer = one_shot::run_as_member(settings, CREATE_TIMEOUT, async |node| {
         let mut token = create_token(node, &role, ttl_s, uses, None, false).await?;
@@ -82,17 +88,30 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
         print::json(&print::versioned(answer), out)?;
         return Ok(Exit::Done);
     }
-    let (text, addresses) = (|name: &str| answer[name].as_str().unwrap_or_default().to_owned(), &answer["addresses"]);
+    let text = |name: &str| answer[name].as_str().unwrap_or_default().to_owned();
     let message = format!(
         "{} has created cluster {} and is its admin; start its agent with: mgmt run FILE, or mgmt run empty\n\
-         {} may join until {} with:\n  mgmt join --seeds {} {}\n",
+         {} may join with the role {role} until {} with:\n{}",
         host_dir.hostname,
         text("cluster"),
         counted(args.uses.into(), "host"),
         text("expires"),
-        addresses[0].as_str().unwrap_or_default(),
-        text("token")
+        join_line(&answer)
     );
+    print::text(&message, out)?;
+    warn_if_only_local(&answer);
+    Ok(Exit::Done)
+}
+
+fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let answer =
+        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
+    let message = match answer["others"].as_str().map(printable) {
+        Some(others) => {
+            format!("approved; within ten minutes, run the same command on {} of: {others}\n", answer["missing"])
+        }
+        None => format!("most masters have approved; within an hour, run on {}:\n{}", args.host, join_line(&answer)),
+    };
     print::text(&message, out)?;
     Ok(Exit::Done)
 }
@@ -107,6 +126,7 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
     }
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let state = LockedHostDir::acquire(&host_dir, None)?;
+    check_formats(state.directory())?;
     let report = block_on(recovery::recover(state.directory()))?;
     let report = report.map_err(|error| {
         let exit = if error.is_no_member() { Exit::Unavailable } else { Exit::Disk };
@@ -127,13 +147,6 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
         print::text(&format!("{report}\n"), out)?;
     }
     Ok(Exit::Done)
-}
-
-/// Runs a future that needs only disks, on a runtime of its own.
-pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.map_err(|e| Failure::new(Exit::Unavailable, format!("cannot start threads: {e}")))?;
-    Ok(runtime.block_on(future))
 }
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {

@@ -23,10 +23,13 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
     let forgotten_host = args.forget.as_deref();
     let answer = match forgotten_host {
         Some(host) => agent.request_mesh(MeshControlRequest::Forget { host: host.to_owned() })?,
+        None if args.none => agent.request_mesh(MeshControlRequest::NoOtherExports)?,
         None => agent.request_mesh(MeshControlRequest::Exports)?,
     };
     if args.json {
         print::json(&print::versioned(answer), out)?;
+    } else if args.none {
+        print::text("purges in this mesh no longer wait for exports of other hosts\n", out)?;
     } else if let Some(host) = forgotten_host {
         let exports = counted(answer["forgotten"].as_u64().unwrap_or_default(), "export");
         print::text(&format!("{exports} of {} withdrawn\n", Escaped(host)), out)?;
@@ -43,6 +46,7 @@ fn text(answer: &Value) -> String {
         let hosts: BTreeSet<_> = list(collectors).iter().map(|collector| escaped(&collector["host"])).collect();
         if hosts.is_empty() { "-".to_owned() } else { hosts.into_iter().collect::<Vec<_>>().join(" ") }
     };
+    let exporter = |export: &Value| escaped(&export["host"]) + if export["gone"] == true { " (gone)" } else { "" };
     let mut rows = vec![["host", "resource", "bytes", "revision", "collected by"].map(str::to_owned).to_vec()];
     let mut notes = String::new();
     // Writing to a string does not fail.
@@ -65,11 +69,11 @@ fn text(answer: &Value) -> String {
             ));
         }
         let (bytes, revision) = (export["bytes"].to_string(), export["revision"].to_string());
-        rows.push(vec![host, resource, bytes, revision, hosts(&export["collected"])]);
+        rows.push(vec![exporter(&export), resource, bytes, revision, hosts(&export["collected"])]);
     }
     for export in list(&answer["not_in_the_store"]) {
         let resource = format!("{}[{}]", escaped(&export["kind"]), escaped(&export["name"]));
-        rows.push(vec![escaped(&export["host"]), resource, "-".into(), "-".into(), hosts(&export["collected"])]);
+        rows.push(vec![exporter(&export), resource, "-".into(), "-".into(), hosts(&export["collected"])]);
     }
     for silent in list(&answer["silent"]) {
         note(format_args!(

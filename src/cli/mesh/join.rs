@@ -3,18 +3,22 @@
 use std::io::{Read as _, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;
 use crate::cli::print;
 use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, LockedHostDir, default_prefix};
+use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
+use crate::common::host_name;
+use crate::control::connect_to_agent;
+use crate::control::mesh::MeshControlRequest;
 use crate::mesh;
 use crate::mesh::control::one_shot;
-use crate::mesh::discovery::seeds;
+use crate::mesh::join::fresh_token::{JoinOrder, TokenEffect};
 use crate::mesh::settings::{GraphMeshUse, MeshFlags};
+use crate::mesh::startup::start_decision::StartDecision;
 
 /// Longest token that is read from standard input.
 const TOKEN_BYTES_MAX: u64 = 4096;
@@ -24,22 +28,65 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 /// # Errors
 /// The mesh refused this host, or no member was reachable.
 pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLevels) -> Result<Exit, Failure> {
-    let usage_failure = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error.to_string());
     let token = if args.token == "-" { read_token()? } else { args.token.clone() };
-    token.parse::<JoinToken>().map_err(|e| usage_failure(&e))?;
-    let seeds = seeds::parse_seeds(&args.seeds).map_err(|e| usage_failure(&e))?;
-    let host_dir = HostDir::from_args(&args.host_dir)?;
-    let state = LockedHostDir::acquire(&host_dir, None)?;
-    let settings =
-        short_term_settings(&host_dir, &state, one_shot::one_shot_flags(seeds, Some(token), false), None, versions)?;
-    one_shot::check_no_identity(&settings)?;
-    let cluster = one_shot::run_as_member(settings, args.patience, async |node| Ok(node.host.cluster))?;
-    let message = format!(
-        "{} is now a member of cluster {cluster}; start its agent with: mgmt run FILE, or mgmt run empty\n",
-        host_dir.hostname
-    );
-    print::text(&message, out)?;
+    let order = JoinOrder::parse(&args.seeds, &token)?;
+    let mut host_dir = HostDir::from_args(&args.host_dir)?;
+    let earlier_name = host_dir.hostname.clone();
+    // A clone may have kept the machine id. It must not join under the name of its original.
+    if args.host_dir.hostname.is_none() && !host_name::is_same_host(&earlier_name, &host_name::machine_name()) {
+        host_dir.hostname = host_name::resolve(None, None)?;
+    }
+    let agent = |name: &str| {
+        connect_to_agent(&HostDirArgs { hostname: Some(name.to_owned()), prefix: Some(host_dir.prefix.clone()) })
+    };
+    let next_step = if let Ok(agent) = agent(&host_dir.hostname) {
+        let limit_ms = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
+        let answer = agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
+        format!("its role is {}", answer["role"].as_str().unwrap_or_default())
+    } else {
+        join_without_agent(&order, &host_dir, args.patience, versions)?;
+        match agent(&earlier_name) {
+            Ok(_) => format!("restart the agent, which still runs as {earlier_name}"),
+            Err(_) => "start its agent with: mgmt run FILE, or mgmt run empty".to_owned(),
+        }
+    };
+    host_dir.remember_name(&args.host_dir);
+    print::text(
+        &format!("{} is now a member of cluster {}; {next_step}\n", host_dir.hostname, order.token.cluster),
+        out,
+    )?;
     Ok(Exit::Done)
+}
+
+fn join_without_agent(
+    order: &JoinOrder,
+    host_dir: &HostDir,
+    timeout: Duration,
+    versions: FeatureLevels,
+) -> Result<(), Failure> {
+    let state = LockedHostDir::acquire(host_dir, None)?;
+    let flags = one_shot::one_shot_flags(order.seeds.clone(), Some(order.token.to_string()), false);
+    let settings = short_term_settings(host_dir, &state, flags, None, versions)?;
+    match settings.decide_start() {
+        Ok(StartDecision::Refuse(failure)) => return Err(failure),
+        Ok(StartDecision::JoinSeeds { .. }) => {}
+        // There is an earlier membership, which may be damaged.
+        Ok(_) | Err(_) => {
+            let effect = block_on(order.confirm(&settings, timeout))??;
+            order.carry_out(&effect, state.directory())?;
+            if !matches!(effect, TokenEffect::NewPeer) {
+                return Ok(());
+            }
+        }
+    }
+    one_shot::run_as_member(settings, timeout, async |_| Ok(()))
+}
+
+/// Runs a future on a runtime of its own.
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = runtime.map_err(|e| Failure::new(Exit::Unavailable, format!("cannot start threads: {e}")))?;
+    Ok(runtime.block_on(future))
 }
 
 fn read_token() -> Result<String, Failure> {

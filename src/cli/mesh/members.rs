@@ -28,20 +28,30 @@ fn text(members: &Value) -> String {
     let cell = |value: &Value| match value {
         Value::String(text) if !text.is_empty() => text.clone(),
         Value::Number(number) => number.to_string(),
+        Value::Bool(true) => "admin".to_owned(),
         _ => "-".to_owned(),
     };
-    let columns = ["host", "role", "state", "address", "zone", "revision", "peer"];
-    let mut rows = vec![columns.map(str::to_owned).to_vec()];
+    let columns = ["host", "role", "state", "address", "zone", "revision", "peer", "admin", "last_seen"];
+    let mut rows = vec![columns.map(|column| column.replace('_', " ")).to_vec()];
     for member in members["members"].as_array().into_iter().flatten() {
         let mut row: Vec<_> = columns.iter().map(|column| cell(&member[*column])).collect();
         if member["host"] == members["leader"] && members["leader"].is_string() {
             row[1] = "master, leads".to_owned();
         }
+        if member["state"] == "up" {
+            row[columns.len() - 1] = "now".to_owned();
+        }
         rows.push(row);
     }
     let mut text = print::table(&rows);
     if members["leader"].is_null() {
-        text += "No leader is known: the states are those that this host saw last.\n";
+        text += "No leader is known: the hosts that are up have answered this one.\n";
+    } else if let Some(count) = members["may_fail"].as_u64() {
+        text += &format!("{} may fail before writes stop.\n", crate::common::plural::counted(count, "master"));
+    }
+    let admins = members["members"].as_array().into_iter().flatten().filter(|member| member["admin"] == true);
+    if admins.count() == 1 && rows.len() > 2 {
+        text += "There is only one admin: see `mgmt doctor`.\n";
     }
     text
 }
@@ -55,14 +65,16 @@ mod tests {
 
     #[test]
     fn members_are_a_table() {
-        let members = json!({"leader": "a", "members": [
-            {"host": "a", "peer": "0f", "role": "master", "state": "up", "address": "10.0.0.1:6468", "zone": "eu/1", "revision": 7},
+        let members = json!({"leader": "a", "may_fail": 0, "members": [
+            {"admin": true, "host": "a", "peer": "0f", "role": "master", "state": "up", "address": "10.0.0.1:6468", "zone": "eu/1", "revision": 7},
             {"host": "b", "peer": "1e", "role": "learner", "state": "down", "address": null, "zone": "", "revision": null},
         ]});
         expect![[r#"
-            HOST  ROLE           STATE  ADDRESS        ZONE  REVISION  PEER
-            a     master, leads  up     10.0.0.1:6468  eu/1  7         0f
-            b     learner        down   -              -     -         1e
+            HOST  ROLE           STATE  ADDRESS        ZONE  REVISION  PEER  ADMIN  LAST SEEN
+            a     master, leads  up     10.0.0.1:6468  eu/1  7         0f    admin  now
+            b     learner        down   -              -     -         1e    -      -
+            0 masters may fail before writes stop.
+            There is only one admin: see `mgmt doctor`.
         "#]]
         .assert_eq(&text(&members));
         let alone = text(&json!({"leader": null, "members": []}));

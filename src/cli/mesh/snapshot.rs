@@ -32,7 +32,8 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
             let state = LockedHostDir::acquire(&host_dir, None)?;
-            let result = crate::cli::mesh::cluster::block_on(backup::restore(state.directory(), &args.file))?;
+            crate::mesh::members::versions::check_formats(state.directory())?;
+            let result = crate::cli::mesh::join::block_on(backup::restore(state.directory(), &args.file))?;
             let RestoreReport { header, first_revision, old_files } = result.map_err(|e| backup::backup_failure(&e))?;
             let mut value = backup::header_output(&header);
             value["goes_on_at"] = first_revision.into();

@@ -51,13 +51,49 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         host: args.host.clone().or_else(|| args.replace.clone()),
         replace: args.replace.is_some(),
     };
-    let token = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let mut token = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
     if args.json {
+        token["command"] = join_line(&token).trim().into();
         print::json(&print::versioned(token), out)?;
     } else {
         print::text(&format!("{}\n", token["token"].as_str().unwrap_or_default()), out)?;
+        // Scripts read the token from standard output, and their standard error may be a log.
+        if !may_repeat_secret() {
+            token["token"] = "TOKEN".into();
+        }
+        print::text(&format!("Run on the host that joins:\n{}", join_line(&token)), &mut std::io::stderr())?;
+        warn_if_only_local(&token);
     }
     Ok(Exit::Done)
+}
+
+/// Whether standard error is a terminal, or goes where standard output goes.
+fn may_repeat_secret() -> bool {
+    let file = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+    let (output, errors) = (std::io::stdout(), std::io::stderr());
+    std::io::IsTerminal::is_terminal(&errors)
+        || rustix::fs::fstat(output).map(file) == rustix::fs::fstat(errors).map(file)
+}
+
+fn seeds(token: &Value) -> Vec<&str> {
+    token["seeds"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+/// The command that joins with a new token.
+pub(super) fn join_line(token: &Value) -> String {
+    let seeds = seeds(token).join(",");
+    // A shell would read the brackets of an IPv6 address as a pattern.
+    let quote = if seeds.contains('[') { "'" } else { "" };
+    format!("  mgmt join --seeds {quote}{seeds}{quote} {}\n", token["token"].as_str().unwrap_or_default())
+}
+
+/// Warns if no other machine can use the token.
+pub(super) fn warn_if_only_local(token: &Value) {
+    if seeds(token).iter().all(|seed| seed.parse().is_ok_and(|seed: std::net::SocketAddr| seed.ip().is_loopback())) {
+        tracing::warn!(
+            "only this machine can reach the mesh: for others, start the agent with --listen 0.0.0.0 or --listen ::"
+        );
+    }
 }
 
 fn table(tokens: &Value) -> String {

@@ -20,7 +20,7 @@ fn exports() -> HostExports {
 fn known(revision: u64, collected_kinds: &[&str], file: &str) -> KnownExports {
     let entry = (Key::parse(&format!("x/b/file/{file}")).unwrap(), ValueBytes::from(&b"{}"[..]));
     let view = ExportView::from_entries(Revision(revision), kinds(collected_kinds), [entry]);
-    KnownExports { mesh: Some(MESH), view, earlier: Arc::default() }
+    KnownExports { mesh: Some(MESH), view, ..KnownExports::default() }
 }
 
 fn set_known_exports(state: &ExchangeState, known: KnownExports) {

@@ -46,7 +46,7 @@ impl CollectItem {
     pub(super) fn matches(&self, name: &str, host: &str) -> bool {
         self.rejections.is_empty()
             && self.matches_name(name)
-            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| glob::matches(pattern, host)))
+            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| glob::matches_host(pattern, host)))
     }
 
     /// Whether the item would collect an export of this name from some host.

@@ -223,7 +223,7 @@ fn home_prefix(path: &str) -> Option<&str> {
 pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, problems: &mut GraphProblems) -> bool {
     match texts(node) {
         // An empty list counts as missing, as everywhere in the file.
-        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| glob::matches(glob, hostname)),
+        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| glob::matches_host(glob, hostname)),
         Err(error) => {
             problems.push(error.into_problem(subject, "hosts"));
             true
@@ -234,7 +234,7 @@ pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, pr
 /// Why `hosts` is most likely a mistake: it does not match this host, and cannot mean what its author expects.
 pub(super) fn misleading_host(node: YamlNode<'_>, hostname: &str) -> Option<ValueError> {
     let globs = texts(node).ok()?;
-    if globs.iter().any(|(glob, _)| glob::matches(glob, hostname)) {
+    if globs.iter().any(|(glob, _)| glob::matches_host(glob, hostname)) {
         return None;
     }
     globs.iter().find_map(|(glob, location)| {

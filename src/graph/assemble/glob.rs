@@ -1,5 +1,12 @@
 //! Patterns for names: `*` matches any text, `?` one character.
 
+use crate::common::host_name::normalize_hostname;
+
+/// Whether a host name matches `pattern`.
+pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
+    matches(&normalize_hostname(pattern), &normalize_hostname(host))
+}
+
 /// Whether the whole of `text` matches `pattern`. Case is ignored, as in host names.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().flat_map(char::to_lowercase).collect();

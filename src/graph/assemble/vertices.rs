@@ -185,14 +185,16 @@ impl VertexBuilder<'_> {
         let mut graph_paths = std::mem::take(&mut vertices.export_paths);
         graph_paths.owned.extend(unpurged_paths);
         declarations.iter().for_each(|(_, built)| graph_paths.add(&built.relations));
+        let purged = declarations.iter().filter_map(|(_, built)| built.relations.purges.clone());
+        graph_paths.waiting_purges =
+            purged.filter(|directory| self.purge_must_wait(directory, &vertices.items)).collect();
         let graph_paths = Arc::new(graph_paths);
         for (declared, built) in declarations.iter_mut().filter(|(_, built)| built.relations.manages_members) {
             declared.params = self.reread_params(declared);
             // Problems were reported the first time.
             drop(defaults::set_defaults(declared));
             // Exports of other hosts into this directory are not known yet, so a purge could remove their files.
-            if built.relations.purges.as_ref().is_some_and(|directory| self.purge_must_wait(directory, &vertices.items))
-            {
+            if built.relations.purges.as_ref().is_some_and(|directory| graph_paths.waiting_purges.contains(directory)) {
                 declared.params.set("purge", ParamValue::Bool(false));
                 vertices.exchange.waiting_purges.push(declared.id.clone());
             }

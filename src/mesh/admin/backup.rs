@@ -344,10 +344,12 @@ pub fn backup_failure(error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::File { source, .. } => match source.kind() {
             std::io::ErrorKind::NotFound | std::io::ErrorKind::AlreadyExists => Exit::Usage,
+            std::io::ErrorKind::Unsupported => Exit::Outdated,
             std::io::ErrorKind::PermissionDenied => Exit::NotAllowed,
             _ => Exit::Disk,
         },
-        BackupError::Damaged { .. } | BackupError::Newer { .. } | BackupError::FeatureLevel { .. } => Exit::Failed,
+        BackupError::Damaged { .. } => Exit::Failed,
+        BackupError::Newer { .. } | BackupError::FeatureLevel { .. } => Exit::Outdated,
         BackupError::NotEmpty { .. } | BackupError::NotAlone(_) => Exit::CannotCreate,
         BackupError::State(RecoveryError::Salvage(_)) => Exit::Unavailable,
         BackupError::State(_) | BackupError::Decode(_) => Exit::Disk,

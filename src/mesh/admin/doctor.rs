@@ -3,6 +3,7 @@
 //! [`try_connection`] tries a connection, within a time limit and without changes on either side. [`diagnose`] turns
 //! the observations into findings.
 
+mod members;
 mod own;
 
 use std::net::SocketAddr;
@@ -16,12 +17,14 @@ use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, KeyPair};
 use mgmt_consensus::quic::{Endpoint, PreauthError, PreauthProtocol, QuicOptions, ServerPin};
 
-use crate::common::time::unix_ms;
+use crate::common::time::{rough_duration, unix_ms};
 use crate::mesh::credentials::host_key::peer_id_of_key;
 use crate::mesh::credentials::member_credentials::MemberCredentials;
+use crate::mesh::members::member_health::CLOCK_SKEW_MS_MAX;
 use crate::mesh::messages::HexBytes;
 use crate::mesh::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, MemberInfo, RejectionKind};
 
+pub use members::check_members;
 pub use own::check_own_host;
 
 /// Time limit for a request. Answers take milliseconds; lost packets are repeated after 0.1, 0.3 and 0.7 s.
@@ -32,8 +35,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const PROBE_COUNT: u32 = 3;
 /// Size of a packet that any network carries.
 const PROBE_BYTES: usize = 100;
-/// A larger difference of the clocks is reported, because tokens and certificates depend on the time.
-const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -44,13 +45,17 @@ pub struct Finding {
     pub ok: bool,
     /// The observation.
     pub found: String,
-    /// What to do about it.
+    /// What to do about it. A good result with a remedy is a warning.
     pub remedy: Option<String>,
 }
 
 impl Finding {
     fn good(check: &'static str, found: impl Into<String>) -> Self {
         Self { check, ok: true, found: found.into(), remedy: None }
+    }
+
+    fn warning(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { ok: true, ..Self::bad(check, found, remedy) }
     }
 
     fn bad(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
@@ -211,7 +216,7 @@ fn clock_finding(other_ms: u64, own_ms: u64, host: &str) -> Finding {
         return Finding::good("clock", format!("the clocks differ by {difference_s:.1} s"));
     }
     let direction = if other_ms > own_ms { "ahead of" } else { "behind" };
-    let found = format!("the clock of {host} is {difference_s:.0} s {direction} this host's");
+    let found = format!("the clock of {host} is {} {direction} this host's", rough_duration(difference_ms));
     Finding::bad("clock", found, "use NTP on both hosts: timedatectl set-ntp true; tokens and certificates need it")
 }
 
@@ -326,6 +331,9 @@ async fn token_rejection(address: SocketAddr, token: &JoinToken, member: &str) -
         zone: Vec::new(),
         level_min: u32::MAX,
         level_max: u32::MAX,
+        admission: None,
+        unix_ms: None,
+        trial_level: None,
     };
     let make_request = |keying_material: &[u8; 32]| {
         let signed = request.sign(keying_material, |message| token.sign(message)).map(JoinServerRequest::Join);

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use mgmt_store::StoreHandle;
@@ -32,6 +33,7 @@ use crate::control::{ControlConnection, EventLines};
 use crate::mesh::control::event_stream::stream_all_events;
 use crate::mesh::control::handle::MeshHandle;
 use crate::mesh::control::pipe;
+use crate::mesh::join::fresh_token::JoinOrder;
 use crate::mesh::members::member_health::QUORUM_LOSS_MS;
 use crate::mesh::node::Node;
 use crate::mesh::queries::server::StatusProvider;
@@ -51,13 +53,17 @@ type PipesOfNode = Option<(Weak<Node>, Arc<pipe::PipeStore<StoreProposer>>)>;
 pub struct MeshControl {
     mesh_handle: MeshHandle,
     pipes: Mutex<PipesOfNode>,
+    start_requests: mpsc::Sender<MeshStartRequest>,
 }
+
+/// Asks the agent to start a mesh with a token. It gets the result.
+pub type MeshStartRequest = (JoinOrder, oneshot::Sender<Result<(), Failure>>);
 
 impl MeshControl {
     /// Creates the handler of a run. Its mesh may start later.
     #[must_use]
-    pub fn new(mesh_handle: MeshHandle) -> Self {
-        Self { mesh_handle, pipes: Mutex::default() }
+    pub fn new(mesh_handle: MeshHandle, start_requests: mpsc::Sender<MeshStartRequest>) -> Self {
+        Self { mesh_handle, pipes: Mutex::default(), start_requests }
     }
 
     /// Sets the agent that answers queries of other hosts.
@@ -127,7 +133,7 @@ impl MeshControl {
 
     async fn answer_single(&self, request: MeshControlRequest) -> Result<Value, Failure> {
         match request {
-            MeshControlRequest::Members => members::list_members(&self.mesh()?, self.node().ok()).await,
+            MeshControlRequest::Members => Ok(members::list_members(&self.mesh()?, self.node().ok()).await),
             MeshControlRequest::Get { key, latest_ms } => {
                 keys::get(&self.mesh()?, self.node().ok(), &key, latest_ms).await
             }
@@ -138,6 +144,11 @@ impl MeshControl {
                 keys::delete(&*self.node()?, &key, all, Duration::from_millis(limit_ms)).await
             }
             MeshControlRequest::Leave { yes } => cluster::leave(&*self.node()?, yes).await,
+            MeshControlRequest::Join { seeds, token, limit_ms } => {
+                self.join(JoinOrder::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await
+            }
+            MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await,
+            MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await,
             MeshControlRequest::Remove { host } => cluster::remove(&*self.node()?, &host).await,
             MeshControlRequest::Transfer { host } => cluster::transfer(&*self.node()?, host).await,
             MeshControlRequest::Size { masters: Some(masters) } => {
@@ -167,6 +178,19 @@ impl MeshControl {
             | MeshControlRequest::Lock { .. }
             | MeshControlRequest::Pipe => Err(Failure::new(Exit::Bug, "this request needs several answers")),
         }
+    }
+
+    async fn join(&self, order: JoinOrder, timeout: Duration) -> Result<Value, Failure> {
+        if let Some(mesh) = self.mesh_handle.mesh() {
+            mesh.use_token(order, timeout).await?;
+        } else {
+            let (reply, result) = oneshot::channel();
+            // A closed queue drops the reply, which ends the wait.
+            drop(self.start_requests.send((order, reply)).await);
+            result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))?;
+        }
+        let node = self.mesh()?.wait_until_member(timeout).await?;
+        Ok(json!({"role": node.role.name()}))
     }
 
     fn mesh(&self) -> Result<Mesh, Failure> {

@@ -125,12 +125,23 @@ impl MeshHandle {
         // Subscribed before the first check, so that no change is missed.
         let mut slot = self.0.subscribe();
         loop {
-            match self.wait_for_member(previous).await {
-                Ok(node) => return node,
-                // The sender lives as long as `self`.
-                Err(_) => drop(slot.changed().await),
+            // A mesh that has stopped starts again with a token.
+            let mut states = self.mesh().map(|mesh| mesh.subscribe_state());
+            match (self.wait_for_member(previous).await, &mut states) {
+                (Ok(node), _) => return node,
+                // Both senders live as long as `self`.
+                (Err(_), Some(states)) => drop(states.changed().await),
+                (Err(_), None) => drop(slot.changed().await),
             }
         }
+    }
+
+    /// Waits until this is no longer the current member, which is before the next one starts. Cancel safe.
+    pub async fn wait_for_end_of(&self, node: &Arc<Node>) {
+        let Some(mesh) = self.mesh() else { return };
+        let has_ended = |_: &MeshState| mesh.node().is_none_or(|current| !Arc::ptr_eq(&current, node));
+        // The sender lives as long as `mesh`.
+        drop(mesh.subscribe_state().wait_for(has_ended).await);
     }
 }
 

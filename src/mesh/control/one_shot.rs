@@ -1,7 +1,6 @@
 //! A short membership for one operation: start, do the work, stop. `mgmt join` and `mgmt cluster init` use it if no
 //! agent runs. The next run resumes with the files that it leaves.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_consensus::disk::files::FsDisk;
@@ -10,7 +9,7 @@ use mgmt_consensus::identity::{self, IdentityFile};
 use crate::common::failure::{Exit, Failure};
 use crate::mesh::node::Node;
 use crate::mesh::settings::{MeshFlags, MeshSettings};
-use crate::mesh::state::{Mesh, MeshState};
+use crate::mesh::state::Mesh;
 
 /// Starts a mesh with these settings, does the work as a member, and stops it.
 ///
@@ -25,39 +24,13 @@ pub fn run_as_member<T>(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
     runtime.block_on(async {
         let mesh = Mesh::start(settings, None).map_err(cannot)?;
-        let mut last_reason = String::new();
-        let started = tokio::time::timeout(timeout, wait_until_member(&mesh, &mut last_reason)).await;
-        let result = match started {
-            Ok(Ok(node)) => work(&node).await,
-            Ok(Err(failure)) => Err(failure),
-            Err(_) => {
-                let why = format!("this host is not in a mesh after {} s: {last_reason}", timeout.as_secs());
-                Err(Failure::new(Exit::TryAgain, why))
-            }
+        let result = match mesh.wait_until_member(timeout).await {
+            Ok(node) => work(&node).await,
+            Err(failure) => Err(failure),
         };
         mesh.stop().await;
         result
     })
-}
-
-/// Waits until this host is a member. Stores the last reason for waiting in `last_reason`, for the message after a
-/// timeout.
-async fn wait_until_member(mesh: &Mesh, last_reason: &mut String) -> Result<Arc<Node>, Failure> {
-    let mut state = mesh.state();
-    loop {
-        match state {
-            MeshState::Member => {
-                if let Some(node) = mesh.node() {
-                    return Ok(node);
-                }
-            }
-            MeshState::Left => return Err(Failure::new(Exit::Unavailable, "this host has left the mesh")),
-            MeshState::Stopped(why) => return Err(Failure::new(Exit::NotAllowed, why)),
-            MeshState::Outdated(why) => return Err(Failure::new(Exit::Outdated, why)),
-            MeshState::Joining(why) => *last_reason = why,
-        }
-        state = mesh.next_state().await;
-    }
 }
 
 /// Checks that this host is not a member of a mesh yet.
@@ -68,6 +41,7 @@ pub fn check_no_identity(settings: &MeshSettings) -> Result<(), Failure> {
     let cannot = |e: &dyn std::fmt::Display| {
         Failure::new(Exit::CannotCreate, format!("cannot use {}: {e}", settings.state.display()))
     };
+    crate::mesh::members::versions::check_formats(&settings.state)?;
     let disk = FsDisk::open(&settings.state).map_err(|e| cannot(&e))?;
     let host = &settings.host;
     match identity::load(&disk).map_err(|e| cannot(&e))? {

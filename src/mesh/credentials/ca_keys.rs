@@ -5,25 +5,30 @@
 //! key on a host that neither votes nor is a candidate. The key is never in the log, so a copy of the log or of a
 //! backup cannot sign certificates.
 
+mod admin_grant;
 mod policy;
 mod rotation;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use mgmt_consensus::PeerId;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, CertificateClaims, KeyPair};
+use mgmt_consensus::quic::LogThrottle;
 use mgmt_consensus::types::RaftMember;
-use mgmt_store::StoreHandle;
 use mgmt_store::client::ReadConsistency;
+use mgmt_store::{HostName, StoreHandle};
 
 use crate::common::time::unix_ms;
-use crate::mesh::credentials::claims::registered_claims;
+use crate::mesh::credentials::claims::{registered_claims, signing_time_s};
 use crate::mesh::credentials::keyring::{CaUpdateError, Keyring};
 use crate::mesh::credentials::member_credentials::decode_ca_certificates;
+use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::messages::ca::{CaRequest, CaResponse};
 use crate::mesh::messages::join::{IssuedCredentials, RejectionKind};
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
@@ -105,13 +110,29 @@ pub struct CaKeyManager {
     client: StoreClient,
     store: Arc<StoreHandle>,
     keyring: Arc<Keyring>,
+    member_health: Arc<MemberHealthTable>,
+    renewals: mpsc::Sender<RenewalReply>,
+    /// The admin that each master has approved last, and when.
+    approvals: Arc<Mutex<BTreeMap<PeerId, (HostName, u64)>>>,
+    rejection_log: Arc<Mutex<LogThrottle>>,
 }
+
+/// A request to renew the certificate of this host now. It gets the result.
+pub type RenewalReply = oneshot::Sender<Result<(), String>>;
 
 impl CaKeyManager {
     /// Creates the manager of a member.
     #[must_use]
-    pub fn new(replica: StoreReplica, client: StoreClient, store: Arc<StoreHandle>, keyring: Arc<Keyring>) -> Self {
-        Self { replica, client, store, keyring }
+    pub fn new(
+        replica: StoreReplica,
+        client: StoreClient,
+        store: Arc<StoreHandle>,
+        keyring: Arc<Keyring>,
+        member_health: Arc<MemberHealthTable>,
+        renewals: mpsc::Sender<RenewalReply>,
+    ) -> Self {
+        let (approvals, rejection_log) = Default::default();
+        Self { replica, client, store, keyring, member_health, renewals, approvals, rejection_log }
     }
 
     /// Processes tasks until dropped, or until all senders are gone.
@@ -166,11 +187,18 @@ impl CaKeyManager {
     /// Checks and answers a CA request of a member.
     async fn answer_request(&self, from: &RaftMember, request: CaRequest) -> CaResponse {
         if let Err(why) = policy::check_ca_request(&CaRequesterRights::of(&self.replica.status(), from), &request) {
-            tracing::warn!(host = from.host, ?request, "mesh: rejected a CA request: {why}");
+            let count =
+                self.rejection_log.lock().unwrap_or_else(PoisonError::into_inner).note(tokio::time::Instant::now());
+            if let Some(count) = count {
+                tracing::warn!(host = from.host, ?request, count, "mesh: rejected a CA request: {why}");
+            }
             return CaResponse::refused(RejectionKind::Other, why);
         }
         match request {
             CaRequest::Authority { authorities, key } => self.save_received_ca(authorities, key).await,
+            CaRequest::Fetch if self.member_health.registered(from).is_none() => {
+                CaResponse::refused(RejectionKind::Removed, "a removed master does not get the CA key")
+            }
             CaRequest::Fetch => match self.keyring.ca() {
                 Some(authority) => match key_delivery(&authority, &self.keyring.credentials().ca_certificates) {
                     CaRequest::Authority { authorities, key } => CaResponse::Authority { authorities, key },
@@ -178,7 +206,12 @@ impl CaKeyManager {
                 },
                 None => CaResponse::refused(RejectionKind::TryAgain, "this host does not have the CA key either"),
             },
-            CaRequest::Renew { public_key } => self.issue_for_member(from, &public_key.0).await,
+            CaRequest::Renew { public_key, unix_ms } => self.issue_for_member(from, &public_key.0, unix_ms).await,
+            CaRequest::Refresh => self.renew_now().await,
+            CaRequest::GrantAdmin { host, token, public_key } => {
+                let approved = self.approve_admin(from, &host, (&token, public_key.0)).await;
+                approved.unwrap_or_else(|why| CaResponse::refused(RejectionKind::Other, why))
+            }
             CaRequest::Authorities => CaResponse::Authorities {
                 authorities: encode_certificates(&self.keyring.credentials().ca_certificates),
             },
@@ -186,6 +219,16 @@ impl CaKeyManager {
                 Ok(()) => CaResponse::Kept,
                 Err(why) => CaResponse::refused(RejectionKind::Other, why),
             },
+        }
+    }
+
+    async fn renew_now(&self) -> CaResponse {
+        let (reply, result) = oneshot::channel();
+        // A full queue drops the request, which ends the wait.
+        drop(self.renewals.try_send(reply));
+        match result.await.unwrap_or_else(|_| Err("another renewal is under way".to_owned())) {
+            Ok(()) => CaResponse::Kept,
+            Err(why) => CaResponse::refused(RejectionKind::TryAgain, why),
         }
     }
 
@@ -203,7 +246,12 @@ impl CaKeyManager {
     }
 
     /// Issues a certificate for a member whose key matches the registry.
-    async fn issue_for_member(&self, from: &RaftMember, public_key: &[u8; 32]) -> CaResponse {
+    async fn issue_for_member(
+        &self,
+        from: &RaftMember,
+        public_key: &[u8; 32],
+        requester_ms: Option<u64>,
+    ) -> CaResponse {
         let Some(authority) = self.keyring.ca() else {
             return CaResponse::refused(
                 RejectionKind::TryAgain,
@@ -221,7 +269,8 @@ impl CaKeyManager {
             }
         };
         match claims.and_then(|claims| {
-            self.issue_credentials(&authority, &claims, public_key).map_err(|why| (RejectionKind::Other, why))
+            self.issue_credentials(&authority, claims, public_key, requester_ms)
+                .map_err(|why| (RejectionKind::Other, why))
         }) {
             Ok(issued) => CaResponse::Papers(issued),
             Err((kind, why)) => CaResponse::refused(kind, why),
@@ -235,16 +284,25 @@ impl CaKeyManager {
         let identity = self.replica.identity();
         let member = (authority.cluster(), identity.peer, identity.host.as_str());
         let claims = self.store.read(|keyspace| registered_claims(keyspace, member, public_key));
-        Some(claims.map_err(|(_, why)| why).and_then(|claims| self.issue_credentials(&authority, &claims, public_key)))
+        Some(
+            claims
+                .map_err(|(_, why)| why)
+                .and_then(|claims| self.issue_credentials(&authority, claims, public_key, None)),
+        )
     }
 
     fn issue_credentials(
         &self,
         authority: &CertificateAuthority,
-        claims: &CertificateClaims,
+        mut claims: CertificateClaims,
         public_key: &[u8; 32],
+        requester_ms: Option<u64>,
     ) -> Result<IssuedCredentials, String> {
-        let certificate = authority.issue(claims, public_key, unix_ms() / 1000).map_err(|error| error.to_string())?;
+        // The registry may lower the role that the present certificate proves. Only a token raises it.
+        claims.role = claims.role.min(self.member_health.role(claims.peer));
+        let certificate = authority
+            .issue(&claims, public_key, signing_time_s(unix_ms(), requester_ms))
+            .map_err(|error| error.to_string())?;
         Ok(IssuedCredentials {
             certificate: HexBlob(certificate.der().to_vec()),
             authorities: encode_certificates(&self.keyring.credentials().ca_certificates),
@@ -281,6 +339,17 @@ impl CaKeyManager {
         let status = self.replica.status();
         let others: Vec<RaftId> = status.voters().into_iter().flatten().filter(|id| *id != status.id).collect();
         self.fetch_key_from(&others).await;
+    }
+
+    /// The masters, without removed hosts that are still in the Raft group.
+    fn registered_masters(&self) -> Vec<(RaftId, RaftMember)> {
+        let status = self.replica.status();
+        let voters = status.voters();
+        let masters = status.members().filter(|(id, _)| voters.iter().any(|set| set.contains(id)));
+        masters
+            .filter(|(_, member)| self.member_health.registered(member).is_some())
+            .map(|(id, member)| (id, member.clone()))
+            .collect()
     }
 
     async fn fetch_key_from(&self, others: &[RaftId]) {

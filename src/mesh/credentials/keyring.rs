@@ -111,18 +111,18 @@ impl Keyring {
         Ok(had_key)
     }
 
-    /// Makes the local token name the newest CA. Its id and secret do not change.
+    /// Makes a saved token name the newest CA. Its id and secret do not change.
     ///
     /// # Errors
     /// The token file cannot be read or written.
-    pub fn update_local_token(&self) -> io::Result<()> {
+    pub fn update_token(&self, file: StateFile) -> io::Result<()> {
         let _lock = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(text) = self.mesh_dir.load(StateFile::LocalToken)? else { return Ok(()) };
+        let Some(text) = self.mesh_dir.load(file)? else { return Ok(()) };
         let newest_ca = self.state().credentials.ca_certificates.first().map(Certificate::key_hash);
         let (Ok(mut token), Some(newest_ca)) = (text.trim().parse::<JoinToken>(), newest_ca) else { return Ok(()) };
         if token.authority_key_hash != newest_ca {
             token.authority_key_hash = newest_ca;
-            self.mesh_dir.save(StateFile::LocalToken, &token.to_string())?;
+            self.mesh_dir.save(file, &token.to_string())?;
         }
         Ok(())
     }

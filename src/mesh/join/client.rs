@@ -10,8 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_consensus::pki::{Certificate, KeyPair};
+use mgmt_consensus::pki::{Certificate, KeyPair, key_hash};
+use mgmt_store::command::admission_statement;
 
+use crate::common::failure::Exit;
+use crate::common::time::unix_ms;
 use crate::mesh::credentials::member_credentials::{MemberCredentials, decode_ca_certificates, decode_certificate};
 use crate::mesh::members::own_host::OwnHost;
 use crate::mesh::messages::join::{
@@ -51,7 +54,7 @@ pub enum JoinError {
         why: String,
     },
     /// The time limit is over.
-    #[error("no member has admitted this host within {} s: {}", .timeout.as_secs(), describe_attempts(.attempts))]
+    #[error("no member has admitted this host within {:.0} s: {}", .timeout.as_secs_f64(), describe_attempts(.attempts))]
     Timeout {
         /// The time limit.
         timeout: Duration,
@@ -71,9 +74,24 @@ pub enum JoinError {
     },
 }
 
+impl JoinError {
+    /// The exit code of a command that fails in this way.
+    #[must_use]
+    pub const fn exit(&self) -> Exit {
+        match self {
+            Self::Refused { kind: RejectionKind::Level | RejectionKind::TrialLevel, .. } => Exit::Outdated,
+            Self::Refused { .. } | Self::NoSeeds => Exit::NotAllowed,
+            Self::Timeout { .. } | Self::InvalidCredentials { .. } => Exit::TryAgain,
+        }
+    }
+}
+
 fn describe_attempts(attempts: &BTreeMap<SocketAddr, String>) -> String {
     let parts: Vec<String> = attempts.iter().map(|(address, why)| format!("{address}: {why}")).collect();
-    if parts.is_empty() { "none was reached".to_owned() } else { parts.join("; ") }
+    match attempts.keys().next() {
+        None => "none was reached".to_owned(),
+        Some(first) => format!("{}; `mgmt doctor {first}` checks firewall, MTU and clocks", parts.join("; ")),
+    }
 }
 
 /// Joins with a token and the key of this host. Asks the seeds and the members that they name, until one admits this
@@ -88,7 +106,32 @@ pub async fn join(
     (host, key): (&OwnHost, &KeyPair),
     timeout: Duration,
 ) -> Result<JoinResult, JoinError> {
-    let request = JoinRequest {
+    send_join_request(client, seeds, token, &join_request(token, host, key), key, timeout).await
+}
+
+/// Asks what a token does for a host that has a membership to lose. A member with this key gets new credentials, with
+/// the role of the token if that is higher. `None`: the host would be admitted as a new peer; the token is still unused.
+///
+/// # Errors
+/// [`JoinError`].
+pub async fn try_token(
+    client: &impl PreauthClient,
+    seeds: &[SocketAddr],
+    token: &JoinToken,
+    (host, key): (&OwnHost, &KeyPair),
+    timeout: Duration,
+) -> Result<Option<JoinResult>, JoinError> {
+    let (level_min, level_max, trial_level) = (u32::MAX, u32::MAX, Some(host.versions.max));
+    let request = JoinRequest { level_min, level_max, trial_level, ..join_request(token, host, key) };
+    match send_join_request(client, seeds, token, &request, key, timeout).await {
+        Err(JoinError::Refused { kind: RejectionKind::Level, .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn join_request(token: &JoinToken, host: &OwnHost, key: &KeyPair) -> JoinRequest {
+    let admission = admission_statement(&host.name, host.peer, &key_hash(&key.public_key()));
+    JoinRequest {
         token: token.id.clone(),
         cluster: token.cluster.into(),
         host: host.name.to_string(),
@@ -98,15 +141,28 @@ pub async fn join(
         zone: host.zone.iter().map(ToString::to_string).collect(),
         level_min: host.versions.min,
         level_max: host.versions.max,
-    };
+        admission: Some(HexBytes(token.sign(&admission))),
+        unix_ms: Some(unix_ms()),
+        trial_level: None,
+    }
+}
+
+async fn send_join_request(
+    client: &impl PreauthClient,
+    seeds: &[SocketAddr],
+    token: &JoinToken,
+    request: &JoinRequest,
+    key: &KeyPair,
+    timeout: Duration,
+) -> Result<JoinResult, JoinError> {
     let make_request = |keying_material: &[u8; 32]| {
         request.sign(keying_material, |message| token.sign(message)).map(JoinServerRequest::Join)?.write()
     };
     ask_members(client, seeds, &[token.authority_key_hash], &make_request, timeout, |issued| {
         let joined = check_credentials(issued, key, Some(&[token.authority_key_hash]))?;
         let claims = joined.credentials.claims().map_err(|error| error.to_string())?;
-        let is_own =
-            (claims.cluster, claims.peer, claims.host.as_str()) == (token.cluster, host.peer, host.name.as_str());
+        let is_own = (claims.cluster, claims.peer, claims.host.as_str())
+            == (token.cluster, request.peer.into(), request.host.as_str());
         if is_own { Ok(joined) } else { Err(format!("they belong to {} in cluster {}", claims.host, claims.cluster)) }
     })
     .await

@@ -11,13 +11,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::{CLOCK_SKEW_S, Certificate, DAY_S, RENEW_AFTER_DAYS};
 use mgmt_consensus::quic::{Endpoint, QuicTransport};
 use mgmt_engine::schedule::backoff::ExponentialBackoff;
 
 use crate::common::time::unix_ms;
-use crate::mesh::credentials::ca_keys::{CaKeyManager, request_ca};
+use crate::mesh::credentials::ca_keys::{CaKeyManager, RenewalReply, request_ca};
 use crate::mesh::credentials::keyring::Keyring;
 use crate::mesh::credentials::member_credentials::{self, MemberCredentials};
 use crate::mesh::join::client::{self, JoinResult};
@@ -25,8 +28,11 @@ use crate::mesh::members::address_book::AddressBook;
 use crate::mesh::messages::HexBytes;
 use crate::mesh::messages::ca::{CaRequest, CaResponse};
 use crate::mesh::replica::StoreReplica;
+use crate::mesh::state_dir::StateFile;
 
-/// Pause between two checks of the clock, which may be changed, and of the trusted CAs.
+/// Pause between two checks of the clock, which may be changed.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Pause between two checks of the trusted CAs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The first pause after a failed renewal. It doubles each time …
 const PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -38,7 +44,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PREAUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hosts that were set up together spread their renewals over this time.
 const RENEW_SPREAD_DAYS: u64 = 3;
-/// After a CA rotation, members get this time to learn of the new CA before any certificate of it is used.
+/// A member that has missed the request to renew after a CA rotation waits this long, in case the rotation is undone.
 const ROTATION_DELAY_S: u64 = 120;
 /// After that, all members renew their certificates within this time.
 const ROTATION_SPREAD_S: u64 = 60;
@@ -63,28 +69,41 @@ pub fn renewal_due_s(certificate: &Certificate, authorities: &[Certificate]) -> 
     }
 }
 
-/// Renews the certificate of a member until dropped.
-pub async fn run_renewal(member: &RenewalContext) {
+/// Renews the certificate of a member when it is due or requested, until dropped.
+pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<RenewalReply>) {
     let mut pauses = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX);
+    // In seconds since 1970, so that a correction of the clock ends the pause.
+    let mut pause = 0..0;
+    let mut next_ca_check = Instant::now() + CHECK_INTERVAL;
     loop {
         let MemberCredentials { certificate, ca_certificates, .. } = member.keyring.credentials();
-        if unix_ms() / 1000 < renewal_due_s(&certificate, &ca_certificates) {
+        let now_s = unix_ms() / 1000;
+        // A certificate that is not valid yet was signed while a clock was ahead.
+        if certificate.is_valid_at(now_s) && now_s < renewal_due_s(&certificate, &ca_certificates) {
             pauses.reset();
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            member.update_trusted_cas().await;
-            continue;
-        }
-        match member.renew_certificate().await {
-            Ok(()) => tracing::info!("mesh: renewed the certificate of this host"),
-            Err(why) => {
-                let days_left = certificate.not_after_s().saturating_sub(unix_ms() / 1000) / DAY_S;
-                if days_left < RENEW_AFTER_DAYS {
-                    tracing::warn!("mesh: cannot renew this host's certificate, which ends in {days_left} days: {why}");
-                } else {
-                    tracing::debug!(why, "cannot renew the certificate yet");
+            pause = 0..0;
+        } else if !pause.contains(&now_s) {
+            pause = now_s..now_s + pauses.next_pause().as_secs();
+            let days_left = certificate.not_after_s().saturating_sub(now_s) / DAY_S;
+            match member.renew_certificate().await {
+                Ok(()) => tracing::info!("mesh: renewed the certificate of this host"),
+                Err(why) if now_s < certificate.not_before_s() => {
+                    tracing::warn!("mesh: cannot replace this host's certificate, which is not valid yet: {why}");
                 }
-                tokio::time::sleep(pauses.next_pause()).await;
+                Err(why) if days_left < RENEW_AFTER_DAYS => {
+                    tracing::warn!("mesh: cannot renew this host's certificate, which ends in {days_left} days: {why}");
+                }
+                Err(why) => tracing::debug!(why, "cannot renew the certificate yet"),
             }
+        }
+        tokio::select! {
+            biased;
+            Some(reply) = requests.recv() => drop(reply.send(member.renew_certificate().await)),
+            () = tokio::time::sleep(CLOCK_CHECK_INTERVAL) => {}
+        }
+        if Instant::now() >= next_ca_check {
+            member.update_trusted_cas().await;
+            next_ca_check = Instant::now() + CHECK_INTERVAL;
         }
     }
 }
@@ -130,7 +149,7 @@ impl RenewalContext {
         if let Some(result) = self.ca_keys.issue_for_self(&credentials.key.public_key()) {
             return result.and_then(|issued| client::check_credentials(&issued, &credentials.key, None));
         }
-        let request = CaRequest::Renew { public_key: HexBytes(credentials.key.public_key()) };
+        let request = CaRequest::Renew { public_key: HexBytes(credentials.key.public_key()), unix_ms: Some(unix_ms()) };
         let why = match self.ask_masters(&request).await {
             // The transport has proved that the sender is a master.
             Ok(CaResponse::Papers(issued)) => return client::check_credentials(&issued, &credentials.key, None),
@@ -151,7 +170,10 @@ impl RenewalContext {
         match self.quic.set_credentials(&self.keyring.credentials().transport_credentials()) {
             Ok(false) => {}
             Ok(true) => {
-                if let Err(error) = self.keyring.update_local_token() {
+                if let Err(error) = [StateFile::LocalToken, StateFile::BootstrapToken]
+                    .into_iter()
+                    .try_for_each(|file| self.keyring.update_token(file))
+                {
                     tracing::warn!("mesh: cannot update the local token, which still names the old CA: {error}");
                 }
             }
@@ -187,6 +209,9 @@ impl RenewalContext {
         let joined = self.request_certificate().await?;
         let keyring = self.keyring.clone();
         let credentials = joined.credentials;
+        if !credentials.certificate.is_valid_at(unix_ms() / 1000) {
+            return Err("the clocks of this host and a master differ by days: see `mgmt doctor HOST`".to_owned());
+        }
         crate::mesh::credentials::ca_keys::run_blocking(move || {
             keyring.replace_certificate(credentials.certificate, credentials.ca_certificates)
         })

@@ -20,7 +20,9 @@ use tokio::time::Instant;
 
 use mgmt_consensus::PeerId;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, CertificateClaims, key_hash};
+use mgmt_consensus::quic::LogThrottle;
 use mgmt_store::client::ReadConsistency;
+use mgmt_store::model::limits::LEVEL_SHARES;
 use mgmt_store::model::outcome::Clash;
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{
@@ -28,6 +30,7 @@ use mgmt_store::{
     StoreHandle,
 };
 
+use crate::mesh::credentials::claims::signing_time_s;
 use crate::mesh::credentials::keyring::Keyring;
 use crate::mesh::members::own_host::OwnHost;
 use crate::mesh::messages::join::{
@@ -38,7 +41,7 @@ use crate::mesh::messages::{HexBlob, MESSAGE_BYTES_MAX};
 
 use attempts::FailedAttempts;
 
-pub use admission::{AdmissionDecision, decide_admission, decide_renewal};
+pub use admission::{AdmissionDecision, JoinServerFacts, decide_admission, decide_renewal};
 
 /// Time limit for each step: longer than an election. All steps together take less than the client's time limit.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,15 +51,6 @@ const USED_TOKENS_MAX: usize = 256;
 /// How often another host may use the token between the decision and its use here.
 const TOKEN_RACES_MAX: usize = 16;
 
-/// What this member knows when a request arrives.
-#[derive(Debug, Clone)]
-pub struct JoinServerFacts {
-    /// Milliseconds since 1970.
-    pub unix_ms: u64,
-    /// The current masters.
-    pub masters: Vec<PeerId>,
-}
-
 /// The join server of one member.
 pub struct JoinServer<P> {
     host: OwnHost,
@@ -64,6 +58,7 @@ pub struct JoinServer<P> {
     store: Arc<StoreHandle>,
     keyring: Arc<Keyring>,
     attempts: Mutex<FailedAttempts>,
+    rejection_log: Mutex<LogThrottle>,
     /// Serializes admissions: concurrent ones with the same token would only conflict.
     admission_lock: tokio::sync::Mutex<()>,
     /// Tokens that were used here for a host that is not in the registry yet, with its peer id and key.
@@ -76,7 +71,14 @@ type TokenUse = (String, String);
 /// Whether only the owner of a token or a certificate key can get this refusal. Such refusals do not count as guesses:
 /// the request may come from the doctor, which must not block a later join.
 const fn proves_secret(kind: RejectionKind) -> bool {
-    matches!(kind, RejectionKind::Level | RejectionKind::OtherHost | RejectionKind::Expired | RejectionKind::UsedUp)
+    matches!(
+        kind,
+        RejectionKind::Level
+            | RejectionKind::OtherHost
+            | RejectionKind::Expired
+            | RejectionKind::UsedUp
+            | RejectionKind::Removed
+    )
 }
 
 impl<P: Proposer> JoinServer<P> {
@@ -88,8 +90,8 @@ impl<P: Proposer> JoinServer<P> {
         store: Arc<StoreHandle>,
         keyring: Arc<Keyring>,
     ) -> Self {
-        let (attempts, admission_lock, used_tokens) = Default::default();
-        Self { host, client, store, keyring, attempts, admission_lock, used_tokens }
+        let (attempts, rejection_log, admission_lock, used_tokens) = Default::default();
+        Self { host, client, store, keyring, attempts, rejection_log, admission_lock, used_tokens }
     }
 
     /// Answers a request. `keying_material` belongs to its connection.
@@ -128,7 +130,10 @@ impl<P: Proposer> JoinServer<P> {
         if let JoinServerReply::Refused { why, kind } = &reply
             && *kind != RejectionKind::TryAgain
         {
-            tracing::info!(%from, "mesh: rejected a join request: {why}");
+            let count = self.rejection_log.lock().unwrap_or_else(PoisonError::into_inner).note(Instant::now());
+            if let Some(count) = count {
+                tracing::info!(%from, count, "mesh: rejected a join request: {why}");
+            }
             if !proves_secret(*kind) {
                 attempts().record_failure(from.ip(), Instant::now());
             }
@@ -167,7 +172,7 @@ impl<P: Proposer> JoinServer<P> {
             let read = self.client.read(ReadConsistency::Linearizable(STEP_TIMEOUT), |keyspace| {
                 decide_admission(
                     keyspace,
-                    (self.host.cluster, facts.unix_ms),
+                    (self.host.cluster, facts),
                     &request,
                     signed,
                     keying_material,
@@ -193,7 +198,7 @@ impl<P: Proposer> JoinServer<P> {
                 host: host.to_string(),
                 role,
             };
-            return self.issue_credentials(facts, &authority, &claims, &request.public_key.0);
+            return self.issue_credentials(facts, &authority, &claims, &request.public_key.0, request.unix_ms);
         }
         JoinServerReply::refused(RejectionKind::TryAgain, "other hosts used the token at the same time: try again")
     }
@@ -206,20 +211,29 @@ impl<P: Proposer> JoinServer<P> {
         host: &HostName,
         (role, replace, used): (PeerRole, bool, Option<u32>),
     ) -> Result<(), StoreCallError> {
+        let (known, level) = self.store.read(|keyspace| (keyspace.peer(host), keyspace.feature_level()));
+        let peer = match known.filter(|known| known.peer == request.peer.into()) {
+            Some(member) => PeerRecord { role, ..member },
+            None => PeerRecord {
+                peer: request.peer.into(),
+                role,
+                addresses: vec![SocketAddr::new(from.ip().to_canonical(), from.port()).to_string().into()],
+                zone: request.zone.iter().map(|part| part.as_str().into()).collect(),
+                versions: admission::supported_levels(request),
+                key_hash: key_hash(&request.public_key.0),
+                admitted: Revision(0),
+            },
+        };
+        if level >= LEVEL_SHARES {
+            let proof = request.admission.as_ref().ok_or(CommandError::Malformed)?.0;
+            let join = CommandBody::PeerJoin { token: request.token.as_str().into(), host: host.clone(), peer, proof };
+            return self.client.call(join, STEP_TIMEOUT).await.map(drop);
+        }
         if let Some(used) = used {
             let consume = CommandBody::TokenConsume { id: request.token.as_str().into(), host: host.clone(), used };
             self.client.call(consume, STEP_TIMEOUT).await?;
             self.record_token_use(request);
         }
-        let peer = PeerRecord {
-            peer: request.peer.into(),
-            role,
-            addresses: vec![from.to_string().into()],
-            zone: request.zone.iter().map(|part| part.as_str().into()).collect(),
-            versions: mgmt_store::model::record::FeatureLevels { min: request.level_min, max: request.level_max },
-            key_hash: key_hash(&request.public_key.0),
-            admitted: Revision(0),
-        };
         let admit = CommandBody::PeerAdmit { host: host.clone(), peer, replace };
         self.client.call(admit, STEP_TIMEOUT).await?;
         self.used_tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(&token_use(request));
@@ -262,7 +276,7 @@ impl<P: Proposer> JoinServer<P> {
         });
         match read.await {
             Ok(read) => match read.value {
-                Ok(claims) => self.issue_credentials(facts, &authority, &claims, certificate.public_key()),
+                Ok(claims) => self.issue_credentials(facts, &authority, &claims, certificate.public_key(), None),
                 Err((kind, why)) => JoinServerReply::refused(kind, why),
             },
             Err(error) => admission::unavailable_reply(error),
@@ -276,8 +290,9 @@ impl<P: Proposer> JoinServer<P> {
         authority: &CertificateAuthority,
         claims: &CertificateClaims,
         public_key: &[u8; 32],
+        requester_ms: Option<u64>,
     ) -> JoinServerReply {
-        let certificate = match authority.issue(claims, public_key, facts.unix_ms / 1000) {
+        let certificate = match authority.issue(claims, public_key, signing_time_s(facts.unix_ms, requester_ms)) {
             Ok(certificate) => certificate,
             Err(error) => {
                 return JoinServerReply::refused(RejectionKind::Other, format!("cannot issue a certificate: {error}"));

@@ -22,6 +22,7 @@ use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
 use crate::common::time::unix_ms;
 use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::members::own_host::OwnHost;
+use crate::mesh::members::removed_peers::RemovedPeers;
 use crate::mesh::replica::StoreClient;
 use crate::mesh::state_dir::{MeshStateDir, StateFile};
 
@@ -31,11 +32,6 @@ const REGISTRY_PAUSE: Duration = Duration::from_millis(200);
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for publishing the own addresses before the next attempt.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the certificate of a removed member is rejected here. After that, only the Raft membership and the registry
-/// reject it, which they do all the time.
-const REMOVED_REJECTED_MS: u64 = 24 * 3600 * 1000;
-/// Limit for removed peers that are remembered.
-const REMOVED_PEERS_MAX: usize = 10_000;
 /// Limit for the addresses that are tried for one peer.
 const ADDRESSES_MAX: usize = mgmt_store::model::limits::ADDRESSES_MAX;
 
@@ -51,8 +47,7 @@ struct AddressBookState {
     peers: BTreeMap<PeerId, PeerAddresses>,
     /// The address at which this host last reached a peer. It is tried first, whatever the registry says.
     last_reached: BTreeMap<PeerId, SocketAddr>,
-    /// Removed peers, and when the removal was seen, in milliseconds since 1970.
-    removed: BTreeMap<PeerId, u64>,
+    removed: RemovedPeers,
 }
 
 /// A peer in the address book.
@@ -109,9 +104,14 @@ impl AddressBook {
     pub fn new(
         cluster: ClusterId,
         peers: BTreeMap<PeerId, PeerAddresses>,
+        removed: RemovedPeers,
         member_health: Arc<MemberHealthTable>,
     ) -> Self {
-        Self { cluster, state: Mutex::new(AddressBookState { peers, ..AddressBookState::default() }), member_health }
+        Self {
+            cluster,
+            state: Mutex::new(AddressBookState { peers, removed, ..AddressBookState::default() }),
+            member_health,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, AddressBookState> {
@@ -124,33 +124,23 @@ impl AddressBook {
         self.state().peers.clone()
     }
 
-    /// Applies the current registry. Returns whether anything has changed, and whether a peer was removed.
-    fn apply_registry(&self, registry: &BTreeMap<PeerId, PeerAddresses>) -> (bool, bool) {
+    /// Applies the registry at this revision. Returns whether addresses have changed, and whether removals have.
+    fn apply_registry(&self, registry: &BTreeMap<PeerId, PeerAddresses>, revision: u64) -> (bool, bool) {
         let mut state = self.state();
-        let now_ms = unix_ms();
-        let removed_peers: Vec<PeerId> =
-            state.peers.keys().filter(|peer| !registry.contains_key(peer)).copied().collect();
-        for peer in &removed_peers {
-            state.peers.remove(peer);
-            state.last_reached.remove(peer);
-            state.removed.insert(*peer, now_ms);
+        let has_removals = state.removed.follow(registry.keys().copied().collect(), revision, unix_ms());
+        let is_changed = state.peers != *registry;
+        if is_changed {
+            state.peers.clone_from(registry);
+            state.last_reached.retain(|peer, _| registry.contains_key(peer));
         }
-        state
-            .removed
-            .retain(|peer, at_ms| !registry.contains_key(peer) && now_ms.saturating_sub(*at_ms) < REMOVED_REJECTED_MS);
-        while state.removed.len() > REMOVED_PEERS_MAX {
-            state.removed.pop_first();
-        }
-        let mut is_changed = !removed_peers.is_empty();
-        for (peer, entry) in registry {
-            let stored = state.peers.entry(*peer).or_default();
-            is_changed |= *stored != *entry;
-            *stored = entry.clone();
-        }
-        (is_changed, !removed_peers.is_empty())
+        (is_changed, has_removals)
     }
 
-    fn save(&self, mesh_dir: &MeshStateDir) {
+    fn save(&self, mesh_dir: &MeshStateDir, with_removals: bool) {
+        let removed = with_removals.then(|| self.state().removed.clone());
+        if let Some(Err(error)) = removed.map(|removed| removed.save(mesh_dir)) {
+            tracing::warn!("cannot save the list of removed hosts: {error}");
+        }
         if let Err(error) = save_address_book(mesh_dir, &self.peers()) {
             tracing::warn!("cannot save the addresses of the members: {error}");
         }
@@ -167,8 +157,11 @@ impl PeerAuthorizer for AddressBook {
         }
         // A peer that is missing in the local registry may have been admitted while this host was away. It must be able
         // to connect, because it may even be the leader. Only peers whose removal was seen are rejected.
-        if self.state().removed.contains_key(&peer) {
+        if self.state().removed.contains(peer) {
             return Err(format!("{host} was removed from the mesh"));
+        }
+        if self.member_health.has_other_key(&host, peer, certificate.key_hash()) {
+            return Err(format!("the certificate of {host} has another key than the registry"));
         }
         self.member_health.record_role(peer, role);
         Ok(AuthenticatedPeer { peer, may_lead: role >= mgmt_store::PeerRole::Master })
@@ -194,14 +187,14 @@ impl PeerAuthorizer for AddressBook {
     }
 }
 
-/// All peers in the registry.
-fn registered_peers(store: &StoreHandle) -> BTreeMap<PeerId, PeerAddresses> {
+/// All peers in the registry, and its revision.
+fn registered_peers(store: &StoreHandle) -> (BTreeMap<PeerId, PeerAddresses>, u64) {
     store.read(|keyspace| {
         let entry = |(host, peer): (HostName, PeerRecord)| {
             let addresses = peer.addresses.iter().filter_map(|address| address.parse().ok()).collect();
             (peer.peer, PeerAddresses { host: host.as_str().to_owned(), addresses })
         };
-        keyspace.peers().map(entry).collect()
+        (keyspace.peers().map(entry).collect(), keyspace.revision().0)
     })
 }
 
@@ -214,19 +207,21 @@ pub async fn run_registry_follower(
 ) {
     let mut revision = Revision(0);
     loop {
-        let registry = registered_peers(&store);
+        let (registry, registry_revision) = registered_peers(&store);
         // An empty registry means that no log entry was applied yet.
         if !registry.is_empty() {
-            let (is_changed, has_removals) = address_book.apply_registry(&registry);
-            if is_changed {
-                let (address_book, mesh_dir) = (address_book.clone(), mesh_dir.clone());
-                // On a blocking thread, because the disk may be slow.
-                if let Err(error) = tokio::task::spawn_blocking(move || address_book.save(&mesh_dir)).await {
-                    tracing::warn!("the task that saves the addresses of the members has failed: {error}");
-                }
-            }
+            let (is_changed, has_removals) = address_book.apply_registry(&registry, registry_revision);
             if has_removals {
                 on_removal();
+            }
+            if is_changed || has_removals {
+                let (address_book, mesh_dir) = (address_book.clone(), mesh_dir.clone());
+                // On a blocking thread, because the disk may be slow.
+                if let Err(error) =
+                    tokio::task::spawn_blocking(move || address_book.save(&mesh_dir, has_removals)).await
+                {
+                    tracing::warn!("the task that saves the addresses of the members has failed: {error}");
+                }
             }
         }
         revision = store.changed_since(revision).await;
@@ -273,7 +268,7 @@ pub fn reachable_addresses(listen: SocketAddr, others: &[SocketAddr]) -> Vec<Soc
     // Documentation addresses (RFC 5737, RFC 3849). No packet is sent; the system only looks up the route.
     let internet = [SocketAddr::from(([192, 0, 2, 1], 9)), SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9))];
     let mut addresses = Vec::new();
-    for other in others.iter().chain(&internet) {
+    for other in others.iter().chain(&internet).filter(|other| listen.is_ipv6() || other.is_ipv4()) {
         let Some(ip) = source_address(*other) else { continue };
         let is_usable = !ip.is_unspecified() && (!ip.is_loopback() || other.ip().is_loopback());
         let address = SocketAddr::new(ip, listen.port());
@@ -288,8 +283,29 @@ pub fn reachable_addresses(listen: SocketAddr, others: &[SocketAddr]) -> Vec<Soc
     addresses
 }
 
+/// The address to listen at on all interfaces, in order to reach these hosts: IPv4 if that is enough.
+#[must_use]
+pub fn any_address_towards(others: &[SocketAddr]) -> IpAddr {
+    let has_route = |is_v4: bool| {
+        let mut sources =
+            others.iter().filter(|other| other.is_ipv4() == is_v4).filter_map(|other| source_address(*other));
+        sources.any(|source| !source.is_unspecified())
+    };
+    if !has_route(true) && has_route(false) { [0_u16; 8].into() } else { [0_u8; 4].into() }
+}
+
+/// Whether no interface of this machine has this address.
+#[must_use]
+pub fn is_address_gone(address: SocketAddr) -> bool {
+    let mut any_port = address;
+    any_port.set_port(0);
+    let is_fixed = !address.ip().is_unspecified() && !address.ip().is_loopback();
+    is_fixed && UdpSocket::bind(any_port).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 /// The source address that the system would use towards another address.
-fn source_address(address: SocketAddr) -> Option<IpAddr> {
+#[must_use]
+pub fn source_address(address: SocketAddr) -> Option<IpAddr> {
     let local_address: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(local_address).ok()?;
     socket.connect(address).ok()?;

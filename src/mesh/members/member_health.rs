@@ -23,6 +23,9 @@ pub(crate) const UP_MS: u64 = 2_000;
 /// A member is down if the leader has not heard from it for longer. A master is replaced by then.
 pub(in crate::mesh) const DOWN_MS: u64 = 30_000;
 
+/// A larger difference of two clocks is reported, because tokens and certificates depend on the time.
+pub(in crate::mesh) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
+
 /// A leader without a quorum for longer reports that. Longer than an election.
 pub const QUORUM_LOSS_MS: u64 = 2_000;
 /// Limit for the membership changes that are remembered for status output.
@@ -59,6 +62,8 @@ struct MemberHealthState {
     /// Roles from the certificates of peers that have connected.
     roles: BTreeMap<PeerId, PeerRole>,
     health: BTreeMap<(PeerId, Incarnation), HealthReport>,
+    /// How far the clock of each member is ahead of this host's, in milliseconds.
+    clock_offsets: BTreeMap<PeerId, i64>,
     cluster_view: Option<ClusterView>,
     changes: VecDeque<MembershipChangeRecord>,
 }
@@ -120,6 +125,22 @@ impl MemberHealthTable {
         self.state().health.iter().any(|((other, _), health)| *other == peer && health.signer == signer)
     }
 
+    /// How far the clock of a peer was ahead of this host's at its last report, in milliseconds.
+    #[must_use]
+    pub fn clock_offset_ms(&self, peer: PeerId) -> i64 {
+        self.state().clock_offsets.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Whether the registry has another key for this member. Only a stolen CA key can have signed such a certificate.
+    #[must_use]
+    pub fn has_other_key(&self, host: &str, peer: PeerId, key_hash: [u8; 32]) -> bool {
+        self.store.read(|keyspace| {
+            keyspace
+                .peers()
+                .any(|(name, entry)| entry.peer == peer && (name.as_str(), entry.key_hash) != (host, key_hash))
+        })
+    }
+
     /// Drops the view of the cluster, because this member no longer leads.
     pub fn clear_cluster_view(&self) {
         self.state().cluster_view = None;
@@ -132,13 +153,16 @@ impl MemberHealthTable {
     }
 
     /// The registry record of a member; `None` if the registry has no such host, or another peer under its name.
-    fn registered(&self, member: &RaftMember) -> Option<mgmt_store::model::record::PeerRecord> {
+    pub(crate) fn registered(&self, member: &RaftMember) -> Option<mgmt_store::model::record::PeerRecord> {
         let host = HostName::parse(&member.host).ok()?;
         self.store.read(|keyspace| keyspace.peer(&host)).filter(|peer| peer.peer == member.peer)
     }
 
     fn record_health(&self, from: &RaftMember, health: HealthReport) -> LeaderResponse {
         let mut state = self.state();
+        if let Some(other_ms) = health.unix_ms {
+            state.clock_offsets.insert(from.peer, other_ms.wrapping_sub(unix_ms()).cast_signed());
+        }
         state.health.insert((from.peer, from.incarnation), health);
         let has_no_quorum = |view: &ClusterView| {
             view.quorum_ack_ms.is_none_or(|ms| ms > QUORUM_LOSS_MS) && view.leading_ms > QUORUM_LOSS_MS
@@ -214,6 +238,7 @@ impl MemberHealthTable {
         let is_registry_empty = self.store.read(|keyspace| keyspace.peers().next().is_none());
         let mut state = self.state();
         state.health.retain(|key, _| members.values().any(|member| (member.peer, member.incarnation) == *key));
+        state.clock_offsets.retain(|peer, _| members.values().any(|member| member.peer == *peer));
         let health = state.health.clone();
         drop(state);
         let profile = |(id, member): (&RaftId, &RaftMember)| {
@@ -222,12 +247,18 @@ impl MemberHealthTable {
                 // An admitted host is in the registry before it gets a member id. So a host that is missing at this
                 // revision was removed.
                 let is_removed = !is_registry_empty && revision >= *id;
+                // A removed master gives up its vote at once. One that was replaced waits for its successor.
+                let draining = HostName::parse(&member.host)
+                    .is_ok_and(|host| self.store.read(|keyspace| keyspace.peer(&host)).is_none());
                 return is_removed.then(|| {
-                    (*id, MasterProfile { lost_data: true, eligible: Some(false), ..MasterProfile::default() })
+                    (
+                        *id,
+                        MasterProfile { lost_data: true, draining, eligible: Some(false), ..MasterProfile::default() },
+                    )
                 });
             };
             let may_be_master = registered.role >= PeerRole::Master;
-            let HealthReport { disk_low, sync_p99_ms, uptime_ms, transient, draining, gone, prefer, signer: _ } =
+            let HealthReport { disk_low, sync_p99_ms, uptime_ms, transient, draining, gone, prefer, .. } =
                 report.cloned().unwrap_or_default();
             let eligible = if may_be_master { report.map(|_| !transient) } else { Some(false) };
             let zone = registered.zone.iter().map(|part| part.to_string()).collect();

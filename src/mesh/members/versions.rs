@@ -10,10 +10,11 @@ use std::sync::Arc;
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_store::{Keyspace, Revision, StoreHandle};
 
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::common::failure::{Exit, Failure};
+use crate::mesh::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
 /// The feature levels that this program supports.
-pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: 1 };
+pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_SHARES };
 
 /// The message on a host whose program does not support the feature level of its mesh.
 #[must_use]
@@ -51,6 +52,23 @@ pub fn load_saved_level(mesh_dir: &MeshStateDir) -> std::io::Result<Option<u32>>
         std::io::Error::new(std::io::ErrorKind::InvalidData, why)
     };
     level.map(Some).map_err(invalid)
+}
+
+/// Checks that this program supports the files of a state directory, and the level of their mesh.
+///
+/// # Errors
+/// It does not, or the directory cannot be read.
+pub fn check_formats(state_dir: &std::path::Path) -> Result<(), Failure> {
+    let unreadable = |e| Failure::new(Exit::CannotCreate, format!("cannot read the mesh state: {e}"));
+    // Without a readable level, the log shows it.
+    let level = MeshStateDir::open(state_dir).and_then(|mesh_dir| load_saved_level(&mesh_dir)).unwrap_or_default();
+    let unsupported = level
+        .filter(|level| !SUPPORTED_LEVELS.includes(*level))
+        .map(|level| unsupported_level_message(level, SUPPORTED_LEVELS));
+    describe_newer_file(state_dir)
+        .map_err(unreadable)?
+        .or(unsupported)
+        .map_or(Ok(()), |why| Err(Failure::new(Exit::Outdated, why)))
 }
 
 /// Saves the feature level whenever it rises, until dropped.

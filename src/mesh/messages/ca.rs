@@ -20,6 +20,9 @@ pub enum CaRequest {
     Renew {
         /// The sender's public key.
         public_key: HexBytes<32>,
+        /// The sender's clock, in milliseconds since 1970.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unix_ms: Option<u64>,
     },
     /// Asks for the CA key; from one master to another.
     Fetch,
@@ -27,6 +30,17 @@ pub enum CaRequest {
     Authorities,
     /// Asks for a new CA; from the host of an admin to the leader.
     Rotate,
+    /// Asks the receiver to renew its certificate now; from the leader, after it has created a CA.
+    Refresh,
+    /// Approves a new admin; from a master to the leader. The approval that makes a majority creates its token.
+    GrantAdmin {
+        /// The future admin.
+        host: String,
+        /// The id of the token.
+        token: String,
+        /// The public key of the token.
+        public_key: HexBytes<32>,
+    },
 }
 
 /// The answer to a CA request.
@@ -49,6 +63,13 @@ pub enum CaResponse {
         /// The CA key, as PKCS#8.
         key: HexBlob,
     },
+    /// The approval is recorded.
+    Approved {
+        /// How many more masters have to approve. If none, the token exists now.
+        missing: usize,
+        /// The masters that have not approved.
+        others: Vec<String>,
+    },
     /// The request is rejected.
     Refused {
         /// The reason, in words.
@@ -66,6 +87,8 @@ impl std::fmt::Debug for CaRequest {
             Self::Fetch => "Fetch",
             Self::Authorities => "Authorities",
             Self::Rotate => "Rotate",
+            Self::Refresh => "Refresh",
+            Self::GrantAdmin { .. } => "GrantAdmin",
         })
     }
 }
@@ -74,6 +97,7 @@ impl std::fmt::Debug for CaResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Kept => f.write_str("Kept"),
+            Self::Approved { missing, .. } => write!(f, "Approved({missing} missing)"),
             Self::Papers(_) => f.write_str("Papers"),
             Self::Authorities { .. } => f.write_str("Authorities"),
             Self::Authority { .. } => f.write_str("Authority"),

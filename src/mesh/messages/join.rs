@@ -81,6 +81,10 @@ pub enum RejectionKind {
     Malformed,
     /// The host does not support the feature level of this mesh.
     Level,
+    /// The host has a certificate of this cluster, but was removed from it.
+    Removed,
+    /// The answer to a trial, if the host does not support the feature level of this mesh.
+    TrialLevel,
     /// A reason that this version does not know.
     #[serde(other)]
     Other,
@@ -119,6 +123,16 @@ pub struct JoinRequest {
     pub level_min: u32,
     /// The highest feature level that the host supports.
     pub level_max: u32,
+    /// The token's signature of the admission, which all members check. Needed from feature level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admission: Option<HexBytes<64>>,
+    /// The host's clock, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
+    /// The host only asks whether it would be admitted as a new peer, and supports up to this feature level. Its other
+    /// levels are impossible ones, so the answer for "yes" is [`RejectionKind::Level`] in all versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial_level: Option<u32>,
 }
 
 /// A request to renew an expired certificate.

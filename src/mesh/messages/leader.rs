@@ -53,6 +53,9 @@ pub struct HealthReport {
     pub prefer: bool,
     /// The CA that signed its certificate: the key hash in hexadecimal digits.
     pub signer: String,
+    /// Its clock, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
 }
 
 /// The answer of the leader.

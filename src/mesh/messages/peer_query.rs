@@ -40,6 +40,8 @@ pub enum PeerQuery {
     Collected {},
     /// The sender's run ends normally and must not be waited for → [`PeerQueryAnswer::Noted`]
     Farewell {},
+    /// Checksums of its store → [`PeerQueryAnswer::Digests`]
+    Digests {},
 }
 
 /// Selects events.
@@ -66,6 +68,8 @@ pub enum PeerQueryAnswer {
     Events(EventPage),
     /// Which exports it uses and skips.
     Collected(CollectedExports),
+    /// Some revisions, each with the digest of the store.
+    Digests(Vec<(u64, u64)>),
     /// The information was recorded.
     Noted {},
     /// The query is rejected.

@@ -1,5 +1,5 @@
-//! The local token. Processes of this user on this machine join with it, and so do hosts of the same bootstrap. This
-//! module renews it and keeps its announcement current.
+//! The local token. Processes of this user on this machine join with it. This module renews it and keeps its
+//! announcement current.
 //!
 //! The token is valid for a year, and its end would only be noticed when a new host starts. So a member with the admin
 //! role, like the founder, extends it in time. Id and secret stay the same, so that the copies on other hosts remain

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
+use mgmt_consensus::ClusterId;
 use mgmt_consensus::quic::{PreauthProtocol, PreauthRequest, PreauthRequests};
-use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_store::{PeerRole, StoreHandle};
 
 use crate::common::time::unix_ms;
 use crate::mesh::bootstrap::{self, BootstrapConfig};
@@ -21,11 +22,42 @@ use crate::mesh::state_dir::{MeshStateDir, StateFile};
 /// Limit for requests that are answered at the same time.
 const PREAUTH_REQUESTS_MAX: usize = 64;
 
-fn master_peers(replica: &StoreReplica) -> Vec<PeerId> {
-    let status = replica.status();
-    let voters = status.voters();
-    let masters = status.members().filter(|(id, _)| voters.iter().any(|set| set.contains(id)));
-    masters.map(|(_, member)| member.peer).collect()
+/// The sources of the facts about a join request.
+#[derive(Clone)]
+pub struct JoinFactSources {
+    /// The Raft replica.
+    pub replica: StoreReplica,
+    /// The local state of the store.
+    pub store: Arc<StoreHandle>,
+    /// The mesh directory.
+    pub mesh_dir: MeshStateDir,
+}
+
+impl JoinFactSources {
+    fn facts(&self, from: SocketAddr) -> JoinServerFacts {
+        let status = self.replica.status();
+        let voters = status.voters();
+        let masters = status.members().filter(|(id, _)| voters.iter().any(|set| set.contains(id)));
+        JoinServerFacts {
+            unix_ms: unix_ms(),
+            masters: masters.map(|(_, member)| member.peer).collect(),
+            members: status.members().map(|(_, member)| member.peer).collect(),
+            is_local: self.has_local_token(SocketAddr::new(from.ip().to_canonical(), from.port())),
+        }
+    }
+
+    /// Whether this is an address of the machine with the local token: of this one if the token is here, or of the
+    /// founder's, which refers its neighbours to the masters while it is a learner.
+    fn has_local_token(&self, from: SocketAddr) -> bool {
+        let is_this_machine = from.ip().is_loopback() || address_book::source_address(from) == Some(from.ip());
+        if is_this_machine && self.mesh_dir.path(StateFile::LocalToken).exists() {
+            return true;
+        }
+        let oldest =
+            self.store.read(|keyspace| keyspace.peers().map(|(_, peer)| peer).min_by_key(|peer| peer.admitted));
+        let addresses = oldest.iter().filter(|peer| peer.role == PeerRole::Admin).flat_map(|peer| &peer.addresses);
+        addresses.filter_map(|address| address.parse().ok()).any(|address: SocketAddr| address.ip() == from.ip())
+    }
 }
 
 /// What a member announces to the hosts of the same bootstrap.
@@ -34,7 +66,7 @@ pub struct BootstrapResponder {
     pub config: BootstrapConfig,
     /// The cluster of this member.
     pub cluster: ClusterId,
-    /// The mesh directory with the local token.
+    /// The mesh directory with the token of the bootstrap.
     pub mesh_dir: MeshStateDir,
     /// The address that this member listens at.
     pub listen: SocketAddr,
@@ -44,7 +76,11 @@ impl BootstrapResponder {
     /// The mesh in the form that other hosts receive.
     pub fn invitation(&self) -> MeshInvitation {
         // If the token cannot be read, the other host asks another member or tries again.
-        let token = self.mesh_dir.load(StateFile::LocalToken).ok().flatten().map(|token| token.trim().to_owned());
+        // A mesh of the first release has only the local token, and the other host learns why that is not accepted.
+        let saved = [StateFile::BootstrapToken, StateFile::LocalToken]
+            .into_iter()
+            .find_map(|file| self.mesh_dir.load(file).transpose());
+        let token = saved.and_then(Result::ok).map(|token| token.trim().to_owned());
         MeshInvitation {
             cluster: HexId(self.cluster.0),
             token,
@@ -56,7 +92,7 @@ impl BootstrapResponder {
 /// Answers requests until dropped.
 pub async fn serve_preauth(
     mut requests: PreauthRequests,
-    replica: StoreReplica,
+    sources: JoinFactSources,
     join_server: Arc<JoinServer<StoreProposer>>,
     responder: Option<Arc<BootstrapResponder>>,
 ) {
@@ -68,20 +104,20 @@ pub async fn serve_preauth(
             request = PreauthRequests::next(&mut requests), if tasks.len() < PREAUTH_REQUESTS_MAX => request,
         };
         let Some(request) = request else { return };
-        let (replica, join_server, responder) = (replica.clone(), join_server.clone(), responder.clone());
-        tasks.spawn(async move { answer_preauth(request, &replica, &join_server, responder.as_deref()).await });
+        let (sources, join_server, responder) = (sources.clone(), join_server.clone(), responder.clone());
+        tasks.spawn(async move { answer_preauth(request, &sources, &join_server, responder.as_deref()).await });
     }
 }
 
 async fn answer_preauth(
     request: PreauthRequest,
-    replica: &StoreReplica,
+    sources: &JoinFactSources,
     join_server: &JoinServer<StoreProposer>,
     responder: Option<&BootstrapResponder>,
 ) {
     let answer = match request.protocol {
         PreauthProtocol::Join => {
-            let facts = JoinServerFacts { unix_ms: unix_ms(), masters: master_peers(replica) };
+            let facts = sources.facts(request.from);
             join_server.answer(&facts, request.from, &request.exporter, &request.message).await
         }
         PreauthProtocol::Bootstrap => match responder {

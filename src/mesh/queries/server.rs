@@ -118,6 +118,13 @@ impl PeerQueryServer {
         self.agent().is_ok_and(|agent| agent.forget_exports(host))
     }
 
+    /// Adds an event to the history of the agent, if one runs.
+    pub fn record_event(&self, event: crate::common::event_log::EventRecord) {
+        if let Ok(agent) = self.agent() {
+            agent.events().push(event);
+        }
+    }
+
     /// The state of the exchange of exports.
     #[must_use]
     pub fn exchanged(&self) -> &ExchangeProbe {
@@ -195,6 +202,7 @@ impl PeerQueryServer {
                 Ok(agent) => PeerQueryAnswer::Collected(agent.collected_exports()),
                 Err(refusal) => refusal,
             },
+            PeerQuery::Digests {} => PeerQueryAnswer::Digests(self.store.digests()),
             PeerQuery::Farewell {} => {
                 let mut ended_members = self.ended_members();
                 if ended_members.len() < ENDED_MEMBERS_MAX {

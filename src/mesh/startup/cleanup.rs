@@ -35,7 +35,9 @@ impl Mesh {
         if node.has_left() {
             self.remove_identity(&node);
         }
-        if node.has_left() || !(is_stop || matches!(attempt, MembershipAttempt::Outdated(_))) {
+        if node.has_left()
+            || !(is_stop || matches!(attempt, MembershipAttempt::Outdated(_) | MembershipAttempt::Restart(_)))
+        {
             self.archive_log(&node).await;
         }
     }

@@ -5,13 +5,14 @@ use std::io;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile};
 
+use crate::common::failure::{Exit, Failure};
 use crate::mesh::admin::recovery;
 use crate::mesh::bootstrap;
 use crate::mesh::discovery::local::{Announcement, LocalDiscovery, LocalHosts};
 use crate::mesh::members::versions;
 use crate::mesh::settings::MeshSettings;
 use crate::mesh::startup::start_decision::{self, PriorIdentity, StartDecision, StartFacts};
-use crate::mesh::state_dir::MeshStateDir;
+use crate::mesh::state_dir::{MeshStateDir, describe_newer_file};
 
 impl MeshSettings {
     /// Decides how this host takes part in a mesh: from the flags, the graph, the state directory, and the other hosts
@@ -22,6 +23,12 @@ impl MeshSettings {
     pub fn decide_start(&self) -> io::Result<StartDecision> {
         // An interrupted recovery or restore is completed before anything else reads the state.
         recovery::finish_recovery(&self.state)?;
+        if let Some(why) = describe_newer_file(&self.state)? {
+            return Ok(match self.flags.no_network {
+                true => StartDecision::NoMesh { why: "--no-network is given" },
+                false => StartDecision::Refuse(Failure::new(Exit::Outdated, why)),
+            });
+        }
         let mesh_dir = MeshStateDir::open(&self.state)?;
         Ok(start_decision::decide_start(&StartFacts {
             flags: self.flags.clone(),

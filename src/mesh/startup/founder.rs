@@ -1,7 +1,7 @@
-//! The first commands of a founder: they add it to the registry, and create the local token.
+//! The first commands of a founder: they add it to the registry, and create the first tokens.
 
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_store::model::record::PeerRecord;
+use mgmt_store::model::record::{PeerRecord, TokenRecord};
 use mgmt_store::{CommandBody, PeerRole, Revision, StoreCallError};
 
 use crate::common::time::unix_ms;
@@ -21,7 +21,7 @@ pub(super) enum RegisterFounderError {
     Io(#[from] std::io::Error),
 }
 
-/// Adds the founder to the registry and creates the local token.
+/// Adds the founder to the registry and creates the first tokens.
 pub(super) async fn register_founder(node: &Node) -> Result<(), RegisterFounderError> {
     let credentials = node.keyring.credentials();
     let addresses = reachable_addresses(node.setup.endpoint.local_address(), &[]);
@@ -36,12 +36,29 @@ pub(super) async fn register_founder(node: &Node) -> Result<(), RegisterFounderE
     };
     let admit = CommandBody::PeerAdmit { host: node.host.name.clone(), peer, replace: false };
     node.client.call(admit, FOUNDER_COMMAND_TIMEOUT).await?;
-    let ca_hash = credentials.ca_certificates.first().map(|ca| ca.key_hash()).unwrap_or_default();
+    // No other member could lack this level.
+    node.client.call(CommandBody::FeatureLevel { level: node.host.versions.max }, FOUNDER_COMMAND_TIMEOUT).await?;
+    if let Some(config) = &node.setup.bootstrap_config {
+        create_first_token(node, StateFile::BootstrapToken, PeerRole::Admin, Some(u32::from(config.expect) - 1))
+            .await?;
+    }
+    create_first_token(node, StateFile::LocalToken, PeerRole::Master, None).await
+}
+
+async fn create_first_token(
+    node: &Node,
+    file: StateFile,
+    role: PeerRole,
+    uses: Option<u32>,
+) -> Result<(), RegisterFounderError> {
+    let ca_hash = node.keyring.credentials().ca_certificates.first().map(|ca| ca.key_hash()).unwrap_or_default();
     let token = JoinToken::generate(node.host.cluster, ca_hash);
     let token = token.map_err(|e| RegisterFounderError::Token(e.to_string()))?;
-    let record = local_token::local_token_record(token.public_key(), unix_ms());
-    let create = CommandBody::TokenCreate { id: token.id.as_str().into(), token: record };
-    node.client.call(create, FOUNDER_COMMAND_TIMEOUT).await?;
-    node.setup.mesh_dir.save(StateFile::LocalToken, &token.to_string())?;
-    Ok(())
+    // A token without uses is only saved, so that a late host is refused and does not wait for one.
+    if uses != Some(0) {
+        let record = TokenRecord { role, uses, ..local_token::local_token_record(token.public_key(), unix_ms()) };
+        let create = CommandBody::TokenCreate { id: token.id.as_str().into(), token: record };
+        node.client.call(create, FOUNDER_COMMAND_TIMEOUT).await?;
+    }
+    Ok(node.setup.mesh_dir.save(file, &token.to_string())?)
 }

@@ -10,7 +10,8 @@ use mgmt_consensus::quic::{Endpoint, QuicOptions};
 use crate::common::hex::hex;
 use crate::control::mesh::JsonBytes;
 use crate::mesh::bootstrap::BootstrapConfig;
-use crate::mesh::discovery::seeds::{DEFAULT_PORT, Seed};
+use crate::mesh::discovery::seeds::{DEFAULT_PORT, Seed, resolve_seeds};
+use crate::mesh::members::address_book::{any_address_towards, is_address_gone};
 use crate::mesh::settings::MeshSettings;
 use crate::mesh::startup::start_decision::StartDecision;
 use crate::mesh::state::MembershipAttempt;
@@ -29,7 +30,21 @@ pub(super) async fn bind(
     decision: &StartDecision,
 ) -> Result<Endpoint, MembershipAttempt> {
     let last = last_address(mesh_dir);
-    let listen = settings.listen.unwrap_or_else(|| default_address(decision, last));
+    let mut listen = match settings.listen {
+        Some(listen) => listen,
+        None => default_address(decision, last).await,
+    };
+    let is_gone = is_address_gone(listen);
+    if is_gone && settings.listen.is_some() {
+        let remedy = "this machine does not have that address; give --listen one that it has, or only the port";
+        return Err(MembershipAttempt::cannot(&format!("listen at {listen}"), remedy));
+    } else if is_gone {
+        tracing::warn!(
+            "mesh: this machine no longer has the address {}: listening on all addresses; choose one with --listen",
+            listen.ip()
+        );
+        listen.set_ip(if listen.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() });
+    }
     let secret =
         load_or_create_reset_secret(mesh_dir).map_err(|e| MembershipAttempt::cannot("use the state directory", e))?;
     let options = |address| QuicOptions { reset_secret: Some(secret), ..QuicOptions::lan(address) };
@@ -44,6 +59,10 @@ pub(super) async fn bind(
             .await
             .map_err(|e| MembershipAttempt::cannot(&format!("listen at {listen}"), e))?,
     };
+    // The address may be back at the next start.
+    if is_gone {
+        return Ok(endpoint);
+    }
     mesh_dir
         .save(StateFile::ListenAddress, &endpoint.local_address().to_string())
         .map_err(|e| MembershipAttempt::cannot("use the state directory", e))?;
@@ -51,7 +70,7 @@ pub(super) async fn bind(
 }
 
 /// The address to listen at without `--listen`: reachable from other machines only if the seeds are there.
-fn default_address(decision: &StartDecision, last: Option<SocketAddr>) -> SocketAddr {
+async fn default_address(decision: &StartDecision, last: Option<SocketAddr>) -> SocketAddr {
     let seeds = match decision {
         StartDecision::JoinSeeds { seeds, .. } | StartDecision::Bootstrap(BootstrapConfig { seeds, .. }) => seeds,
         // Other machines know the last address. A loopback port may change: it is announced to the hosts on this
@@ -66,7 +85,7 @@ fn default_address(decision: &StartDecision, last: Option<SocketAddr>) -> Socket
     } else if seeds.iter().any(Seed::is_v6) {
         (Ipv6Addr::UNSPECIFIED, DEFAULT_PORT).into()
     } else {
-        (Ipv4Addr::UNSPECIFIED, DEFAULT_PORT).into()
+        (any_address_towards(&resolve_seeds(seeds).await.addresses), DEFAULT_PORT).into()
     }
 }
 

@@ -19,18 +19,21 @@ use crate::mesh::credentials::host_key::{load_or_create_key, peer_id_of_key};
 use crate::mesh::credentials::keyring::Keyring;
 use crate::mesh::credentials::member_credentials::MemberCredentials;
 use crate::mesh::discovery::local::{Announcement, AnnouncementGuard, DiscoveryResult, LocalDiscovery};
-use crate::mesh::discovery::seeds::{Seed, resolve_seeds};
+use crate::mesh::discovery::seeds::{parse_seeds, resolve_seeds};
 use crate::mesh::join::client::{self, JoinError, JoinResult};
+use crate::mesh::join::fresh_token::JoinOrder;
 use crate::mesh::members::address_book::{self, PeerAddresses};
 use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::messages::join::RejectionKind;
 use crate::mesh::node::{Node, NodeError, NodeSetup};
-use crate::mesh::settings::{JOIN_TIMEOUT, MeshSettings};
+use crate::mesh::settings::JOIN_TIMEOUT;
 use crate::mesh::startup::founder::register_founder;
 use crate::mesh::startup::listen;
 use crate::mesh::startup::start_decision::StartDecision;
 use crate::mesh::state::{MembershipAttempt, Mesh, MeshState};
 use crate::mesh::state_dir::{MeshStateDir, StateFile};
+
+/// Time limit for the first round of join requests.
+const FIRST_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A started member, and its announcement to other hosts on this machine.
 pub(crate) struct StartedMember {
@@ -50,10 +53,17 @@ pub(crate) async fn start_member(
         None => settings.decide_start().map_err(|e| MembershipAttempt::cannot("read the mesh state", e))?,
     };
     let endpoint = listen::bind(settings, &mesh_dir, &decision).await?;
+    let saved_seeds = mesh_dir.load(StateFile::Seeds).map_err(state_dir_error)?;
+    let saved_seeds = match &decision {
+        StartDecision::JoinSeeds { seeds, .. } => seeds.clone(),
+        // They are only hints, so invalid ones are left out.
+        _ => parse_seeds(saved_seeds.as_slice()).unwrap_or_default(),
+    };
     let setup = NodeSetup {
         state_dir: settings.state.clone(),
         mesh_dir: mesh_dir.clone(),
         endpoint: endpoint.clone(),
+        seeds: [settings.flags.seeds.clone(), saved_seeds].concat(),
         bootstrap_config: decision.bootstrap_config().cloned(),
         transient: settings.transient,
         store: mesh.store().clone(),
@@ -92,7 +102,7 @@ impl MemberStart<'_> {
             }
             StartDecision::FoundMesh | StartDecision::Wait { .. } => self.discover().await,
             StartDecision::JoinLocal(member) => self.join_local(&member).await,
-            StartDecision::JoinSeeds { seeds, token } => self.join_seeds(&seeds, &token).await,
+            StartDecision::JoinSeeds { seeds, token } => self.join_seeds(&JoinOrder { seeds, token }).await,
             StartDecision::Bootstrap(config) => self.bootstrap(&config).await,
         }
     }
@@ -112,7 +122,7 @@ impl MemberStart<'_> {
             let why = "the certificate of this host is missing: join again with a token";
             return Err(MembershipAttempt::Failed(why.to_owned()));
         };
-        let host = self.own_host(identity.cluster, identity.peer);
+        let host = self.mesh.settings().own_host(identity.cluster, identity.peer);
         let members = self.known_members(&host);
         let has_address_book = self.setup.mesh_dir.load(StateFile::Addresses).map_err(state_dir_error)?.is_some();
         let mode = if identity.raft == Some(FOUNDER_ID) && members.is_empty() && !has_address_book {
@@ -122,19 +132,16 @@ impl MemberStart<'_> {
             join_mode(&host, &members)
         };
         let node = self.start_node(host, credentials, members, mode).await;
-        let node = node.map_err(|e| MembershipAttempt::cannot("resume as a member", e))?;
+        let node = node.map_err(|error| match error {
+            NodeError::Rejected(why) => MembershipAttempt::Rejected(why),
+            other => MembershipAttempt::cannot("resume as a member", other),
+        })?;
         tracing::info!("mesh: {} resumes as a member of cluster {}", node.host.name, node.host.cluster);
         // A founder that was stopped early has not finished its first commands.
         if node.role == PeerRole::Admin && node.store.read(|keyspace| keyspace.peers().next().is_none()) {
             register_founder(&node).await.map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
         }
         Ok(self.announce(node))
-    }
-
-    /// This host as a member of this cluster with this peer id.
-    fn own_host(&self, cluster: ClusterId, peer: PeerId) -> OwnHost {
-        let MeshSettings { host, zone, versions, .. } = self.mesh.settings();
-        OwnHost { cluster, peer, name: host.clone(), zone: zone.clone(), versions: *versions }
     }
 
     /// The saved addresses of all members, and the current ones of those on this machine.
@@ -197,7 +204,7 @@ impl MemberStart<'_> {
             ElectionResult::Join(mesh) => {
                 let token = mesh.token.unwrap_or_default().parse();
                 let token: JoinToken = token.map_err(|e| MembershipAttempt::cannot("join", e))?;
-                self.join(&mesh.addresses, &token, true).await
+                self.join(&mesh.addresses, &token, |dir| dir.save(StateFile::BootstrapToken, &token.to_string())).await
             }
         }
     }
@@ -207,7 +214,7 @@ impl MemberStart<'_> {
         let founding_error = |e: &dyn std::fmt::Display| MembershipAttempt::cannot("found a mesh", e);
         // The founder's id is made from its key, like that of a joining host: it gets the same id after a lost log.
         let key = load_or_create_key(&self.setup.mesh_dir).map_err(state_dir_error)?;
-        let host = self.own_host(ClusterId::draw(random_u64), peer_id_of_key(&key));
+        let host = self.mesh.settings().own_host(ClusterId::draw(random_u64), peer_id_of_key(&key));
         let (cluster, name) = (host.cluster, host.name.clone());
         let credentials =
             MemberCredentials::create_with_key(&self.setup.mesh_dir, cluster, host.peer, name.as_str(), key)
@@ -224,34 +231,32 @@ impl MemberStart<'_> {
     async fn join_local(self, member: &Announcement) -> Result<StartedMember, MembershipAttempt> {
         let token = member.token.as_deref().unwrap_or_default().parse();
         let token: JoinToken = token.map_err(|e| MembershipAttempt::cannot(&format!("join {}", member.host), e))?;
-        self.join(&[member.address], &token, true).await
+        self.join(&[member.address], &token, |dir| dir.save(StateFile::LocalToken, &token.to_string())).await
     }
 
     /// Joins through one of the seeds.
-    async fn join_seeds(self, seeds: &[Seed], token: &JoinToken) -> Result<StartedMember, MembershipAttempt> {
-        let resolved = resolve_seeds(seeds).await;
+    async fn join_seeds(self, order: &JoinOrder) -> Result<StartedMember, MembershipAttempt> {
+        let resolved = resolve_seeds(&order.seeds).await;
         for missing in &resolved.missing {
             tracing::warn!("mesh: {missing}");
         }
         if resolved.addresses.is_empty() {
-            return Err(MembershipAttempt::Retry("no seed has an address".to_owned()));
+            return Err(MembershipAttempt::Retry(format!("no seed has an address: {}", resolved.missing.join("; "))));
         }
-        self.join(&resolved.addresses, token, false).await
+        self.join(&resolved.addresses, &order.token, |dir| order.record_use(dir)).await
     }
 
-    /// Joins with a token through one of these members. A local token is saved, because this host announces it too.
+    /// Joins with a token through one of these members. `remember` saves what later runs need to know of the token.
     async fn join(
         self,
         addresses: &[SocketAddr],
         token: &JoinToken,
-        is_local_token: bool,
+        remember: impl FnOnce(&MeshStateDir) -> std::io::Result<()>,
     ) -> Result<StartedMember, MembershipAttempt> {
         let key = load_or_create_key(&self.setup.mesh_dir).map_err(state_dir_error)?;
-        let host = self.own_host(token.cluster, peer_id_of_key(&key));
+        let host = self.mesh.settings().own_host(token.cluster, peer_id_of_key(&key));
         let JoinResult { credentials, members } = self.request_credentials(addresses, token, &host, &key).await?;
-        if is_local_token {
-            self.setup.mesh_dir.save(StateFile::LocalToken, &token.to_string()).map_err(state_dir_error)?;
-        }
+        remember(&self.setup.mesh_dir).map_err(state_dir_error)?;
         credentials.save(&self.setup.mesh_dir).map_err(state_dir_error)?;
         self.mesh.set_admitted();
         let members: BTreeMap<PeerId, PeerAddresses> = members
@@ -279,14 +284,24 @@ impl MemberStart<'_> {
         key: &KeyPair,
     ) -> Result<JoinResult, MembershipAttempt> {
         let asked: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        self.mesh.set_state(MeshState::Joining(format!("asking {} to join", asked.join(", "))));
-        let joined = client::join(&self.setup.endpoint, addresses, token, (host, key), JOIN_TIMEOUT).await;
+        let first = asked.first().map_or("SEED", String::as_str);
+        self.mesh.set_state(MeshState::Joining(format!(
+            "asking {} to join; if there is no answer, see `mgmt doctor {first}`",
+            asked.join(", ")
+        )));
+        let join = |timeout| client::join(&self.setup.endpoint, addresses, token, (host, key), timeout);
+        // The first round is short, so that the state soon has the reason.
+        let mut joined = join(FIRST_JOIN_TIMEOUT).await;
+        if let Err(error @ JoinError::Timeout { .. }) = &joined {
+            self.mesh.set_state(MeshState::Joining(error.to_string()));
+            joined = join(JOIN_TIMEOUT).await;
+        }
         joined.map_err(|error| {
             let why = format!("{} cannot join: {error}", host.name);
-            match error {
-                JoinError::Refused { kind: RejectionKind::Level, .. } => MembershipAttempt::Outdated(why),
-                JoinError::Refused { .. } | JoinError::NoSeeds => MembershipAttempt::Failed(why),
-                JoinError::Timeout { .. } | JoinError::InvalidCredentials { .. } => MembershipAttempt::Retry(why),
+            match error.exit() {
+                Exit::Outdated => MembershipAttempt::Outdated(why),
+                Exit::TryAgain => MembershipAttempt::Retry(why),
+                _ => MembershipAttempt::Failed(why),
             }
         })
     }

@@ -171,10 +171,12 @@ fn damaged_identity_error(why: &str) -> StartDecision {
     StartDecision::Refuse(Failure::new(Exit::Disk, message))
 }
 
-/// A host with an identity resumes. Seeds then only help to find current addresses.
+/// A host with an identity resumes. Seeds help it to find current addresses, and to try a new token.
 fn resume_member(flags: &MeshFlags, cluster: ClusterId, own_name: &str) -> StartDecision {
     let other_cluster_token = match (&flags.token, flags.expect) {
-        (Some(Ok(text)), None) => text.parse::<JoinToken>().ok().filter(|token| token.cluster != cluster),
+        (Some(Ok(text)), None) if flags.seeds.is_empty() => {
+            text.parse::<JoinToken>().ok().filter(|token| token.cluster != cluster)
+        }
         _ => None,
     };
     match other_cluster_token {
@@ -188,7 +190,7 @@ fn resume_member(flags: &MeshFlags, cluster: ClusterId, own_name: &str) -> Start
             Exit::NotAllowed,
             format!(
                 "{own_name} is a member of cluster {cluster}, but the token is of cluster {}: meshes cannot merge. Remove \
-                 --token to stay, leave the first mesh with `mgmt cluster leave`, or use another --prefix",
+                 --token to stay, or add --seeds to move this host to the other mesh",
                 token.cluster
             ),
         )),

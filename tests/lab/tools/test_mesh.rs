@@ -60,7 +60,7 @@ impl TestMesh {
         field
     }
 
-    /// Starts `p1` to `pN` on this machine as admins. The leader limits the rate of changes from other roles.
+    /// Starts `p1` to `pN` on this machine as admins.
     pub(crate) fn admins(count: usize) -> Self {
         let mut field = Self::machine();
         let first = field.local("p1");

@@ -7,6 +7,7 @@ pub(crate) mod live_quorum;
 pub(crate) mod one_change_at_a_time;
 pub(crate) mod one_incarnation_per_id;
 pub(crate) mod one_leader_per_term;
+pub(crate) mod one_place_per_host;
 pub(crate) mod promoted_caught_up;
 pub(crate) mod vote_persistence;
 
@@ -40,6 +41,8 @@ pub(crate) enum SimObservation {
     ChangeDecided(VoterChange),
     /// The last change that this leader decided on has ended, successfully or not.
     ChangeEnded { leader: Id },
+    /// A leader sends a membership: each id with its host, and whether it votes.
+    Places(Vec<(Id, String, bool)>),
     /// The log has a new membership: the sets of voters before and after it.
     Membership { index: Index, old: Vec<BTreeSet<Id>>, new: Vec<BTreeSet<Id>> },
 }
@@ -67,6 +70,7 @@ pub(crate) struct Invariants {
     equal_application: equal_application::EqualApplication,
     leader_completeness: leader_completeness::LeaderCompleteness,
     one_incarnation_per_id: one_incarnation_per_id::OneIncarnationPerId,
+    one_place_per_host: one_place_per_host::OnePlacePerHost,
     live_quorum: live_quorum::LiveQuorum,
     one_change_at_a_time: one_change_at_a_time::OneChangeAtATime,
     promoted_caught_up: promoted_caught_up::PromotedCaughtUp,
@@ -80,6 +84,7 @@ impl Invariants {
         self.equal_application.check(sighting)?;
         self.leader_completeness.check(sighting)?;
         self.one_incarnation_per_id.check(sighting)?;
+        self.one_place_per_host.check(sighting)?;
         self.live_quorum.check(sighting)?;
         self.one_change_at_a_time.check(sighting)?;
         self.promoted_caught_up.check(sighting)

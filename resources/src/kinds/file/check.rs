@@ -24,7 +24,7 @@ use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{self, contains_mount};
-use crate::kinds::file::tree::{TreeComparison, TreeScope};
+use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
 #[derive(Debug)]
@@ -231,6 +231,12 @@ impl FileCheck<'_> {
         if is_tree && !self.may_block {
             return Err(FileCheckError::TooSlow);
         }
+        if self.warn && self.desired.graph_paths.waiting_purges.contains(self.path()) {
+            if !self.may_block {
+                return Err(FileCheckError::TooSlow);
+            }
+            self.report_waiting_purge(source);
+        }
         let check = match self.present_entry()? {
             None if !self.desired.create => return Ok(CheckResult::Converged),
             None => {
@@ -265,23 +271,7 @@ impl FileCheck<'_> {
             true => None,
             false => Some(self.entry_ref()?.open_directory().map_err(|error| Fault::path("read", self.path(), error))?),
         };
-        let protected_paths = ProtectedPaths::new(&self.host.protected_paths);
-        let mut comparison = TreeComparison {
-            root: self.path(),
-            resolved: ParentDir::resolved_path(self.desired),
-            confined: self.desired.confined_to.is_some(),
-            source,
-            ids: self.ids,
-            mode: self.desired.mode.as_ref(),
-            force: self.desired.force,
-            scope: TreeScope { purge: self.desired.purge, attributes: self.desired.has_attributes() },
-            others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, &self.host.accounts),
-            protected: &protected_paths,
-            warn: self.warn,
-            steps: Vec::new(),
-        };
-        comparison.compare(directory.as_ref())?;
-        let steps = comparison.steps;
+        let steps = self.member_steps(directory.as_ref(), source, self.desired.purge)?;
         if steps.is_empty() {
             return Ok(check);
         }
@@ -293,6 +283,48 @@ impl FileCheck<'_> {
             CheckResult::Drifted(drift) => CheckResult::Drifted(FileDrift { steps, ..drift }),
             other => other,
         })
+    }
+
+    fn member_steps(
+        &self,
+        directory: Option<&std::os::fd::OwnedFd>,
+        source: Option<&Path>,
+        purge: bool,
+    ) -> Result<Vec<TreeStep>, Fault> {
+        let protected_paths = ProtectedPaths::new(&self.host.protected_paths);
+        let mut comparison = TreeComparison {
+            root: self.path(),
+            resolved: ParentDir::resolved_path(self.desired),
+            confined: self.desired.confined_to.is_some(),
+            source,
+            ids: self.ids,
+            mode: self.desired.mode.as_ref(),
+            force: self.desired.force,
+            scope: TreeScope { purge, attributes: self.desired.has_attributes() },
+            others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, &self.host.accounts),
+            protected: &protected_paths,
+            warn: self.warn,
+            steps: Vec::new(),
+        };
+        comparison.compare(directory)?;
+        Ok(comparison.steps)
+    }
+
+    /// Logs what a purge would remove if it did not have to wait. A directory that cannot be read is reported by the check.
+    fn report_waiting_purge(&self, source: Option<&Path>) {
+        const NAMES_SHOWN_MAX: usize = 10;
+        let Some(directory) = self.entry_ref().ok().and_then(|entry| entry.open_directory().ok()) else { return };
+        let mut steps = self.member_steps(Some(&directory), source, true).unwrap_or_default();
+        steps.retain(|step| matches!(step.action, TreeAction::Remove));
+        if !steps.is_empty() {
+            let names: Vec<_> = steps.iter().take(NAMES_SHOWN_MAX).map(|step| &step.path).collect();
+            tracing::warn!(
+                "the purge of {:?} waits until exports of other hosts are known; {} would go now: {names:?}. If no other \
+                 host exports anything, run `mgmt exports --none` on an admin",
+                self.path(),
+                steps.len()
+            );
+        }
     }
 
     fn check_absent(&self, wants_directory: bool) -> FileCheckResult {

@@ -90,7 +90,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
                 Finding::bad(
                     "certificate",
                     "it is not valid yet",
-                    "set the clock of this host: timedatectl set-ntp true",
+                    "check the clock of this host; if it is right, a running agent replaces the certificate",
                 )
             } else if expires_s - now_s < CERTIFICATE_LEFT_S_MIN {
                 let found = format!("it expires in {days_left} days, and was not renewed");
@@ -145,6 +145,12 @@ fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
             "mesh",
             format!("this host is joining: {}", text(&mesh["why"])),
             "run mgmt doctor SEED to find the obstacle",
+        ),
+        Some("left") => Finding::good("mesh", "this host has left it"),
+        Some(_) if mesh["removed"] == true => Finding::bad(
+            "mesh",
+            mesh["why"].as_str().unwrap_or("this host was removed from the mesh"),
+            "run mgmt token create on an admin, and the line that it prints here",
         ),
         Some("stopped") => Finding::bad("mesh", text(&mesh["why"]), "see docs/mesh.md, section Repair"),
         Some(_) if !mesh["why"].is_null() => {

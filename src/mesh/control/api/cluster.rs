@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use mgmt_store::{CommandBody, HostName, PeerRole, StoreHandle};
+use mgmt_store::{CommandBody, HostName, Key, Keyspace, PeerRole, StoreHandle};
 
 use crate::common::failure::{Exit, Failure};
+use crate::common::host_name::normalize_hostname;
+use crate::common::plural::counted;
 use crate::common::time::unix_ms;
 use crate::mesh::admin::backup;
 use crate::mesh::control::api::errors::{self, ADMIN_TIMEOUT};
@@ -16,10 +18,10 @@ use crate::mesh::messages::leader::LeaderRequest;
 use crate::mesh::node::{LeaveError, Node};
 
 pub(super) fn parse_host(name: &str) -> Result<HostName, Failure> {
-    HostName::parse(name).map_err(|error| Failure::new(Exit::Usage, error))
+    HostName::parse(&normalize_hostname(name)).map_err(|error| Failure::new(Exit::Usage, error))
 }
 
-async fn submit(node: &Node, body: CommandBody) -> Result<Value, Failure> {
+pub(super) async fn submit(node: &Node, body: CommandBody) -> Result<Value, Failure> {
     let (revision, _) = node
         .client
         .call(body, ADMIN_TIMEOUT)
@@ -42,7 +44,7 @@ pub(super) async fn leave(node: &Node, even_last: bool) -> Result<Value, Failure
 }
 
 /// Checks that this host is an admin.
-fn check_admin(node: &Node) -> Result<(), Failure> {
+pub(super) fn check_admin(node: &Node) -> Result<(), Failure> {
     if node.role >= PeerRole::Admin {
         return Ok(());
     }
@@ -62,15 +64,45 @@ pub(super) async fn remove(node: &Node, name: &str) -> Result<Value, Failure> {
     check_admin(node)?;
     let permission = node.ask_leader(LeaderRequest::MayLeave { host: host.as_str().to_owned() }).await;
     permission.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot remove '{host}': {why}")))?;
-    let was_master = crate::mesh::control::api::members::host_is_master(node, &host);
-    let mut output = submit(node, CommandBody::PeerRemove { host: host.clone() }).await?;
-    if was_master {
-        let advice = format!(
-            "{host} was a master and had the CA key: if another person may have it now, run `mgmt cluster rotate-ca`"
-        );
-        output["advice"] = advice.into();
+    let mut advice = node.store.read(|keyspace| remains_of(keyspace, &host));
+    if registered.is_some_and(|peer| peer.role >= PeerRole::Master) {
+        advice.push(format!(
+            "{host} may have the CA key: if another person can read its disk, run `mgmt cluster rotate-ca`"
+        ));
+    }
+    let mut output = submit(node, CommandBody::PeerRemove { host }).await?;
+    if !advice.is_empty() {
+        output["advice"] = advice.join("\n").into();
     }
     Ok(output)
+}
+
+/// What stays in the store after the removal of a host, each with the command that removes it.
+fn remains_of(keyspace: &Keyspace, host: &HostName) -> Vec<String> {
+    let mut remains = Vec::new();
+    let exports = keyspace.prefix(&format!("{}/", Key::manifest_of(host))).count() as u64;
+    if exports > 0 {
+        remains.push(format!(
+            "still in force: {}; withdraw with `mgmt exports --forget {host}`",
+            counted(exports, "export")
+        ));
+    }
+    for (_, prefix) in keyspace.rules().filter(|(hosts, _)| *hosts == host.as_str()) {
+        remains.push(format!(
+            "still in force: a rule; withdraw with `mgmt cluster disallow {host} {}`",
+            errors::shell_quoted(prefix)
+        ));
+    }
+    for (id, token) in keyspace.tokens() {
+        let has_uses = token.uses.is_some_and(|uses| token.used < uses) && token.expires_ms > unix_ms();
+        if has_uses && token.host.map_or(token.used > 0, |only_host| only_host == *host) {
+            remains.push(format!("still valid: a token that {host} may know; withdraw with `mgmt token revoke {id}`"));
+        }
+    }
+    if let Some(share) = keyspace.shares().get(host).filter(|share| share.bytes > 0) {
+        remains.push(format!("still stored: {} of keys that {host} has written", counted(share.bytes, "byte")));
+    }
+    remains
 }
 
 pub(super) async fn transfer(node: &Node, to: Option<String>) -> Result<Value, Failure> {
@@ -94,7 +126,7 @@ pub(super) async fn set_master_count(node: &Node, masters: u8) -> Result<Value, 
 }
 
 pub(super) async fn change_rule(node: &Node, pattern: &str, prefix: &str, allow: bool) -> Result<Value, Failure> {
-    let (hosts, prefix) = (pattern.to_ascii_lowercase().into(), prefix.into());
+    let (hosts, prefix) = (normalize_hostname(pattern).into(), prefix.into());
     let body = if allow { CommandBody::Allow { hosts, prefix } } else { CommandBody::Disallow { hosts, prefix } };
     submit(node, body).await
 }

@@ -62,7 +62,7 @@ fn denial_message(denied: Denied, host: &str, role: PeerRole, key: Option<&str>)
         (Denied::Prefix, Some(key)) => {
             format!("ask an admin to run `mgmt cluster allow {host} {}`", shell_quoted(key))
         }
-        (Denied::Role | Denied::Prefix, _) => "run the command on a host with the role admin".to_owned(),
+        (Denied::Role | Denied::Prefix, _) => "run the command on a host with the role admin (`mgmt members`; if all are lost: `mgmt cluster grant-admin`)".to_owned(),
         (Denied::Owner, _) => "run the command on that host, or on a host with the role admin".to_owned(),
         (Denied::Member, _) => "this host was removed, or another peer has its name: see `mgmt members`".to_owned(),
         (Denied::Space, _) => "use the command for this kind of data".to_owned(),
@@ -111,7 +111,7 @@ mod tests {
         };
         expect![[r#"
             77 not allowed: no rule allows this host this key, and web1 is an agent; ask an admin to run `mgmt cluster allow web1 'app/x y'`
-            77 not allowed: this role may not do that, and web1 is an agent; run the command on a host with the role admin
+            77 not allowed: this role may not do that, and web1 is an agent; run the command on a host with the role admin (`mgmt members`; if all are lost: `mgmt cluster grant-admin`)
             77 not allowed: it belongs to another host, and web1 is an agent; run the command on that host, or on a host with the role admin
             77 not allowed: this peer is not in the registry, and web1 is an agent; this host was removed, or another peer has its name: see `mgmt members`
             77 not allowed: only mgmt itself writes this part of the store, and web1 is an agent; use the command for this kind of data

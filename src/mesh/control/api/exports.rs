@@ -1,7 +1,7 @@
 //! All exports, with the hosts that use or skip them. The exports come from the local state of the store, the rest from
 //! the hosts themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -41,7 +41,22 @@ pub(super) async fn list_exports(mesh: &Mesh) -> Value {
         };
         entries.filter_map(export).collect()
     });
-    exports_output(stored, results)
+    let mut output = exports_output(stored, results);
+    let members: BTreeSet<String> =
+        mesh.store().read(|keyspace| keyspace.peers().map(|(host, _)| host.to_string()).collect());
+    for list in ["exports", "not_in_the_store"] {
+        for export in output[list].as_array_mut().into_iter().flatten() {
+            export["gone"] = (!members.contains(export["host"].as_str().unwrap_or_default())).into();
+        }
+    }
+    output
+}
+
+/// States for all hosts that the store lacks no exports, so that purges need not wait for any.
+pub(super) async fn confirm_none(node: &Node) -> Result<Value, Failure> {
+    cluster::check_admin(node)?;
+    let key = mgmt_store::Key::exports_complete(&node.host.name);
+    cluster::submit(node, CommandBody::Put { key, value: Vec::new().into(), lease: None }).await
 }
 
 fn exports_output(stored: Vec<(ExportKey, usize, u64)>, results: Vec<MemberQueryResult>) -> Value {

@@ -11,12 +11,17 @@ use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
 
-use crate::common::failure::Failure;
+use crate::common::time::{rfc3339_of_ms, unix_ms};
 use crate::mesh::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
 use crate::mesh::members::own_host::OwnHost;
 use crate::mesh::messages::leader::LeaderMemberView;
+use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::mesh::node::Node;
+use crate::mesh::queries::server::query_all_members;
 use crate::mesh::state::Mesh;
+
+/// Time limit for the answer of a member while there is no leader.
+const DIRECT_QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// How old the local state may be: the time since a host with a quorum was last heard. `None` if that never happened.
 pub(super) fn state_age_ms(node: &Node) -> Option<u64> {
@@ -40,6 +45,7 @@ struct MemberRow {
     address: Option<String>,
     zone: String,
     is_master: bool,
+    is_admin: bool,
 }
 
 fn voters(status: &ReplicaStatus) -> BTreeSet<RaftId> {
@@ -51,11 +57,6 @@ pub(super) fn masters(status: &ReplicaStatus) -> Vec<String> {
     let voters = voters(status);
     let masters = status.members().filter(|(id, _)| voters.contains(id));
     masters.map(|(_, member)| member.host.clone()).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-/// Whether a host is a master now.
-pub(super) fn host_is_master(node: &Node, host: &HostName) -> bool {
-    masters(&node.replica.status()).iter().any(|master| master == host.as_str())
 }
 
 /// The name of the leader.
@@ -73,14 +74,19 @@ pub(super) fn leader_index(status: &ReplicaStatus) -> i64 {
 }
 
 /// The output of `mgmt members`.
-pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Result<Value, Failure> {
+pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Value {
     let Some(node) = node else {
         // This host is not a member now, so the last known members are shown.
         let members = registered_rows(mesh, &BTreeSet::new());
-        return Ok(members_output(&members, None, &BTreeMap::new(), None));
+        return members_output(&members, None, &BTreeMap::new(), None);
     };
     let status = node.replica.status();
-    let views = node.member_views().await.unwrap_or_default();
+    let is_current = state_age_ms(&node).is_some_and(|ms| ms <= UP_MS);
+    let leader = leader(&status).filter(|_| is_current);
+    let views = match leader {
+        Some(_) => node.member_views().await.unwrap_or_default(),
+        None => answering_members(mesh, &node).await,
+    };
     let views: BTreeMap<_, _> = views.into_iter().map(|view| (view.host.clone(), view)).collect();
     let voters = voters(&status);
     let masters: BTreeSet<_> =
@@ -91,10 +97,19 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Result
         members = status.members().map(|(_, member)| unregistered_row(&node, member, &masters)).collect();
         members.sort_by(|a, b| a.host.cmp(&b.host));
     }
-    let is_current = state_age_ms(&node).is_some_and(|ms| ms <= UP_MS);
-    let leader = leader(&status).filter(|_| is_current);
-    let own = (&node.host, node.store.revision().0);
-    Ok(members_output(&members, leader.as_deref(), &views, Some(own)))
+    members_output(&members, leader.as_deref(), &views, Some((&node.host, node.store.revision().0)))
+}
+
+/// The members that answer this host.
+async fn answering_members(mesh: &Mesh, node: &Node) -> Vec<LeaderMemberView> {
+    let results = query_all_members(mesh.runtime(), &node.replica, &PeerQuery::Status {}, DIRECT_QUERY_TIMEOUT).await;
+    let views = results.into_iter().filter_map(|result| match result.answer {
+        Ok(PeerQueryAnswer::Status(status)) => {
+            Some(LeaderMemberView { host: result.member.host, silent_ms: 0, revision: Some(status.revision) })
+        }
+        _ => None,
+    });
+    views.collect()
 }
 
 fn unregistered_row(node: &Node, member: &mgmt_consensus::RaftMember, masters: &BTreeSet<PeerId>) -> MemberRow {
@@ -105,6 +120,7 @@ fn unregistered_row(node: &Node, member: &mgmt_consensus::RaftMember, masters: &
         address: entry.addresses.first().map(ToString::to_string),
         zone: String::new(),
         is_master: masters.contains(&member.peer),
+        is_admin: false,
     }
 }
 
@@ -116,12 +132,13 @@ fn registered_rows(mesh: &Mesh, masters: &BTreeSet<PeerId>) -> Vec<MemberRow> {
             address: peer.addresses.first().map(ToString::to_string),
             zone: peer.zone.join("/"),
             is_master: masters.contains(&peer.peer),
+            is_admin: peer.role == mgmt_store::PeerRole::Admin,
         };
         keyspace.peers().map(member).collect()
     })
 }
 
-/// The output for each member. The state comes from the leader; without a leader, only this host is known to be up.
+/// The output for each member. The views are those of the leader; without one, of the members that answer.
 /// `own` is this host with its store revision.
 fn members_output(
     members: &[MemberRow],
@@ -131,7 +148,7 @@ fn members_output(
 ) -> Value {
     let member = |member: &MemberRow| {
         let own_revision = own.filter(|(host, _)| host.name.as_str() == member.host).map(|(_, revision)| revision);
-        let view = views.get(&member.host).filter(|_| leader.is_some());
+        let view = views.get(&member.host);
         let leads = leader == Some(member.host.as_str());
         let state = match view.map(|view| view.silent_ms) {
             _ if own_revision.is_some() || leads => "up",
@@ -142,6 +159,8 @@ fn members_output(
             None => "suspect",
         };
         let revision = own_revision.or_else(|| view.and_then(|view| view.revision));
+        // For a member that a new leader has never heard, this is the time of its election.
+        let silent_ms = if own_revision.is_some() || leads { Some(0) } else { view.map(|view| view.silent_ms) };
         json!({
             "host": member.host,
             "peer": member.peer.to_string(),
@@ -150,9 +169,14 @@ fn members_output(
             "address": member.address,
             "zone": member.zone,
             "revision": revision,
+            "admin": member.is_admin,
+            "last_seen": silent_ms.map(|ms| rfc3339_of_ms(unix_ms().saturating_sub(ms))),
         })
     };
-    json!({"leader": leader, "members": members.iter().map(member).collect::<Vec<_>>()})
+    let rows: Vec<_> = members.iter().map(member).collect();
+    let masters = || rows.iter().filter(|row| row["role"] == "master");
+    let may_fail = masters().filter(|row| row["state"] == "up").count().checked_sub(masters().count() / 2 + 1);
+    json!({"leader": leader, "may_fail": may_fail, "members": rows})
 }
 
 #[cfg(test)]
@@ -162,7 +186,14 @@ mod tests {
     use super::*;
 
     fn member(host: &str, is_master: bool) -> MemberRow {
-        MemberRow { host: host.to_owned(), peer: PeerId(1), address: None, zone: String::new(), is_master }
+        MemberRow {
+            host: host.to_owned(),
+            peer: PeerId(1),
+            address: None,
+            zone: String::new(),
+            is_master,
+            is_admin: false,
+        }
     }
 
     fn states(output: &Value) -> Vec<(&str, &str)> {
@@ -185,8 +216,10 @@ mod tests {
             (&json!(9), &json!(7))
         );
         assert_eq!((&with_leader["leader"], &with_leader["members"][3]["role"]), (&json!("a"), &json!("learner")));
-        let without_leader = members_output(&members, None, &views, Some((&own, 9)));
-        assert_eq!(states(&without_leader), [("a", "up"), ("b", "suspect"), ("c", "suspect"), ("d", "suspect")]);
+        assert_eq!(with_leader["may_fail"], 0);
+        let without_leader = members_output(&members, None, &BTreeMap::from([view("d", 0)]), Some((&own, 9)));
+        assert_eq!(states(&without_leader), [("a", "up"), ("b", "suspect"), ("c", "suspect"), ("d", "up")]);
+        assert!(without_leader["may_fail"].is_null());
         assert!(without_leader["leader"].is_null());
     }
 }

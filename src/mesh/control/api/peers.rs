@@ -22,8 +22,6 @@ pub(super) async fn list_peers(mesh: &Mesh) -> Value {
     let Some(node) = mesh.node() else { return json!([]) };
     let queries = query_all_members(mesh.runtime(), &node.replica, &PeerQuery::Status {}, STATUS_TIMEOUT);
     let (members, results) = tokio::join!(members::list_members(mesh, Some(node.clone())), queries);
-    // Never fails for a member.
-    let members = members.unwrap_or_default();
     peers_output(&members, &statuses_by_host(results))
 }
 

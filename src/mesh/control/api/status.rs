@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 
 use mgmt_store::Keyspace;
+use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
 
-use crate::common::time::rfc3339;
+use crate::common::time::rfc3339_of_ms;
 use crate::mesh::control::api::members::{self, state_age_ms};
 use crate::mesh::members::member_health::QUORUM_LOSS_MS;
 use crate::mesh::node::Node;
@@ -43,6 +44,15 @@ pub fn mesh_status(mesh: &Mesh) -> Value {
     status
 }
 
+/// How much of the store is used, and by which hosts.
+fn store_usage(keyspace: &Keyspace) -> Value {
+    let hosts = keyspace.shares().into_iter().map(|(host, share)| {
+        json!({"host": host.as_str(), "bytes": share.bytes, "export_bytes": share.export_bytes, "waiters": share.waiters})
+    });
+    let hosts: Vec<_> = hosts.collect();
+    json!({"bytes": keyspace.bytes(), "bytes_max": STORE_BYTES_MAX, "host_bytes_max": HOST_BYTES_MAX, "hosts": hosts})
+}
+
 fn add_node_status(status: &mut Value, node: &Node) {
     let replica_status = node.replica.status();
     let age_ms = state_age_ms(node);
@@ -66,19 +76,17 @@ fn add_node_status(status: &mut Value, node: &Node) {
     status["masters"] = masters.into();
     // During a change of masters, both the old and the new set must agree to every write.
     status["changing"] = (replica_status.voters().len() > 1).into();
-    status["removed"] = replica_status.removed.into();
-    if let Some(fault) = replica_status.fault {
-        status["why"] = fault.into();
-    }
+    status["removed"] = (replica_status.removed || node.rejection().is_some()).into();
+    status["why"] = replica_status.fault.or_else(|| node.rejection()).into();
+    status["usage"] = node.store.read(store_usage);
     // The membership changes of the autopilot while this host led, the latest last.
     let steps = node.member_health.recent_changes().into_iter().map(|step| {
-        let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(step.at_ms);
         let (done, error) = match step.result {
             None => (None, None),
             Some(Ok(())) => (Some(true), None),
             Some(Err(why)) => (Some(false), Some(why)),
         };
-        json!({"at": rfc3339(time), "step": step.sentence, "done": done, "error": error})
+        json!({"at": rfc3339_of_ms(step.at_ms), "step": step.sentence, "done": done, "error": error})
     });
     status["steps"] = steps.collect::<Vec<_>>().into();
 }

@@ -1,6 +1,6 @@
 //! Requests for join tokens.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
@@ -9,12 +9,19 @@ use mgmt_store::model::record;
 use mgmt_store::{CommandBody, PeerRole, StoreHandle};
 
 use crate::common::failure::{Exit, Failure};
-use crate::common::time::{rfc3339, unix_ms};
+use crate::common::time::{rfc3339_of_ms, unix_ms};
 use crate::mesh::control::api::cluster::parse_host;
 use crate::mesh::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::mesh::control::api::keys::request_caller;
+use crate::mesh::credentials::ca_keys::request_ca;
 use crate::mesh::credentials::member_credentials::MemberCredentials;
+use crate::mesh::members::address_book::reachable_addresses;
+use crate::mesh::messages::HexBytes;
+use crate::mesh::messages::ca::{CaRequest, CaResponse};
 use crate::mesh::node::Node;
+
+/// How many seeds are named with a new token.
+const SEEDS_SHOWN_MAX: usize = 3;
 
 /// Creates a token. Only the answer contains its secret.
 pub(crate) async fn create(
@@ -53,7 +60,8 @@ pub(crate) async fn create(
         "host": only_host.map(|host| host.as_str().to_owned()),
         "replace": replace,
         "uses": uses,
-        "expires": expiry_text(expires_ms),
+        "expires": rfc3339_of_ms(expires_ms),
+        "seeds": seeds(node),
     }))
 }
 
@@ -65,8 +73,41 @@ fn draw_token(node: &Node) -> Result<JoinToken, Failure> {
     JoinToken::generate(node.host.cluster, authority.key_hash()).map_err(|e| cannot(&e))
 }
 
-fn expiry_text(unix_ms: u64) -> String {
-    rfc3339(UNIX_EPOCH + Duration::from_millis(unix_ms))
+/// Addresses through which a host can join: this member's first, then those of masters. Loopback addresses are named
+/// only if there are no others.
+fn seeds(node: &Node) -> Vec<SocketAddr> {
+    let peers = node.address_book.peers();
+    let known: Vec<_> = peers.values().flat_map(|entry| entry.addresses.iter().copied()).collect();
+    let own = reachable_addresses(node.setup.endpoint.local_address(), &known);
+    let masters = super::members::masters(&node.replica.status());
+    let others = peers.values().filter(|entry| masters.contains(&entry.host) && entry.host != node.host.name.as_str());
+    let hosts = std::iter::once(&own).chain(others.map(|entry| &entry.addresses));
+    let remote = hosts.filter_map(|addresses| addresses.iter().copied().find(|address| !address.ip().is_loopback()));
+    let remote: Vec<_> = remote.take(SEEDS_SHOWN_MAX).collect();
+    if remote.is_empty() { own } else { remote }
+}
+
+/// Approves a host as an admin. The answer has the token if this approval has made the majority.
+pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<Value, Failure> {
+    let host = parse_host(name)?.to_string();
+    let status = node.replica.status();
+    if !node.is_master() {
+        let masters = super::members::masters(&status).join(", ");
+        return Err(Failure::new(
+            Exit::NotAllowed,
+            format!("only masters approve an admin: run this on most of {masters}"),
+        ));
+    }
+    let failure = |why: &str| Failure::new(Exit::TryAgain, format!("cannot approve {host}: {why}"));
+    let leader = status.leader.ok_or_else(|| failure("there is no leader now"))?;
+    let token = draw_token(node)?;
+    let request =
+        CaRequest::GrantAdmin { host: host.clone(), token: token.id.clone(), public_key: HexBytes(token.public_key()) };
+    match request_ca(&node.replica, leader, request, ADMIN_TIMEOUT).await.map_err(|why| failure(&why))? {
+        CaResponse::Approved { missing: 0, .. } => Ok(json!({"token": token.to_string(), "seeds": seeds(node)})),
+        CaResponse::Approved { missing, others } => Ok(json!({"missing": missing, "others": others.join(", ")})),
+        _ => Err(failure("the answer of the leader is of the wrong kind")),
+    }
 }
 
 /// All tokens. The store has no secrets of them.
@@ -81,7 +122,7 @@ pub(super) fn list(store: &StoreHandle) -> Value {
                 "replace": token.replace,
                 "uses": token.uses,
                 "used": token.used,
-                "expires": expiry_text(token.expires_ms),
+                "expires": rfc3339_of_ms(token.expires_ms),
                 "state": token_state(&token, now_ms.max(keyspace.now_ms())),
             })
         };

@@ -1,17 +1,14 @@
 //! Replaces the certificate authority (CA), for example after a master was stolen together with the CA key.
 //!
 //! All masters get the new CA key before it signs anything. They also get a cross-signed certificate of the new CA, so
-//! that a host that was away and knows only the old CA still trusts it. Members learn of the new CA within a minute,
-//! and renew their certificates within a few more. The old CA is dropped when all hosts in the registry have a
+//! that a host that was away and knows only the old CA still trusts it. Running members renew their certificates at
+//! once, others within minutes of their return. The old CA is dropped when all hosts in the registry have a
 //! certificate of the new one. A host that does not come back must be removed first.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use mgmt_consensus::PeerId;
-use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority};
 use mgmt_consensus::types::RaftMember;
 use mgmt_store::client::ReadConsistency;
@@ -22,7 +19,6 @@ use crate::mesh::credentials::ca_keys::{
     CaKeyManager, MEMBER_REQUEST_TIMEOUT, READ_TIMEOUT, check_saved, key_delivery, request_ca, run_blocking,
 };
 use crate::mesh::credentials::member_credentials::decode_ca_certificates;
-use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::messages::ca::{CaRequest, CaResponse};
 use crate::mesh::replica::StoreReplica;
 
@@ -46,12 +42,18 @@ impl CaKeyManager {
             return Err(format!("only an admin may replace the CA, and {host} is not one"));
         }
         let old_ca = self.keyring.ca().ok_or("this host does not have the CA key")?;
+        self.drop_old_ca().await;
         let trusted_cas = self.keyring.credentials().ca_certificates;
         if trusted_cas.len() > 1 {
-            let why = "the last CA rotation is not finished: some hosts still have a certificate of the old CA. Start \
-                       these hosts, or remove them";
-            return Err(why.to_owned());
+            let hosts = self.hosts_with_old_ca(&old_ca).join(", ");
+            // An earlier leader may have begun it.
+            self.request_renewals().await;
+            return Err(format!(
+                "the last CA rotation is not finished: it waits for {hosts}. Start or remove these hosts"
+            ));
         }
+        // This changes nothing, and finds a missing master before another one has the new CA.
+        self.distribute_ca(old_ca.clone(), trusted_cas).await?;
         let create = || {
             let new_ca = CertificateAuthority::create(old_ca.cluster(), unix_ms() / 1000)?;
             let cross_certificate = old_ca.cross_sign(&new_ca, unix_ms() / 1000)?;
@@ -70,37 +72,57 @@ impl CaKeyManager {
         tracing::info!(
             "mesh: created a new CA; members renew their certificates now, and the old CA is dropped afterwards"
         );
+        self.request_renewals().await;
         Ok(())
     }
 
-    /// Sends a CA to all masters, and saves it here last. Stops at a master that cannot be reached. The new CA is then
+    /// Asks all members to renew their certificates: new tokens trust only certificates of the new CA.
+    async fn request_renewals(&self) {
+        let status = self.replica.status();
+        let members = status.members().filter(|(_, member)| self.member_health.registered(member).is_some());
+        let requests = members.map(|(id, member)| async move {
+            if let Err(why) = request_ca(&self.replica, id, CaRequest::Refresh, MEMBER_REQUEST_TIMEOUT).await {
+                tracing::warn!("mesh: the old CA stays valid until {} has renewed its certificate: {why}", member.host);
+            }
+        });
+        futures_util::future::join_all(requests.collect::<Vec<_>>()).await;
+    }
+
+    /// The hosts that have not reported a certificate of this CA.
+    fn hosts_with_old_ca(&self, newest: &CertificateAuthority) -> Vec<String> {
+        let ca_hash = newest.certificate().key_hash();
+        let peers: Vec<_> = self.store.read(|keyspace| keyspace.peers().collect());
+        let late = peers.iter().filter(|(_, peer)| !self.member_health.is_signed_by(peer.peer, &ca_hash));
+        late.map(|(host, _)| host.to_string()).collect()
+    }
+
+    /// Sends a CA to all masters, and saves it here last. Fails for a master that cannot be reached. The new CA is then
     /// not used, because masters follow the CA of the leader.
     async fn distribute_ca(&self, ca: CertificateAuthority, trusted_cas: Vec<Certificate>) -> Result<(), String> {
         let delivery = key_delivery(&ca, &trusted_cas);
-        let status = self.replica.status();
-        let others: Vec<RaftId> = status.voters().into_iter().flatten().filter(|id| *id != status.id).collect();
         let mut deliveries = JoinSet::new();
-        for id in others {
+        for (id, master) in self.registered_masters().into_iter().filter(|(id, _)| *id != self.replica.id()) {
             let (replica, delivery) = (self.replica.clone(), delivery.clone());
-            deliveries
-                .spawn(async move { check_saved(request_ca(&replica, id, delivery, MEMBER_REQUEST_TIMEOUT).await) });
+            deliveries.spawn(async move {
+                check_saved(request_ca(&replica, id, delivery, MEMBER_REQUEST_TIMEOUT).await).map_err(|why| {
+                    let why = why.replace(&master.peer.to_string(), "it");
+                    format!("master {} has not saved the new CA: {why}; start or remove it", master.host)
+                })
+            });
         }
-        while let Some(result) = deliveries.join_next().await {
-            let result = result.unwrap_or_else(|error| Err(error.to_string()));
-            result
-                .map_err(|why| format!("a master has not saved the new CA: {why}; try again when all masters run"))?;
-        }
+        // All deliveries must end, or one could overtake its own undoing.
+        deliveries.join_all().await.into_iter().collect::<Result<(), _>>()?;
         let (keyring, key) = (self.keyring.clone(), ca.key().clone());
         run_blocking(move || keyring.save_ca(trusted_cas, key)).await
     }
 
     /// Completes rotations until dropped. The leader drops old CAs that are no longer needed; other masters follow the
     /// CA of the leader.
-    pub async fn run_rotation_cleanup(self, member_health: Arc<MemberHealthTable>) {
+    pub async fn run_rotation_cleanup(self) {
         loop {
             tokio::time::sleep(ROTATION_CHECK_INTERVAL).await;
             if self.replica.leading_term().is_some() {
-                self.drop_old_ca(&member_health).await;
+                self.drop_old_ca().await;
             } else if self.keyring.ca().is_some() {
                 self.follow_leader_ca().await;
             }
@@ -119,14 +141,12 @@ impl CaKeyManager {
         }
     }
 
-    async fn drop_old_ca(&self, member_health: &MemberHealthTable) {
+    async fn drop_old_ca(&self) {
         let Some(authority) = self.keyring.ca() else { return };
         if self.keyring.credentials().ca_certificates.len() < 2 {
             return;
         }
-        let ca_hash = authority.certificate().key_hash();
-        let peers: Vec<PeerId> = self.store.read(|keyspace| keyspace.peers().map(|(_, peer)| peer.peer).collect());
-        if peers.is_empty() || !peers.iter().all(|peer| member_health.is_signed_by(*peer, &ca_hash)) {
+        if self.registered_masters().is_empty() || !self.hosts_with_old_ca(&authority).is_empty() {
             return;
         }
         let remaining_cas = vec![authority.certificate().clone()];

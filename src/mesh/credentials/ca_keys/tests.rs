@@ -41,7 +41,7 @@ fn member(founder: &Keyring) -> (tempfile::TempDir, MeshStateDir, Keyring) {
 #[test]
 fn only_masters_may_send_or_get_the_key() {
     let delivery = CaRequest::Authority { authorities: Vec::new(), key: HexBlob(Vec::new()) };
-    let renewal = CaRequest::Renew { public_key: HexBytes([0; 32]) };
+    let renewal = CaRequest::Renew { public_key: HexBytes([0; 32]), unix_ms: None };
     let learner = CaRequesterRights::new(false, false);
     let candidate = CaRequesterRights::new(true, false);
     let former = CaRequesterRights::new(false, true);
@@ -142,7 +142,7 @@ fn the_local_token_names_the_new_ca() {
     let new_ca = CertificateAuthority::create(ClusterId(1), 1_800_000_000).unwrap();
     let old_ca = founder.credentials().ca_certificates[0].clone();
     member.save_ca(vec![new_ca.certificate().clone(), old_ca], new_ca.key().clone()).unwrap();
-    member.update_local_token().unwrap();
+    member.update_token(StateFile::LocalToken).unwrap();
     let updated: JoinToken = mesh_dir.load(StateFile::LocalToken).unwrap().unwrap().parse().unwrap();
     assert_eq!(updated.authority_key_hash, new_ca.certificate().key_hash());
     assert_eq!((updated.id.as_str(), updated.public_key()), (token.id.as_str(), token.public_key()));

@@ -1,15 +1,29 @@
 //! Decides which hosts are admitted, from the request and the store. No clock, disk or network.
 
+use mgmt_consensus::limits::RAFT_MEMBERS_MAX;
 use mgmt_consensus::pki::{Certificate, CertificateClaims, DAY_S, GRACE_DAYS, key_hash};
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::model::outcome::{Clash, Quota};
-use mgmt_store::model::record::FeatureLevels;
+use mgmt_store::model::record::{FeatureLevels, TokenRecord};
 use mgmt_store::{CommandError, HostName, Keyspace, PeerRole, StoreCallError};
 
 use crate::mesh::credentials::claims::{JoinRejection, registered_claims};
 use crate::mesh::members::versions;
 use crate::mesh::messages::join::{JoinRequest, JoinServerReply, RejectionKind, SignedRequest};
 use crate::mesh::messages::printable;
+
+/// What this member knows when a request arrives.
+#[derive(Debug, Clone)]
+pub struct JoinServerFacts {
+    /// Milliseconds since 1970.
+    pub unix_ms: u64,
+    /// The current masters.
+    pub masters: Vec<PeerId>,
+    /// All members of the Raft group.
+    pub members: Vec<PeerId>,
+    /// The request comes from the machine that has the local token.
+    pub is_local: bool,
+}
 
 /// The decision on a join request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +35,7 @@ pub enum AdmissionDecision {
         /// Its role in the registry.
         role: PeerRole,
     },
-    /// The host is admitted.
+    /// The host is admitted, or a member gets a higher role.
     Admit {
         /// Its host name.
         host: HostName,
@@ -34,14 +48,14 @@ pub enum AdmissionDecision {
     },
 }
 
-/// Decides on a join request. `keying_material` belongs to its connection, `now_ms` is the clock of this member.
+/// Decides on a join request. `keying_material` belongs to its connection.
 /// `token_is_used` means that the token was already used for exactly this request.
 ///
 /// # Errors
 /// The reason why the host is rejected.
 pub fn decide_admission(
     keyspace: &Keyspace,
-    (cluster, now_ms): (ClusterId, u64),
+    (cluster, facts): (ClusterId, &JoinServerFacts),
     request: &JoinRequest,
     signed: &SignedRequest,
     keying_material: &[u8; 32],
@@ -65,49 +79,96 @@ pub fn decide_admission(
         return Err((RejectionKind::Signature, why));
     }
     // From here on the host has proved that it knows the secret, so the answers may tell more.
-    let registered = keyspace.peer(&host);
+    let usable = check_token((&id, &token), &host, facts, keyspace.now_ms(), token_is_used);
+    let (role, replace, used) = (token.role, token.replace, (!token_is_used).then_some(token.used));
     let peer = PeerId::from(request.peer);
-    if let Some(member) = registered.as_ref().filter(|member| member.peer == peer) {
-        if member.key_hash == key_hash(&request.public_key.0) {
-            return Ok(AdmissionDecision::AlreadyMember { host, role: member.role });
+    match keyspace.peer(&host).filter(|member| member.peer == peer) {
+        Some(member) if member.key_hash != key_hash(&request.public_key.0) => {
+            let why =
+                format!("peer {peer} of {host} is a member with another key: run `mgmt cluster remove {host}` first");
+            return Err((RejectionKind::HostTaken, why));
         }
-        let why = format!("peer {peer} of {host} is a member with another key: run `mgmt cluster remove {host}` first");
-        return Err((RejectionKind::HostTaken, why));
+        Some(member) if role > member.role => {
+            return usable.map(|()| AdmissionDecision::Admit { host, role, replace, used });
+        }
+        // It may be a clone, and then needs a key of its own. The mesh would end with the log of its only master.
+        Some(_) if request.trial_level.is_some() && replace && usable.is_ok() && facts.masters != [peer] => {}
+        // Public keys are no secret, but only its owner can use a certificate for one.
+        Some(member) => return Ok(AdmissionDecision::AlreadyMember { host, role: member.role }),
+        None if keyspace.peers().any(|(_, other)| other.peer == peer) => {
+            return Err((RejectionKind::HostTaken, other_name_message(&host)));
+        }
+        None => usable?,
     }
-    if keyspace.peers().any(|(_, other)| other.peer == peer) {
-        return Err((RejectionKind::HostTaken, other_name_message(&host)));
+    let check_level = |kind, levels: FeatureLevels| match keyspace.feature_level() {
+        level if levels.includes(level) => Ok(()),
+        level => Err((kind, versions::level_rejection_message(host.as_str(), level, levels))),
+    };
+    if let Some(max) = request.trial_level {
+        check_level(RejectionKind::TrialLevel, FeatureLevels { min: 0, max })?;
+        check_place(keyspace, facts, &host, &token)?;
     }
-    if let Some(only_host) = token.host.as_ref().filter(|only_host| **only_host != host) {
+    // Checked after the token: the doctor tests tokens with an unsupported level, which must not use them up.
+    check_level(RejectionKind::Level, supported_levels(request))?;
+    check_place(keyspace, facts, &host, &token)?;
+    Ok(AdmissionDecision::Admit { host, role, replace, used })
+}
+
+/// Checks that this host may use the token now.
+fn check_token(
+    (id, token): (&str, &TokenRecord),
+    host: &HostName,
+    facts: &JoinServerFacts,
+    store_ms: u64,
+    token_is_used: bool,
+) -> Result<(), JoinRejection> {
+    if let Some(only_host) = token.host.as_ref().filter(|only_host| *only_host != host) {
         let why = format!(
             "token {id} is for host {only_host}, not for {host}: run with `--hostname {only_host}`, or create another \
              one with `mgmt token create --host {host}` on a member"
         );
         return Err((RejectionKind::OtherHost, why));
     }
+    // Only the local token has no limit of uses.
+    if token.uses.is_none() && !facts.is_local {
+        let why =
+            format!("token {id} is the local token of another machine: create one with `mgmt token create` there");
+        return Err((RejectionKind::OtherHost, why));
+    }
     // The store's clock only advances with writes.
-    if keyspace.now_ms().max(now_ms) >= token.expires_ms {
-        return Err((RejectionKind::Expired, expired_message(&id)));
+    if store_ms.max(facts.unix_ms) >= token.expires_ms {
+        return Err((RejectionKind::Expired, expired_message(id)));
     }
     if !token_is_used && token.uses.is_some_and(|uses| token.used >= uses) {
         let why = format!("token {id} has no uses left: create another one with `mgmt token create` on a member");
         return Err((RejectionKind::UsedUp, why));
     }
-    // Checked after the token: the doctor tests tokens with an unsupported level, which must not use them up.
-    if !supported_levels(request).includes(keyspace.feature_level()) {
-        return Err((
-            RejectionKind::Level,
-            versions::level_rejection_message(host.as_str(), keyspace.feature_level(), supported_levels(request)),
-        ));
+    Ok(())
+}
+
+/// Checks that the name is available, and that the mesh has room.
+fn check_place(
+    keyspace: &Keyspace,
+    facts: &JoinServerFacts,
+    host: &HostName,
+    token: &TokenRecord,
+) -> Result<(), JoinRejection> {
+    let others = || keyspace.peers().filter(|(name, _)| name != host).map(|(_, other)| other);
+    if keyspace.peer(host).is_some() {
+        if !token.replace {
+            return Err((RejectionKind::HostTaken, name_taken_message(host)));
+        }
+        if token.role < PeerRole::Admin && others().all(|other| other.role < PeerRole::Admin) {
+            return Err((RejectionKind::HostTaken, last_admin_message(host)));
+        }
     }
-    if registered.is_some() && !token.replace {
-        return Err((RejectionKind::HostTaken, name_taken_message(&host)));
+    if others().filter(|other| facts.members.contains(&other.peer)).count() >= RAFT_MEMBERS_MAX {
+        let why = format!(
+            "this mesh is full with {RAFT_MEMBERS_MAX} hosts: remove one with `mgmt cluster remove`; the token stays valid"
+        );
+        return Err((RejectionKind::Other, why));
     }
-    Ok(AdmissionDecision::Admit {
-        host,
-        role: token.role,
-        replace: token.replace,
-        used: (!token_is_used).then_some(token.used),
-    })
+    Ok(())
 }
 
 /// Decides whether an expired certificate is renewed, and returns the claims of the new one.
@@ -163,12 +224,16 @@ fn name_taken_message(host: &HostName) -> String {
     )
 }
 
+fn last_admin_message(host: &HostName) -> String {
+    format!("{host} is the last admin of this mesh: make another host an admin first, or use a `--role admin` token")
+}
+
 fn other_name_message(host: &HostName) -> String {
     format!("this peer is a member under another name, not {host}: start {host} with another state directory")
 }
 
 /// The feature levels that the joining host supports.
-fn supported_levels(request: &JoinRequest) -> FeatureLevels {
+pub(super) fn supported_levels(request: &JoinRequest) -> FeatureLevels {
     FeatureLevels { min: request.level_min, max: request.level_max }
 }
 
@@ -187,16 +252,15 @@ pub(super) fn rejection_reply(error: StoreCallError, request: &JoinRequest) -> J
         (CommandError::Conflict(Clash::TokenExpired), _) => (RejectionKind::Expired, expired_message(&id)),
         (CommandError::Conflict(Clash::HostTaken), Ok(host)) => (RejectionKind::HostTaken, name_taken_message(&host)),
         (CommandError::Conflict(Clash::PeerTaken), Ok(host)) => (RejectionKind::HostTaken, other_name_message(&host)),
-        (CommandError::Conflict(Clash::LastAdmin), Ok(host)) => {
-            let why = format!(
-                "{host} is the last admin of this mesh: make another host an admin first, or use a `--role admin` token"
-            );
-            (RejectionKind::HostTaken, why)
-        }
+        (CommandError::Conflict(Clash::LastAdmin), Ok(host)) => (RejectionKind::HostTaken, last_admin_message(&host)),
         // The level rose after the decision. The next attempt is checked against the new one.
         (CommandError::Conflict(Clash::FeatureLevel), _) => {
             (RejectionKind::TryAgain, "the feature level of this mesh has just changed: try again".to_owned())
         }
+        (CommandError::NotAllowed(_), _) => (
+            RejectionKind::TryAgain,
+            "this member cannot grant that role before all hosts are upgraded: use an admin as the seed".to_owned(),
+        ),
         (CommandError::QuotaExceeded(Quota::Peers), _) => {
             (RejectionKind::Other, "this mesh is full: remove hosts with `mgmt cluster remove`".to_owned())
         }

@@ -7,7 +7,7 @@ use tokio::time::advance;
 
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_consensus::pki::{CERTIFICATE_VALIDITY_DAYS, DAY_S, GRACE_DAYS, KeyPair};
+use mgmt_consensus::pki::{DAY_S, GRACE_DAYS, KeyPair};
 use mgmt_store::model::record::FeatureLevels;
 
 use super::*;
@@ -95,7 +95,12 @@ impl TestMesh {
     }
 
     fn facts(&self) -> JoinServerFacts {
-        JoinServerFacts { unix_ms: self.log.unix_ms(), masters: vec![FOUNDER] }
+        JoinServerFacts {
+            unix_ms: self.log.unix_ms(),
+            masters: vec![FOUNDER],
+            members: self.log.state().read(|keyspace| keyspace.peers().map(|(_, peer)| peer.peer).collect()),
+            is_local: true,
+        }
     }
 
     fn uses(&self, token: &JoinToken) -> u32 {
@@ -173,6 +178,9 @@ fn join_request(token: &JoinToken, host: &str, peer: u128, key: &KeyPair) -> Joi
         zone: Vec::new(),
         level_min: 0,
         level_max: 1,
+        admission: None,
+        unix_ms: None,
+        trial_level: None,
     }
 }
 
@@ -292,7 +300,9 @@ async fn client_and_server_refuse_another_cluster() {
     let error = mesh.join(&token, "web1", 7, &KeyPair::generate().unwrap()).await.unwrap_err().to_string();
     assert_eq!(
         error,
-        format!("no member has admitted this host within 0 s: {SEED}: the host at {SEED} has another CA")
+        format!(
+            "no member has admitted this host within 0 s: {SEED}: the host at {SEED} has another CA; `mgmt doctor {SEED}` checks firewall, MTU and clocks"
+        )
     );
     // If the token names the wrong CA, the server notices it.
     let mut changed_token = token;
@@ -348,7 +358,7 @@ async fn a_client_with_too_many_failures_must_wait() {
         assert!(matches!(error, JoinError::Refused { kind: RejectionKind::NoToken, .. }));
     }
     let error = mesh.join(&token, "web1", 7, &key).await.unwrap_err().to_string();
-    let expected = "no member has admitted this host within 0 s: 10.0.0.1:6468: too many attempts from 10.0.0.9 have failed: try again in 60 s";
+    let expected = "no member has admitted this host within 0 s: 10.0.0.1:6468: too many attempts from 10.0.0.9 have failed: try again in 60 s; `mgmt doctor 10.0.0.1:6468` checks firewall, MTU and clocks";
     assert_eq!(error, expected);
     advance(Duration::from_secs(60)).await;
     mesh.join(&token, "web1", 7, &key).await.unwrap();
@@ -444,7 +454,7 @@ async fn an_expired_certificate_can_be_renewed_for_some_days() {
     let joined = mesh.join(&mesh.token(|_| {}).await, "web1", 7, &key).await.unwrap();
     let seeds = [SEED.parse().unwrap()];
     let timeout = Duration::from_millis(200);
-    advance(Duration::from_secs((CERTIFICATE_VALIDITY_DAYS + GRACE_DAYS - 1) * DAY_S)).await;
+    advance(Duration::from_secs(joined.credentials.certificate.not_after_s() + (GRACE_DAYS - 1) * DAY_S - NOW_S)).await;
     let renewed = client::renew_expired(&mesh, &seeds, &joined.credentials, timeout).await.unwrap();
     let now_s = mesh.log.unix_ms() / 1000;
     assert!(!joined.credentials.certificate.is_valid_at(now_s) && renewed.credentials.certificate.is_valid_at(now_s));
@@ -459,12 +469,12 @@ async fn an_expired_certificate_can_be_renewed_for_some_days() {
     assert_eq!(error.to_string(), "the certificate expired more than 30 days ago: join again with a token");
     mesh.call(CommandBody::PeerRemove { host: HostName::parse("web1").unwrap() }).await;
     let error = client::renew_expired(&mesh, &seeds, &renewed.credentials, timeout).await.unwrap_err();
-    let expected = "web1 is not a member any more, or another peer has its name: join again with a token";
+    let expected = "web1 was removed from the mesh, or replaced: join again with a new token (`mgmt join`)";
     assert_eq!(error.to_string(), expected);
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewal_and_repeated_joins_do_not_raise_the_role() {
+async fn only_a_token_raises_the_role() {
     let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
     let joined = mesh.join(&mesh.token(|_| {}).await, "web1", 7, &key).await.unwrap();
     // A self-made certificate with a higher role.
@@ -479,11 +489,13 @@ async fn renewal_and_repeated_joins_do_not_raise_the_role() {
     assert!(matches!(error, JoinError::Refused { kind: RejectionKind::Unknown, .. }), "{error}");
     let renewed = client::renew_expired(&mesh, &seeds, &joined.credentials, Duration::from_millis(200)).await.unwrap();
     assert_eq!(renewed.credentials.claims().unwrap().role, PeerRole::Agent);
-    // A token with a higher role does not promote a member that has the same key.
+    // A token with a higher role promotes a member that has the same key.
     let token = mesh.token(|token| token.role = PeerRole::Master).await;
     let again = mesh.join(&token, "web1", 7, &key).await.unwrap();
-    assert_eq!(again.credentials.claims().unwrap().role, PeerRole::Agent);
-    assert_eq!(mesh.uses(&token), 0);
+    assert_eq!(again.credentials.claims().unwrap().role, PeerRole::Master);
+    assert_eq!(mesh.uses(&token), 1);
+    let renewed = client::renew_expired(&mesh, &seeds, &joined.credentials, Duration::from_millis(200)).await.unwrap();
+    assert_eq!(renewed.credentials.claims().unwrap().role, PeerRole::Agent, "the old certificate proves no more");
 }
 
 /// A member that signs with a CA of its own.
@@ -526,4 +538,17 @@ async fn credentials_of_an_untrusted_ca_are_rejected() {
     let joined =
         client::join(&untrusted, &seeds, &token, (&joining_host("web1", 7), &key), Duration::from_secs(1)).await;
     expect!["the member at 10.0.0.1:6468 has sent invalid credentials: no CA that this host trusts has signed the certificate"].assert_eq(&joined.unwrap_err().to_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_33_is_refused_before_its_token_is_used() {
+    let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
+    let token = mesh.token(|token| token.uses = Some(40)).await;
+    for number in 2..=32 {
+        mesh.join(&token, &format!("web{number}"), 100 + number, &key).await.unwrap();
+    }
+    assert!(mesh.refusal(&token, "web33", 133).await.contains("full with 32 hosts"));
+    assert_eq!(mesh.uses(&token), 31);
+    let replacement = mesh.token(|token| token.replace = true).await;
+    mesh.join(&replacement, "web2", 134, &key).await.unwrap();
 }

@@ -12,7 +12,7 @@ fn book() -> AddressBook {
     let (transfers, _requested_transfers) = tokio::sync::mpsc::channel(1);
     let own = (PeerId(1), PeerRole::Admin);
     let member_health = MemberHealthTable::new(Arc::default(), own, MastersPolicy::LAN, transfers);
-    AddressBook::new(CLUSTER, BTreeMap::new(), Arc::new(member_health))
+    AddressBook::new(CLUSTER, BTreeMap::new(), RemovedPeers::default(), Arc::new(member_health))
 }
 
 fn claims(peer: u128, role: PeerRole) -> CertificateClaims {
@@ -61,13 +61,13 @@ fn certificates_without_claims_are_rejected() {
 #[test]
 fn a_removed_peer_is_rejected_until_it_is_admitted_again() {
     let book = book();
-    let (is_changed, has_removals) = book.apply_registry(&listed(&[7, 8]));
+    let (is_changed, has_removals) = book.apply_registry(&listed(&[7, 8]), 1);
     assert!(is_changed && !has_removals);
     assert!(book.authorize(&issue(&claims(7, PeerRole::Master))).is_ok());
-    let (_, has_removals) = book.apply_registry(&listed(&[8]));
+    let (_, has_removals) = book.apply_registry(&listed(&[8]), 2);
     assert!(has_removals, "its connections must be closed");
     assert_eq!(book.authorize(&issue(&claims(7, PeerRole::Master))).unwrap_err(), "web7 was removed from the mesh");
     assert!(book.authorize(&issue(&claims(8, PeerRole::Master))).is_ok());
-    book.apply_registry(&listed(&[7, 8]));
+    book.apply_registry(&listed(&[7, 8]), 3);
     assert!(book.authorize(&issue(&claims(7, PeerRole::Master))).is_ok());
 }

@@ -28,7 +28,7 @@ fn requests() -> Vec<MemberRequest> {
     ];
     let ca = [
         CaRequest::Authority { authorities: vec![HexBlob(vec![1, 171])], key: HexBlob(vec![2]) },
-        CaRequest::Renew { public_key: HexBytes([3; 32]) },
+        CaRequest::Renew { public_key: HexBytes([3; 32]), unix_ms: None },
         CaRequest::Fetch,
         CaRequest::Authorities,
         CaRequest::Rotate,

@@ -156,7 +156,7 @@ fn decisions_with_seeds() {
         a token alone: exit 64: --token needs --seeds: the address of a member of that mesh
         a token of a running host: join a with mgmt1_aaa
         an earlier member: resume
-        an earlier member elsewhere: exit 77: me is a member of cluster 00000000000000000000000000000002, but the token is of cluster 00000000000000000000000000000001: meshes cannot merge. Remove --token to stay, leave the first mesh with `mgmt cluster leave`, or use another --prefix
+        an earlier member elsewhere: resume
     "#]].assert_eq(&table);
 }
 

@@ -1,0 +1,174 @@
+//! Uses a token on a host that may have an earlier membership on its disk. Nothing there changes before a master has
+//! confirmed the token.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use mgmt_consensus::disk::files::FsDisk;
+use mgmt_consensus::identity::{self, IdentityFile};
+use mgmt_consensus::pki::KeyPair;
+use mgmt_consensus::pki::token::JoinToken;
+use mgmt_consensus::quic::{Endpoint, QuicOptions};
+
+use crate::common::failure::{Exit, Failure};
+use crate::common::time::unix_ms;
+use crate::mesh::credentials::host_key::peer_id_of_key;
+use crate::mesh::credentials::member_credentials::MemberCredentials;
+use crate::mesh::discovery::seeds::{Seed, parse_seeds, resolve_seeds};
+use crate::mesh::join::client;
+use crate::mesh::members::address_book::any_address_towards;
+use crate::mesh::settings::MeshSettings;
+use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use mgmt_resources::system::files::{create_private_directory, ignore_missing, sync_directory};
+
+/// How many ids of used tokens are remembered.
+const USED_TOKEN_IDS_MAX: usize = 64;
+/// How many earlier memberships are kept.
+const FORMER_MEMBERSHIPS_MAX: u32 = 3;
+
+/// The request of a user that this host joins a mesh.
+#[derive(Debug, Clone)]
+pub struct JoinOrder {
+    /// Members of that mesh.
+    pub seeds: Vec<Seed>,
+    /// The token.
+    pub token: JoinToken,
+}
+
+/// What a confirmed token does for this host.
+#[derive(Debug)]
+pub enum TokenEffect {
+    /// The host is a member with at least this role already.
+    Nothing,
+    /// The host stays the same member, with a higher role or in place of an invalid certificate.
+    NewCertificate(Box<MemberCredentials>),
+    /// The host has to join as a new peer.
+    NewPeer,
+}
+
+impl JoinOrder {
+    /// Reads the arguments of `mgmt join`.
+    ///
+    /// # Errors
+    /// The token or a seed is invalid.
+    pub fn parse(seeds: &[String], token: &str) -> Result<Self, Failure> {
+        let token = token.parse().map_err(|e| Failure::new(Exit::Usage, e))?;
+        match parse_seeds(seeds).map_err(|e| Failure::new(Exit::Usage, e))? {
+            seeds if seeds.is_empty() => {
+                Err(Failure::new(Exit::Usage, "--seeds is empty: give the address of a member"))
+            }
+            seeds => Ok(Self { seeds, token }),
+        }
+    }
+
+    /// The order in the flags of a run, unless this host has used that token before. So a service that always names
+    /// its first token does not undo a removal.
+    #[must_use]
+    pub fn from_flags(settings: &MeshSettings) -> Option<Self> {
+        let token = settings.flags.token.as_ref()?.as_ref().ok()?.parse().ok()?;
+        let order = Self { seeds: settings.flags.seeds.clone(), token };
+        (!order.seeds.is_empty() && !order.was_used(&settings.state)).then_some(order)
+    }
+
+    fn was_used(&self, state_dir: &Path) -> bool {
+        let ids = MeshStateDir::open(state_dir).and_then(|mesh_dir| mesh_dir.load(StateFile::UsedTokens));
+        ids.is_ok_and(|ids| ids.unwrap_or_default().lines().any(|id| id == self.token.id))
+    }
+
+    /// Remembers that the token was used, and the seeds.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn record_use(&self, mesh_dir: &MeshStateDir) -> io::Result<()> {
+        let earlier = mesh_dir.load(StateFile::UsedTokens)?.unwrap_or_default();
+        let others = earlier.lines().filter(|id| *id != self.token.id);
+        let ids: Vec<_> = [self.token.id.as_str()].into_iter().chain(others).take(USED_TOKEN_IDS_MAX).collect();
+        mesh_dir.save(StateFile::UsedTokens, &ids.join("\n"))?;
+        mesh_dir.save(StateFile::Seeds, &self.seeds.iter().map(Seed::to_string).collect::<Vec<_>>().join(","))
+    }
+
+    /// Asks the mesh what the token does for this host.
+    ///
+    /// # Errors
+    /// The token is refused, no master answers in time, or the host is a member by this very token.
+    pub async fn confirm(&self, settings: &MeshSettings, timeout: Duration) -> Result<TokenEffect, Failure> {
+        let failure =
+            |exit, why: &dyn std::fmt::Display| Failure::new(exit, format!("{} cannot join: {why}", settings.host));
+        let resolved = resolve_seeds(&self.seeds).await;
+        if resolved.addresses.is_empty() {
+            return Err(failure(Exit::TryAgain, &resolved.missing.join("; ")));
+        }
+        let member = self.membership(settings);
+        let key = member.as_ref().map_or_else(KeyPair::generate, |(_, credentials)| Ok(credentials.key.clone()));
+        let key = key.map_err(|e| failure(Exit::Unavailable, &e))?;
+        let host = settings
+            .own_host(self.token.cluster, member.as_ref().map_or_else(|| peer_id_of_key(&key), |(peer, _)| *peer));
+        let endpoint = Endpoint::bind(QuicOptions::lan((any_address_towards(&resolved.addresses), 0).into()));
+        let endpoint = endpoint.map_err(|e| failure(Exit::Unavailable, &e))?;
+        let answer = client::try_token(&endpoint, &resolved.addresses, &self.token, (&host, &key), timeout).await;
+        endpoint.close().await;
+        let (Some(issued), Some((_, old))) = (answer.map_err(|e| failure(e.exit(), &e))?, member) else {
+            return Ok(TokenEffect::NewPeer);
+        };
+        let new = issued.credentials;
+        if new.claims().ok() != old.claims().ok()
+            || new.ca_certificates != old.ca_certificates
+            || !old.certificate.is_valid_at(unix_ms() / 1000)
+        {
+            return Ok(TokenEffect::NewCertificate(Box::new(new)));
+        }
+        if self.was_used(&settings.state) {
+            let why =
+                format!("{} is already a member of cluster {}: it needs only `mgmt run`", host.name, host.cluster);
+            return Err(Failure::new(Exit::CannotCreate, why));
+        }
+        Ok(TokenEffect::Nothing)
+    }
+
+    /// The peer id and the credentials of this host, if they are intact, its own, and of the token's cluster.
+    fn membership(&self, settings: &MeshSettings) -> Option<(mgmt_consensus::PeerId, MemberCredentials)> {
+        let IdentityFile::Valid(identity) = identity::load(&FsDisk::open(&settings.state).ok()?).ok()? else {
+            return None;
+        };
+        let credentials = MemberCredentials::load(&MeshStateDir::open(&settings.state).ok()?).ok()??;
+        (identity.cluster == self.token.cluster && identity.host == settings.host.as_str())
+            .then_some((identity.peer, credentials))
+    }
+
+    /// Changes the state directory. No node may run, unless the effect is [`TokenEffect::Nothing`].
+    ///
+    /// # Errors
+    /// A file cannot be written or moved.
+    pub fn carry_out(&self, effect: &TokenEffect, state_dir: &Path) -> Result<(), Failure> {
+        let changed = MeshStateDir::open(state_dir).and_then(|mesh_dir| match effect {
+            TokenEffect::Nothing => self.record_use(&mesh_dir),
+            TokenEffect::NewCertificate(credentials) => {
+                credentials.save(&mesh_dir).and_then(|()| self.record_use(&mesh_dir))
+            }
+            TokenEffect::NewPeer if state_dir.join(identity::FILE).exists() => set_aside(state_dir, &mesh_dir),
+            TokenEffect::NewPeer => mesh_dir.clear(),
+        });
+        changed.map_err(|e| Failure::new(Exit::Disk, format!("cannot change {}: {e}", state_dir.display())))
+    }
+}
+
+/// Moves the files of a membership into `before-join-1`. What the host has collected stays in force.
+fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
+    let used_tokens = mesh_dir.load(StateFile::UsedTokens)?.unwrap_or_default();
+    let former = |number: u32| state_dir.join(format!("before-join-{number}"));
+    ignore_missing(fs::remove_dir_all(former(FORMER_MEMBERSHIPS_MAX)))?;
+    for number in (1..FORMER_MEMBERSHIPS_MAX).rev() {
+        ignore_missing(fs::rename(former(number), former(number + 1)))?;
+    }
+    let aside = create_private_directory(former(1))?;
+    // The identity goes last: after an interruption, the host must not look like one that may found a mesh.
+    for name in ["mesh", "journal", "snapshots", identity::FILE] {
+        ignore_missing(fs::rename(state_dir.join(name), aside.join(name)))?;
+    }
+    ignore_missing(fs::remove_dir_all(state_dir.join("index")))?;
+    sync_directory(&aside)?;
+    MeshStateDir::open(state_dir)?.save(StateFile::UsedTokens, &used_tokens)?;
+    tracing::info!("mesh: moved the former membership to {}", aside.display());
+    sync_directory(state_dir)
+}

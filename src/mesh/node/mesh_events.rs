@@ -1,0 +1,94 @@
+//! Events of the mesh. The leader logs and records them, so each appears once in `mgmt events`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mgmt_consensus::PeerId;
+use mgmt_consensus::autopilot::ClusterView;
+use mgmt_engine::Clock;
+use mgmt_store::{HostName, PeerRole};
+
+use crate::common::event_log::EventRecord;
+use crate::common::time::{rfc3339_of_ms, rough_duration, unix_ms};
+use crate::mesh::members::member_health::{CLOCK_SKEW_MS_MAX, DOWN_MS};
+use crate::mesh::node::{HEALTH_INTERVAL, Node};
+
+/// Pause between two events about the clock of one host, which that host could cause at will.
+const CLOCK_EVENT_PAUSE_MS: u64 = 3_600_000;
+
+/// What was reported of a host in the registry.
+struct ReportedHost {
+    name: HostName,
+    role: PeerRole,
+    is_down: bool,
+    next_clock_event_ms: u64,
+}
+
+impl Node {
+    /// Reports events until dropped.
+    pub(super) async fn report_mesh_events(self: Arc<Self>) {
+        let (mut hosts, mut last_term) = (BTreeMap::new(), None);
+        loop {
+            let term = self.replica.leading_term();
+            if let Some(term) = term.filter(|_| term != last_term && self.replica.status().members().count() > 1) {
+                report(&self, &self.host.name, "leader", format!("elected in term {term}"));
+            }
+            last_term = term;
+            follow_registry(&self, &mut hosts);
+            if let Some(view) = self.member_health.cluster_view() {
+                hosts.iter_mut().for_each(|(peer, host)| follow_health(&self, &view, *peer, host));
+            }
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
+    }
+}
+
+fn follow_registry(node: &Node, hosts: &mut BTreeMap<PeerId, ReportedHost>) {
+    let registry: BTreeMap<_, _> =
+        node.store.read(|keyspace| keyspace.peers().map(|(name, peer)| (peer.peer, (name, peer.role))).collect());
+    // The first registry that a node sees is not news, unless it has just founded the mesh.
+    let is_news = !hosts.is_empty() || node.founded_by_this_run.load(std::sync::atomic::Ordering::Relaxed);
+    for (_, host) in hosts.extract_if(.., |peer, _| !registry.contains_key(peer)) {
+        report(node, &host.name, "removed", "it is no longer a member".to_owned());
+    }
+    for (peer, (name, role)) in registry {
+        if hosts.get(&peer).is_none_or(|host| host.role != role) {
+            if is_news && peer != node.host.peer {
+                report(node, &name, "joined", format!("with the role {role}"));
+            }
+            hosts.insert(peer, ReportedHost { name, role, is_down: false, next_clock_event_ms: 0 });
+        }
+    }
+}
+
+fn follow_health(node: &Node, view: &ClusterView, peer: PeerId, host: &mut ReportedHost) {
+    let places = view.members.values().filter(|health| health.member.peer == peer);
+    let Some(health) = places.min_by_key(|health| health.silent_ms) else { return };
+    if !host.is_down && health.silent_ms > DOWN_MS {
+        host.is_down = true;
+        let since = rfc3339_of_ms(unix_ms().saturating_sub(health.silent_ms));
+        report(node, &host.name, "down", format!("no answer since {since}"));
+    } else if host.is_down && health.alive_ms.is_some() {
+        host.is_down = false;
+        report(node, &host.name, "up", "it answers again".to_owned());
+    }
+    let (offset_ms, now_ms) = (node.member_health.clock_offset_ms(peer), node.replica.now_ms());
+    if offset_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX && now_ms >= host.next_clock_event_ms {
+        host.next_clock_event_ms = now_ms + CLOCK_EVENT_PAUSE_MS;
+        let (offset, direction) =
+            (rough_duration(offset_ms.unsigned_abs()), if offset_ms > 0 { "ahead of" } else { "behind" });
+        report(node, &host.name, "clock", format!("{offset} {direction} that of {}; use NTP on both", node.host.name));
+    }
+}
+
+fn report(node: &Node, host: &HostName, name: &str, text: String) {
+    if node.replica.leading_term().is_none() {
+        return;
+    }
+    let event = EventRecord { text: Some(text), ..EventRecord::new(format!("host[{host}]"), name, Clock::wall()) };
+    match name {
+        "down" | "clock" => tracing::warn!("mesh: {event}"),
+        _ => tracing::info!("mesh: {event}"),
+    }
+    node.setup.query_server.record_event(event);
+}

@@ -1,0 +1,84 @@
+//! Starts the background tasks of a node.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use crate::mesh::bootstrap;
+use crate::mesh::credentials::ca_keys::{CaKeyManager, CaKeyReceiver};
+use crate::mesh::join::renewal::{self, RenewalContext};
+use crate::mesh::join::server::JoinServer;
+use crate::mesh::members::{address_book, versions};
+use crate::mesh::messages::bootstrap::BootstrapHost;
+use crate::mesh::node::{Node, NodeSetup, preauth_server};
+
+impl Node {
+    /// Starts the tasks that distribute the CA key and renew the certificate of this host.
+    pub(super) fn spawn_credential_tasks(&self, ca_key_tasks: CaKeyReceiver) {
+        let (renewals, requested_renewals) = mpsc::channel(1);
+        let ca_keys = CaKeyManager::new(
+            self.replica.clone(),
+            self.client.clone(),
+            self.store.clone(),
+            self.keyring.clone(),
+            self.member_health.clone(),
+            renewals,
+        );
+        let renewal = RenewalContext {
+            replica: self.replica.clone(),
+            ca_keys: ca_keys.clone(),
+            keyring: self.keyring.clone(),
+            address_book: self.address_book.clone(),
+            quic: self.quic.clone(),
+            endpoint: self.setup.endpoint.clone(),
+        };
+        self.spawn(async move { renewal::run_renewal(&renewal, requested_renewals).await });
+        self.spawn(ca_keys.clone().run_rotation_cleanup());
+        self.spawn(ca_keys.clone().run_key_check());
+        self.spawn(ca_keys.process_tasks(ca_key_tasks));
+    }
+
+    /// Starts the tasks that follow the registry, and that keep the entry of this host current.
+    pub(super) fn spawn_registry_tasks(&self) {
+        let NodeSetup { mesh_dir, endpoint, .. } = self.setup.clone();
+        let own_entry = (endpoint.local_address(), self.keyring.credentials().certificate.key_hash());
+        let (address_book, store, quic) = (self.address_book.clone(), self.store.clone(), self.quic.clone());
+        self.spawn(versions::run_level_saver(store.clone(), mesh_dir.clone()));
+        self.spawn(address_book::run_registry_follower(address_book.clone(), store.clone(), mesh_dir, move || {
+            quic.recheck();
+        }));
+        self.spawn(address_book::run_entry_publisher(
+            self.host.clone(),
+            own_entry,
+            address_book,
+            store,
+            self.client.clone(),
+        ));
+    }
+
+    /// Starts the tasks for hosts that are not members yet: they may join, or bootstrap a mesh.
+    pub(super) fn spawn_preauth_tasks(&self) {
+        let NodeSetup { mesh_dir, endpoint, bootstrap_config, .. } = self.setup.clone();
+        let (host, listen) = (self.host.clone(), endpoint.local_address());
+        let cluster = host.cluster;
+        let join_server = JoinServer::new(host, self.client.clone(), self.store.clone(), self.keyring.clone());
+        let responder = bootstrap_config
+            .map(|config| Arc::new(preauth_server::BootstrapResponder { config, cluster, mesh_dir, listen }));
+        self.spawn(preauth_server::serve_preauth(
+            endpoint.take_preauth_requests(),
+            preauth_server::JoinFactSources {
+                replica: self.replica.clone(),
+                store: self.store.clone(),
+                mesh_dir: self.setup.mesh_dir.clone(),
+            },
+            Arc::new(join_server),
+            responder.clone(),
+        ));
+        if let Some(responder) = responder {
+            let own_host = BootstrapHost::new(self.host.peer, self.host.name.as_str());
+            let config = responder.config.clone();
+            let invitation = move || responder.invitation();
+            self.spawn(bootstrap::announce_to_seeds(endpoint, config, own_host, listen, invitation));
+        }
+    }
+}

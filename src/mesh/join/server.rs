@@ -58,7 +58,7 @@ pub struct JoinServer<P> {
     store: Arc<StoreHandle>,
     keyring: Arc<Keyring>,
     attempts: Mutex<FailedAttempts>,
-    rejection_log: Mutex<LogThrottle>,
+    rejection_log: Mutex<BTreeMap<RejectionKind, LogThrottle>>,
     /// Serializes admissions: concurrent ones with the same token would only conflict.
     admission_lock: tokio::sync::Mutex<()>,
     /// Tokens that were used here for a host that is not in the registry yet, with its peer id and key.
@@ -130,7 +130,13 @@ impl<P: Proposer> JoinServer<P> {
         if let JoinServerReply::Refused { why, kind } = &reply
             && *kind != RejectionKind::TryAgain
         {
-            let count = self.rejection_log.lock().unwrap_or_else(PoisonError::into_inner).note(Instant::now());
+            let count = self
+                .rejection_log
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(*kind)
+                .or_default()
+                .note(Instant::now());
             if let Some(count) = count {
                 tracing::info!(%from, count, "mesh: rejected a join request: {why}");
             }

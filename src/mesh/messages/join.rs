@@ -54,7 +54,7 @@ pub enum JoinServerReply {
 }
 
 /// Why a request is rejected, for programs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RejectionKind {
     /// A retry may succeed soon.

@@ -27,7 +27,7 @@ pub enum LeaveError {
     /// No admin would remain.
     #[error(
         "{0} is the only admin of this mesh, and other hosts remain. Make one of them an admin first: let it join \
-         again with a token of `mgmt token create --role admin --replace NAME`"
+         again with a token of `mgmt token create --role admin --host NAME`"
     )]
     OnlyAdmin(String),
     /// The leader does not permit it, or it has failed; in words.

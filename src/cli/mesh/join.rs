@@ -93,7 +93,7 @@ fn read_token() -> Result<String, Failure> {
     let mut text = String::new();
     let result = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
     result.map_err(|e| Failure::new(Exit::Disk, format!("cannot read standard input: {e}")))?;
-    Ok(text.trim().to_owned())
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
 /// Mesh settings for a command that takes part in the mesh only briefly.

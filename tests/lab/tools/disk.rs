@@ -131,6 +131,12 @@ impl LabDisk {
     /// Restores the power. No process may have files open there.
     pub(crate) fn restore_power(&mut self) {
         self.mounted = None;
+        // The mount namespace of another test may have a copy of the mount, which keeps the file system alive and without
+        // power. Removing the mount point ends such copies.
+        fs::remove_dir(&self.point).unwrap();
+        wait_until("the loop device is free", || {
+            Command::new("losetup").arg("-j").arg(&self.image).output().unwrap().stdout.is_empty()
+        });
         self.mount();
     }
 

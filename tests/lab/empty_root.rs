@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::tools::directory::{HOST, LabDirectory, MGMT, RunOutput};
+use crate::tools::directory::{HOST, LabDirectory, RunOutput, copy_program};
 use crate::tools::requirements::Requirement;
 
 /// One resource of each kind that needs other programs, with the expected message.
@@ -26,7 +26,7 @@ fn each_kind_reports_in_one_line_what_is_missing() {
     needs!(&[Requirement::Root]);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
-    fs::copy(&*MGMT, root.join("mgmt")).unwrap();
+    copy_program(&root.join("mgmt"));
     for directory in ["etc", "mnt", "proc"] {
         fs::create_dir(root.join(directory)).unwrap();
     }
@@ -50,7 +50,7 @@ fn kinds_without_requirements_work_in_an_empty_root() {
     needs!(&[Requirement::Root]);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
-    fs::copy(&*MGMT, root.join("mgmt")).unwrap();
+    copy_program(&root.join("mgmt"));
     for directory in ["etc", "proc"] {
         fs::create_dir(root.join(directory)).unwrap();
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 
-use crate::tools::directory::{HOST, LabDirectory, MGMT, RunOutput, files};
+use crate::tools::directory::{HOST, LabDirectory, RunOutput, copy_program, files};
 use crate::tools::requirements::Requirement;
 
 const NOBODY: u32 = 65_534;
@@ -13,7 +13,7 @@ const NOBODY: u32 = 65_534;
 fn as_nobody(scratch: &LabDirectory) -> Command {
     let copy = scratch.path("mgmt");
     if !copy.exists() {
-        fs::copy(&*MGMT, &copy).unwrap();
+        copy_program(&copy);
     }
     let id = NOBODY.to_string();
     let mut command = Command::new("setpriv");
@@ -57,7 +57,7 @@ fn the_program_runs_in_an_empty_root() {
     needs!(&[Requirement::Root]);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
-    fs::copy(&*MGMT, root.join("mgmt")).unwrap();
+    copy_program(&root.join("mgmt"));
     let text = "graph: empty root\nresources:\n  file:\n  - {name: out, path: /out, content: \"made\\n\", state: exists, \
                 owner: \"0\"}\n  - {name: d, path: /d/, state: exists}\n  exec:\n  - {name: itself, cmd: /mgmt --version}\n";
     fs::write(root.join("graph.yaml"), text).unwrap();

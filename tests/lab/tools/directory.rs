@@ -126,3 +126,9 @@ pub(crate) fn temporary_files(directory: &Path) -> Vec<PathBuf> {
     }
     found
 }
+
+/// Copies the program, in another process. A child that another test is starting would hold a file of this process open
+/// for writing, and such a file cannot be executed.
+pub(crate) fn copy_program(to: &Path) {
+    RunOutput::run(Command::new("install").args(["-m", "755", &MGMT]).arg(to)).expect_code(0);
+}

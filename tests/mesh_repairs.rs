@@ -286,3 +286,20 @@ async fn a_store_that_differs_is_given_up() {
     site.wait("b returns under a new id", |site| site.mesh("b")["raft_id"].as_u64() > id);
     assert!(site.hosts.get("b").log().contains("its store differs from those of most masters"));
 }
+
+#[test]
+fn no_damaged_file_keeps_a_host_with_a_token_out() {
+    let mut site = RepairSite::formed(&[]);
+    site.ok("b", &site.join_line("a", ""));
+    let state_dir = site.host("b").state_dir();
+    let damage = |file| fs::write(state_dir.join(file), b"\xff junk").unwrap();
+    damage("mesh/level");
+    assert!(site.run("b", &site.join_line("a", "")).err.contains("--replace b"), "its agent could not start");
+    for file in ["mesh/level", "peer.toml", "mesh/key.pem", "mesh/used-tokens"] {
+        damage(file);
+        site.ok("b", &site.join_line("a", "--replace b"));
+    }
+    damage("mesh/seeds");
+    site.start("b", &["empty"]);
+    site.hosts.wait_until_formed(1, 1);
+}

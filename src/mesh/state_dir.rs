@@ -130,6 +130,13 @@ impl MeshStateDir {
         Ok(Some(text))
     }
 
+    /// Reads a file that the host can do without. An unreadable one is logged and counts as empty.
+    #[must_use]
+    pub fn load_or_empty(&self, state_file: StateFile) -> String {
+        let warn = |error: &io::Error| tracing::warn!("mesh: ignoring {}: {error}", self.path(state_file).display());
+        self.load(state_file).inspect_err(warn).unwrap_or_default().unwrap_or_default()
+    }
+
     /// Replaces a file. The new content survives a power cut once this returns.
     ///
     /// # Errors

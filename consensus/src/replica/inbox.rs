@@ -72,24 +72,27 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             tracing::debug!(%sender, from = envelope.from, %refusal, "rejected a message");
             return Some(encode_mismatch(&back, mismatch_for(&refusal, &me)));
         }
+        let encode = |answer: &WireAnswer| {
+            wire::encode_answer(&back, answer).unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot encode an answer");
+                encode_mismatch(&back, RequestMismatch::Unreadable(error.to_string()))
+            })
+        };
         if !may_lead && is_leader_request(&request) {
             self.log_unauthorized_leader(sender, envelope.from);
-            return wire::encode_answer(&back, &WireAnswer::unavailable("you may not lead")).ok();
+            return Some(encode(&WireAnswer::unavailable("you may not lead")));
         }
         if let Err(why) = self.check_vote(envelope.from, &request) {
             self.0.shared.log_rejected_vote(sender, &why);
-            return wire::encode_answer(&back, &WireAnswer::unavailable(why.to_string())).ok();
+            return Some(encode(&WireAnswer::unavailable(why.to_string())));
         }
         let acts_as_leader =
             matches!(request, WireRequest::Append(_) | WireRequest::SnapshotOffer { .. } | WireRequest::Transfer(_));
         if acts_as_leader && !self.accepts_leader(envelope.from, sender).await {
-            return wire::encode_answer(&back, &WireAnswer::unavailable("no known voter names this leader")).ok();
+            return Some(encode(&WireAnswer::unavailable("no known voter names this leader")));
         }
         let answer = self.answer_request(envelope.from, request).await?;
-        Some(wire::encode_answer(&back, &answer).unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot encode an answer");
-            encode_mismatch(&back, RequestMismatch::Unreadable(error.to_string()))
-        }))
+        Some(encode(&answer))
     }
 
     /// Logs that a member without permission acts as a leader. Not each time, so that it cannot fill the log.

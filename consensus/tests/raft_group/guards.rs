@@ -17,6 +17,16 @@ fn holds_only_without(defect: Mutant, scenario: impl AsyncFn() -> bool) {
     assert!(!run(scenario()), "{defect:?} is not noticed");
 }
 
+/// Whether the condition comes true within this virtual time.
+async fn comes_true(seconds: u64, condition: impl Fn() -> bool + Sync) -> bool {
+    let watch = async {
+        while !condition() {
+            SimRuntime::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    SimRuntime::timeout(Duration::from_secs(seconds), watch).await.is_ok()
+}
+
 async fn fill(world: &World, number: usize, commands: usize) {
     for _ in 0..commands {
         world.put(number, "filler").await.unwrap();
@@ -101,8 +111,7 @@ fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
             }
         }));
         fill(&world, 0, 1_000).await;
-        SimRuntime::sleep(Duration::from_secs(5)).await;
-        world.replica(0).status().purged > Some(500)
+        comes_true(5, || world.replica(0).status().purged > Some(500)).await
     });
 }
 
@@ -116,9 +125,8 @@ fn a_snapshot_whose_installation_outlasts_the_wait_is_sent_once() {
         world.up(3).await;
         world.hosts[3].disk.set_sync_latency(Duration::from_secs(6), Duration::from_secs(6));
         world.network.replug(world.hosts[3].peer);
-        SimRuntime::sleep(Duration::from_secs(90)).await;
-        let progress = world.replica(0).leader_observation().unwrap().progress[&world.replica(3).id()];
-        progress.matched > Some(500)
+        let progress = || world.replica(0).leader_observation().expect("it leads").progress[&world.replica(3).id()];
+        comes_true(90, || progress().matched > Some(500)).await
     });
 }
 

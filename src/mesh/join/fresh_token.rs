@@ -18,6 +18,7 @@ use crate::mesh::credentials::member_credentials::MemberCredentials;
 use crate::mesh::discovery::seeds::{Seed, parse_seeds, resolve_seeds};
 use crate::mesh::join::client;
 use crate::mesh::members::address_book::any_address_towards;
+use crate::mesh::members::versions::load_saved_level;
 use crate::mesh::settings::MeshSettings;
 use crate::mesh::state_dir::{MeshStateDir, StateFile};
 use mgmt_resources::system::files::{create_private_directory, ignore_missing, sync_directory};
@@ -72,8 +73,8 @@ impl JoinOrder {
     }
 
     fn was_used(&self, state_dir: &Path) -> bool {
-        let ids = MeshStateDir::open(state_dir).and_then(|mesh_dir| mesh_dir.load(StateFile::UsedTokens));
-        ids.is_ok_and(|ids| ids.unwrap_or_default().lines().any(|id| id == self.token.id))
+        let ids = MeshStateDir::open(state_dir).map(|mesh_dir| mesh_dir.load_or_empty(StateFile::UsedTokens));
+        ids.is_ok_and(|ids| ids.lines().any(|id| id == self.token.id))
     }
 
     /// Remembers that the token was used, and the seeds.
@@ -81,7 +82,7 @@ impl JoinOrder {
     /// # Errors
     /// A file cannot be written.
     pub fn record_use(&self, mesh_dir: &MeshStateDir) -> io::Result<()> {
-        let earlier = mesh_dir.load(StateFile::UsedTokens)?.unwrap_or_default();
+        let earlier = mesh_dir.load_or_empty(StateFile::UsedTokens);
         let others = earlier.lines().filter(|id| *id != self.token.id);
         let ids: Vec<_> = [self.token.id.as_str()].into_iter().chain(others).take(USED_TOKEN_IDS_MAX).collect();
         mesh_dir.save(StateFile::UsedTokens, &ids.join("\n"))?;
@@ -131,7 +132,8 @@ impl JoinOrder {
         let IdentityFile::Valid(identity) = identity::load(&FsDisk::open(&settings.state).ok()?).ok()? else {
             return None;
         };
-        let credentials = MemberCredentials::load(&MeshStateDir::open(&settings.state).ok()?).ok()??;
+        let mesh_dir = MeshStateDir::open(&settings.state).ok().filter(|dir| load_saved_level(dir).is_ok())?;
+        let credentials = MemberCredentials::load(&mesh_dir).ok()??;
         (identity.cluster == self.token.cluster && identity.host == settings.host.as_str())
             .then_some((identity.peer, credentials))
     }
@@ -155,7 +157,7 @@ impl JoinOrder {
 
 /// Moves the files of a membership into `before-join-1`. What the host has collected stays in force.
 fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
-    let used_tokens = mesh_dir.load(StateFile::UsedTokens)?.unwrap_or_default();
+    let used_tokens = mesh_dir.load_or_empty(StateFile::UsedTokens);
     let former = |number: u32| state_dir.join(format!("before-join-{number}"));
     ignore_missing(fs::remove_dir_all(former(FORMER_MEMBERSHIPS_MAX)))?;
     for number in (1..FORMER_MEMBERSHIPS_MAX).rev() {

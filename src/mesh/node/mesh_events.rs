@@ -16,7 +16,7 @@ use crate::mesh::node::{HEALTH_INTERVAL, Node};
 /// Pause between two events about the clock of one host, which that host could cause at will.
 const CLOCK_EVENT_PAUSE_MS: u64 = 3_600_000;
 
-/// What was reported of a host in the registry.
+/// The last reported state of a host, so that each change causes one event.
 struct ReportedHost {
     name: HostName,
     role: PeerRole,

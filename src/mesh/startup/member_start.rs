@@ -53,11 +53,10 @@ pub(crate) async fn start_member(
         None => settings.decide_start().map_err(|e| MembershipAttempt::cannot("read the mesh state", e))?,
     };
     let endpoint = listen::bind(settings, &mesh_dir, &decision).await?;
-    let saved_seeds = mesh_dir.load(StateFile::Seeds).map_err(state_dir_error)?;
     let saved_seeds = match &decision {
         StartDecision::JoinSeeds { seeds, .. } => seeds.clone(),
         // They are only hints, so invalid ones are left out.
-        _ => parse_seeds(saved_seeds.as_slice()).unwrap_or_default(),
+        _ => parse_seeds(&[mesh_dir.load_or_empty(StateFile::Seeds)]).unwrap_or_default(),
     };
     let setup = NodeSetup {
         state_dir: settings.state.clone(),

@@ -1,6 +1,7 @@
 //! The table of all kinds: those of the resources crate, and those that need the mesh.
 
 pub mod kv;
+mod once;
 
 use mgmt_resources::KindInfo;
 
@@ -11,7 +12,8 @@ static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 1] = {
     let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 1];
     let mut number = 0;
     while number < SYSTEM_KINDS {
-        all[number] = mgmt_resources::KINDS[number];
+        let info = mgmt_resources::KINDS[number];
+        all[number] = if matches!(info.name.as_bytes(), b"exec") { &once::EXEC_INFO } else { info };
         number += 1;
     }
     all

@@ -40,8 +40,31 @@ pub trait DynResource: Any + Debug + Send + Sync {
     fn installs_package(&self) -> bool;
     /// See [`Resource::uses_shipped_things`].
     fn uses_shipped_things(&self) -> bool;
+    /// See [`Resource::waits_for_new_graph`].
+    fn waits_for_new_graph(&self) -> bool;
     /// Whether both are of the same kind and equal in every parameter.
     fn equals(&self, other: &dyn DynResource) -> bool;
+}
+
+impl PartialEq for dyn DynResource {
+    fn eq(&self, other: &Self) -> bool {
+        self.equals(other)
+    }
+}
+
+/// The drift of a resource that wraps another one.
+impl Drift for Box<dyn PendingRepair> {
+    fn content_change(&self) -> Option<ContentChange> {
+        (**self).content_change()
+    }
+
+    fn package_overlap(&self) -> PackageOverlap {
+        (**self).package_overlap()
+    }
+
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        (**self).planned_effects()
+    }
 }
 
 struct BoundDrift<R: Resource> {
@@ -115,6 +138,10 @@ impl<R: Resource> DynResource for R {
 
     fn uses_shipped_things(&self) -> bool {
         Resource::uses_shipped_things(self)
+    }
+
+    fn waits_for_new_graph(&self) -> bool {
+        Resource::waits_for_new_graph(self)
     }
 
     fn equals(&self, other: &dyn DynResource) -> bool {

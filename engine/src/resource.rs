@@ -66,6 +66,11 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether only a new graph can end its [`CheckResult::NotReady`]. The engine converges while it waits.
+    fn waits_for_new_graph(&self) -> bool {
+        false
+    }
+
     /// Does what a notify edge asks for, unless `apply` already did it. The default does nothing.
     fn refresh(&self, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send {
         let _unused = context;

@@ -2,6 +2,7 @@
 
 pub mod account_fields;
 pub mod archive;
+mod check_command;
 pub mod cron;
 pub mod download;
 pub mod exec;

@@ -16,6 +16,7 @@ use crate::common::event_log::EventHistory;
 use crate::common::time::rfc3339;
 use crate::control::{ControlConnection, ControlRequest};
 use crate::exchange::ExchangeReport;
+use crate::graph::facts::{FactSettings, HostFacts};
 use crate::mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
 use crate::mesh::messages::printable;
 use crate::mesh::queries::server::{HostConvergence, StatusProvider};
@@ -32,6 +33,7 @@ pub(super) struct AgentControlHandler {
     pub(super) host: Arc<HostServices>,
     pub(super) hostname: String,
     pub(super) file: String,
+    pub(super) fact_settings: FactSettings,
     pub(super) started: SystemTime,
     pub(super) graph_error: Mutex<Option<String>>,
     pub(super) exchange_report: Arc<ExchangeReport>,
@@ -70,6 +72,7 @@ impl AgentControlHandler {
     fn host_status(&self, all: bool) -> Value {
         let snapshot = self.engine.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
+        let waiting = &self.exchange_report.graph_exchange().waiting;
         let is_in_desired_state = |state: VertexState| matches!(state, VertexState::Clean | VertexState::Changed);
         let resources: Vec<_> = snapshot
             .vertices
@@ -81,7 +84,7 @@ impl AgentControlHandler {
                     "standing": vertex.state.word(),
                     "changes": vertex.changes,
                     "fault": vertex.fault,
-                    "awaits": vertex.waiting_for,
+                    "awaits": waiting.get(&vertex.id).map(|reason| &**reason).or(vertex.waiting_for.as_deref()),
                     "waits_for": vertex.waits_for.iter().map(ToString::to_string).collect::<Vec<_>>(),
                     "running_ms": vertex.running_since.map(|moment| snapshot.now.since(moment).as_millis()),
                 })
@@ -104,6 +107,7 @@ impl AgentControlHandler {
             "mesh": self.mesh.status(),
             "exchange": self.exchange_report.status(),
             "converged": snapshot.converged,
+            "waiting_for_values": waiting.len(),
             "in_desired_state": snapshot.vertices.iter().all(|vertex| is_in_desired_state(vertex.state)),
             "quiet_since": snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
             "changes": self.counters.changes(),
@@ -126,6 +130,10 @@ impl StatusProvider for AgentControlHandler {
         self.exchange_report.collection_report()
     }
 
+    fn facts(&self) -> Value {
+        HostFacts::collect(&self.fact_settings).to_json()
+    }
+
     fn forget_exports(&self, host: &str) -> bool {
         self.exchange_report.forget_host(host)
     }
@@ -134,15 +142,21 @@ impl StatusProvider for AgentControlHandler {
         let snapshot = self.engine.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
         let converged_since = snapshot.quiet_since.filter(|_| snapshot.converged);
-        let has_problem =
-            |vertex: &&VertexDetails| matches!(vertex.state, VertexState::Failed | VertexState::Contested);
+        let waiting = &self.exchange_report.graph_exchange().waiting;
+        let has_problem = |vertex: &&VertexDetails| {
+            matches!(vertex.state, VertexState::Failed | VertexState::Contested) || waiting.contains_key(&vertex.id)
+        };
         let mut problems: Vec<_> = snapshot.vertices.iter().filter(has_problem).collect();
         problems.sort_by_key(|vertex| &vertex.id);
         let more_problems = problems.len().saturating_sub(REPORTED_RESOURCES_MAX) as u64;
         let to_problem = |vertex: &&VertexDetails| ResourceProblem {
             resource: printable(&vertex.id.to_string()),
             standing: vertex.state.word().to_owned(),
-            fault: vertex.fault.as_deref().map(printable),
+            fault: vertex
+                .fault
+                .as_deref()
+                .map(printable)
+                .or_else(|| waiting.get(&vertex.id).map(|reason| printable(&format!("waits for {reason}")))),
         };
         let (role, leads, revision) = self.mesh.membership();
         HostStatus {

@@ -1,16 +1,19 @@
 //! The agent's side of the exchange: passes on what the graph exports and collects, and logs what was collected.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_resources::HostServices;
 use mgmt_store::{HostExports, HostName};
 
-use crate::agent::file_watches::ExportSourceWatch;
+use crate::agent::file_watches::FileSetWatch;
 use crate::agent::loading::GraphCause;
 use crate::agent::settings::{GraphSource, RunSettings};
 use crate::common::diagnostic::Escaped;
+use crate::common::diagnostic::GraphProblems;
 use crate::common::plural::counted;
+use crate::exchange::Announcements;
 use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
 use crate::graph::assemble::{ExportedResource, GraphExchange};
 
@@ -26,8 +29,9 @@ pub(super) struct AgentExchange {
     pub(super) mesh_exchange: Option<Exchange>,
     /// The last version of the state's status that the agent has handled.
     pub(super) handled_status: u64,
-    source_watch: ExportSourceWatch,
+    source_watch: FileSetWatch,
     log_limit: ExchangeLogLimit,
+    problems: BTreeSet<String>,
 }
 
 impl AgentExchange {
@@ -37,8 +41,9 @@ impl AgentExchange {
             report,
             mesh_exchange: None,
             handled_status: 0,
-            source_watch: ExportSourceWatch::default(),
+            source_watch: FileSetWatch::default(),
             log_limit: ExchangeLogLimit::default(),
+            problems: BTreeSet::new(),
         }
     }
 
@@ -56,15 +61,25 @@ impl AgentExchange {
             self.source_watch.set_paths(host, embed_sources::export_sources(&graph_exchange.exports).collect());
             tokio::task::block_in_place(|| encode_exports(&settings.hostname, &graph_exchange.exports))
         };
-        self.state.set_requests(exports, graph_exchange.collected_kinds.clone())
+        let announcements = graph_exchange
+            .announcements
+            .as_ref()
+            .map(|maps| Announcements { maps: maps.keys().cloned().collect(), is_partial: graph_exchange.is_partial });
+        self.state.set_requests(exports, graph_exchange.collected_kinds.clone(), announcements)
     }
 
     /// Stores what a new graph exports and collects, and logs which exports were skipped or collected only in part.
     pub(super) fn report_graph(&mut self, graph_exchange: GraphExchange, cause: GraphCause) {
+        let (before, now) = (self.report.graph_exchange(), tokio::time::Instant::now());
+        for (id, reason) in graph_exchange.waiting.iter().filter(|(id, reason)| before.waiting.get(id) != Some(reason))
+        {
+            if self.log_limit.allow(now) {
+                tracing::info!("{}", Escaped(&format!("{id}: waits for {reason}")));
+            }
+        }
         let changes = self.report.set_graph(graph_exchange);
-        let now = tokio::time::Instant::now();
         for (id, host) in &changes.removed {
-            if cause == GraphCause::ExportsChanged && self.log_limit.allow(now) {
+            if cause == GraphCause::InputsChanged && self.log_limit.allow(now) {
                 let id = id.to_string();
                 tracing::info!(
                     "{}: {host} no longer exports it: no longer managed here, but its files stay",
@@ -84,6 +99,24 @@ impl AgentExchange {
                 tracing::warn!("{}", Escaped(&text));
             }
         }
+    }
+
+    /// Logs those problems of a graph that the graph before did not have. Other hosts may cause them.
+    pub(super) fn log_new_problems(&mut self, problems: &GraphProblems) {
+        let before = self.set_problems(problems);
+        for line in self.problems.difference(&before) {
+            if self.log_limit.allow(tokio::time::Instant::now()) {
+                tracing::warn!("{line}");
+            }
+        }
+    }
+
+    /// Notes problems as logged, and returns the earlier ones.
+    pub(super) fn set_problems(&mut self, problems: &GraphProblems) -> BTreeSet<String> {
+        std::mem::replace(
+            &mut self.problems,
+            problems.shown().iter().map(|problem| problems.headline(problem)).collect(),
+        )
     }
 
     /// Waits until the status of the exchange changes. Cancel safe.

@@ -1,4 +1,4 @@
-//! Watches the graph file and exported source files, and reports changes once they have settled.
+//! Watches single files with the watches that resources use, and reports changes once they have settled.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,72 +20,42 @@ const SETTLE_ROUNDS_MAX: usize = 10;
 /// Longest wait for an event. On some file systems there are none.
 const EVENT_DELAY_MAX: Duration = Duration::from_millis(200);
 
-/// Watches the graph file.
-pub(super) struct GraphFileWatch {
-    changes: Arc<ChangeSignal>,
-    /// Dropping it ends the watch.
-    _watch: Option<FileWatchGuard>,
-}
-
+/// Collects events until the agent has time for them.
 #[derive(Debug, Default)]
-struct ChangeSignal {
+pub(super) struct ChangeSignal {
     notify: Notify,
     pending: AtomicBool,
 }
 
 impl SignalReceiver for ChangeSignal {
     fn raised(&self, _: &[VertexTicket]) {
-        self.pending.store(true, Ordering::Release);
-        self.notify.notify_one();
+        self.raise();
     }
 
     fn ticked(&self, _: VertexTicket) {}
 }
 
-impl GraphFileWatch {
-    /// Watches nothing.
-    pub(super) fn disabled() -> Self {
-        Self { changes: Arc::default(), _watch: None }
+impl ChangeSignal {
+    pub(super) fn raise(&self) {
+        self.pending.store(true, Ordering::Release);
+        self.notify.notify_one();
     }
 
-    /// Watches a file, also behind symbolic links. If that fails, a warning is logged and no edit is ever reported.
-    pub(super) fn start(host: &HostServices, path: &Path) -> Self {
-        let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let mut file_watch = Self::disabled();
-        file_watch._watch = file_watch.watch(host, &absolute);
-        file_watch
-    }
-
-    fn watch(&self, host: &HostServices, path: &Path) -> Option<FileWatchGuard> {
-        let receiver: Arc<dyn SignalReceiver> = Arc::<ChangeSignal>::clone(&self.changes);
-        match host.watches.watch_target(path, &Signal::without_vertex(receiver, 0)) {
-            Ok(guard) => Some(guard),
-            Err(fault) => {
-                tracing::warn!("cannot watch the graph file: {fault}; send HUP after an edit");
-                None
-            }
-        }
-    }
-
-    /// Waits for the next edit. Cancel safe.
-    pub(super) async fn changed(&self) {
-        self.changes.notify.notified().await;
+    /// Waits for the next event. Cancel safe.
+    pub(super) async fn raised(&self) {
+        self.notify.notified().await;
     }
 
     /// Waits until there has been no event for a moment.
     pub(super) async fn settled(&self) {
-        self.changes.settled().await;
-    }
-}
-
-impl ChangeSignal {
-    async fn settled(&self) {
         for _ in 0..SETTLE_ROUNDS_MAX {
             if !self.pending.swap(false, Ordering::AcqRel) {
                 break;
             }
             tokio::time::sleep(SETTLE_TIME).await;
         }
+        // The files are read after this, which also covers the events of the pause.
+        std::pin::pin!(self.notify.notified()).enable();
     }
 }
 
@@ -103,15 +73,15 @@ pub(super) async fn wait_for_earlier_events(host: &HostServices, directory: &Pat
     }
 }
 
-/// Watches the source files of this host's exports, which are published again when they change.
+/// Watches some files: the sources of this host's exports, or a graph file that uses no others.
 #[derive(Default)]
-pub(super) struct ExportSourceWatch {
-    changes: Arc<ChangeSignal>,
+pub(super) struct FileSetWatch {
+    pub(super) changes: Arc<ChangeSignal>,
     paths: BTreeSet<PathBuf>,
     watches: Vec<FileWatchGuard>,
 }
 
-impl ExportSourceWatch {
+impl FileSetWatch {
     /// Watches exactly these files from now on.
     pub(super) fn set_paths(&mut self, host: &HostServices, paths: BTreeSet<PathBuf>) {
         if paths == self.paths {
@@ -122,7 +92,7 @@ impl ExportSourceWatch {
             let receiver: Arc<dyn SignalReceiver> = Arc::<ChangeSignal>::clone(&self.changes);
             match host.watches.watch_target(path, &Signal::without_vertex(receiver, 0)) {
                 Ok(guard) => self.watches.push(guard),
-                Err(fault) => tracing::warn!("cannot watch the source of an export: {fault}; send HUP after an edit"),
+                Err(fault) => tracing::warn!("cannot watch {}: {fault}; send HUP after an edit", path.display()),
             }
         }
         self.paths = paths;

@@ -11,6 +11,7 @@ use mgmt_resources::system::reaper;
 
 use crate::agent::signals::{ProcessSignals, SignalRequest};
 use crate::agent::{Agent, RunOutcome};
+use crate::common::diagnostic::{Escaped, PROBLEMS_SHOWN_MAX};
 
 /// Longest wait for child processes after the engine is drained.
 const CHILD_EXIT_TIMEOUT: Duration = Duration::from_secs(11);
@@ -23,11 +24,17 @@ impl Agent {
         let converged = self.converged_at_end || (engine_converged && !self.mesh_wait.is_enabled());
         self.mesh_wait.stop();
         let (graph, exchange) = (self.engine.graph(), self.exchange.report.graph_exchange());
+        if self.settings.exit_when_converged {
+            for (id, reason) in exchange.waiting.iter().take(PROBLEMS_SHOWN_MAX) {
+                tracing::warn!("{}", Escaped(&format!("{id}: not applied: it waits for {reason}")));
+            }
+        }
         // Taken before draining, to report what was still unfinished.
         let snapshot = self.engine.snapshot();
         self.drain_engine().await;
         self.settings.progress.hide();
         self.stop_mesh().await;
+        let converged = converged && exchange.waiting.is_empty();
         let snapshot = merge_snapshots(snapshot, self.engine.snapshot(), converged);
         let counters = Arc::clone(&self.control.counters);
         let Self { engine, control, socket, settings, mut signals, .. } = self;

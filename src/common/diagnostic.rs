@@ -7,6 +7,10 @@ use std::fmt::{self, Write as _};
 
 use serde::{Serialize, Serializer};
 
+mod sources;
+
+pub use sources::{ProblemSource, SourceLocation, SourceText};
+
 /// Number of problems that are shown. The rest is only counted.
 pub const PROBLEMS_SHOWN_MAX: usize = 100;
 
@@ -15,21 +19,6 @@ const PROBLEMS_STORED_MAX: usize = 10_000;
 
 /// Longest message, in characters: enough for a long cycle, too short to fill a screen.
 const MESSAGE_CHARS_MAX: usize = 2_000;
-
-/// A position in a file. Lines and columns (in characters) start at 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SourceLocation {
-    /// The line.
-    pub line: u32,
-    /// The column.
-    pub column: u32,
-}
-
-impl fmt::Display for SourceLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.line, self.column)
-    }
-}
 
 /// Whether a problem makes the file invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -56,6 +45,8 @@ pub struct GraphProblem {
     pub hint: Option<String>,
     /// Whether the affected key is ignored, which the text then says.
     pub ignored: bool,
+    /// Number of characters that the excerpt marks. 0: the word at the position.
+    pub width: u16,
 }
 
 impl GraphProblem {
@@ -72,6 +63,7 @@ impl GraphProblem {
             message: message.into(),
             hint: None,
             ignored: false,
+            width: 0,
         }
     }
 
@@ -109,7 +101,7 @@ impl GraphProblem {
     }
 
     /// Formats one line: `graph.yaml:12:5: file[motd]: unknown key 'contents' (did you mean 'content'?) ignored`.
-    pub fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
+    fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
         ProblemLine { file, problem: self }
     }
 }
@@ -171,13 +163,15 @@ fn write_escaped(text: &str, max_chars: usize, f: &mut fmt::Formatter<'_>) -> fm
     Ok(())
 }
 
-/// The problems of one file.
+/// The problems of a graph file, and of the files that it uses.
 #[derive(Debug, Clone, Default)]
 pub struct GraphProblems {
     file: String,
     list: Vec<GraphProblem>,
     errors: usize,
     dropped: usize,
+    /// The files that positions refer to, by number.
+    sources: Vec<ProblemSource>,
 }
 
 impl GraphProblems {
@@ -207,6 +201,67 @@ impl GraphProblems {
         &self.file
     }
 
+    /// Registers a file that positions can refer to, and returns its number.
+    pub fn add_source(&mut self, source: ProblemSource) -> u32 {
+        self.sources.push(source);
+        self.sources.len() as u32 - 1
+    }
+
+    /// The file of a position.
+    pub fn source(&self, location: SourceLocation) -> Option<&ProblemSource> {
+        self.sources.get(location.source as usize)
+    }
+
+    /// Keeps the lines from `first` to `last_line` out of excerpts.
+    pub fn hide_lines(&mut self, first: SourceLocation, last_line: u32) {
+        if let Some(source) = self.sources.get_mut(first.source as usize) {
+            source.hidden_lines.push(first.line..=last_line);
+        }
+    }
+
+    /// All stored problems, to change their words.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut GraphProblem> {
+        self.list.iter_mut()
+    }
+
+    fn file_of(&self, location: Option<SourceLocation>) -> &str {
+        location.and_then(|location| self.source(location)).map_or(&self.file, |source| &source.file)
+    }
+
+    /// A position as `FILE:LINE:COLUMN`.
+    pub fn place(&self, location: SourceLocation) -> String {
+        format!("{}:{location}", self.file_of(Some(location)))
+    }
+
+    /// A position as `FILE:LINE`.
+    pub fn file_and_line(&self, location: SourceLocation) -> String {
+        format!("{}:{}", self.file_of(Some(location)), location.line)
+    }
+
+    /// A problem in one line.
+    pub fn headline(&self, problem: &GraphProblem) -> String {
+        problem.line(self.file_of(problem.location)).to_string()
+    }
+
+    /// A problem in full: its headline, the excerpt, and how its file came into the graph.
+    pub fn lines(&self, problem: &GraphProblem) -> Vec<String> {
+        let excerpt = self.excerpt(problem).into_iter().flatten();
+        let via = self.via(problem).into_iter().map(|step| format!("  {}", Escaped(&step)));
+        std::iter::once(self.headline(problem)).chain(excerpt).chain(via).collect()
+    }
+
+    fn excerpt(&self, problem: &GraphProblem) -> Option<[String; 2]> {
+        let location = problem.location.filter(|_| problem.severity == Severity::Error)?;
+        self.source(location)?.excerpt(location, problem.width.into())
+    }
+
+    fn via(&self, problem: &GraphProblem) -> Vec<String> {
+        let step = |location| self.source(location)?.via;
+        std::iter::successors(problem.location.and_then(step), |(_, location)| step(*location))
+            .map(|(relation, location)| format!("{relation} {}", self.file_and_line(location)))
+            .collect()
+    }
+
     /// Number of errors.
     pub fn errors(&self) -> usize {
         self.errors
@@ -231,7 +286,7 @@ impl GraphProblems {
 impl fmt::Display for GraphProblems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for problem in self.shown() {
-            writeln!(f, "{}", problem.line(&self.file))?;
+            self.lines(problem).iter().try_for_each(|line| writeln!(f, "{line}"))?;
         }
         match self.hidden_count() {
             0 => Ok(()),
@@ -250,20 +305,38 @@ struct ProblemRecord<'a> {
     subject: &'a str,
     message: &'a str,
     hint: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    excerpt: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    via: Vec<String>,
 }
 
-/// Serializes the shown problems as a list of `{file, line, column, severity, subject, message, hint}`.
+/// Serializes the shown problems as a list of `{file, line, column, severity, subject, message, hint, excerpt, via}`.
 impl Serialize for GraphProblems {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.shown().iter().map(|problem| ProblemRecord {
-            file: &self.file,
+            file: self.file_of(problem.location),
             line: problem.location.map(|location| location.line),
             column: problem.location.map(|location| location.column),
             severity: problem.severity,
             subject: &problem.subject,
             message: &problem.message,
             hint: problem.hint.as_deref(),
+            excerpt: self.excerpt(problem).map(|lines| lines.join("\n")),
+            via: self.via(problem),
         }))
+    }
+}
+
+/// The hint for an unknown name: the closest known one, or else the first few of them.
+pub fn suggest_word<'a>(unknown: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    const LISTED_MAX: usize = 12;
+    let known: Vec<_> = known.into_iter().collect();
+    match closest_word(unknown, known.iter().copied()) {
+        Some(word) => format!("did you mean '{word}'?"),
+        None if known.is_empty() => "there are none".to_owned(),
+        None if known.len() > LISTED_MAX => format!("there are {}, …", known[..LISTED_MAX].join(", ")),
+        None => format!("there are: {}", known.join(", ")),
     }
 }
 
@@ -290,7 +363,7 @@ mod tests {
     use super::*;
 
     fn at(line: u32, column: u32) -> SourceLocation {
-        SourceLocation { line, column }
+        SourceLocation::new(line, column)
     }
 
     #[test]

@@ -86,8 +86,10 @@ impl ExchangeReport {
     /// of this host.
     pub fn forget_host(&self, host: &str) -> bool {
         let is_collected = self.graph_exchange().collected.iter().any(|collected| collected.host == host);
+        let is_earlier =
+            self.state.status().exports.known.earlier.contains_key(&*format!("{}{host}", mgmt_store::Key::PEERS));
         self.state.forget_host(host);
-        is_collected
+        is_collected || is_earlier
     }
 
     /// The summary for `mgmt status`: counts, and the state of this host's exports.
@@ -174,7 +176,7 @@ mod tests {
         let skipped = |number: usize| SkippedExport {
             host: "c".into(),
             id: Id::new("file", &format!("s{number}")),
-            item_location: SourceLocation { line: 1, column: 1 },
+            item_location: SourceLocation::new(1, 1),
             reason: "no".into(),
         };
         // The largest number of collected resources, all in part. Comparing each pair would take minutes.

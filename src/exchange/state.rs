@@ -25,6 +25,17 @@ pub(super) struct ExchangeRequests {
     export_error: Option<String>,
     /// The kinds of exports that the graph collects.
     pub(super) kinds: BTreeSet<String>,
+    /// `None` leaves the entries of this host in maps unchanged.
+    pub(super) announcements: Option<Announcements>,
+}
+
+/// The maps in which the graph announces something.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Announcements {
+    /// Their names.
+    pub maps: BTreeSet<String>,
+    /// Whether parts of the graph are not known yet. Then no announcement or export is withdrawn.
+    pub is_partial: bool,
 }
 
 /// What the exchange has reached.
@@ -102,13 +113,19 @@ impl ExchangeState {
 
     /// Sets what the graph exports and collects. `exports` is `None` if this run publishes nothing, and an error if the
     /// exports are invalid. Returns whether anything has changed.
-    pub fn set_requests(&self, exports: Result<Option<HostExports>, String>, kinds: BTreeSet<String>) -> bool {
+    pub fn set_requests(
+        &self,
+        exports: Result<Option<HostExports>, String>,
+        kinds: BTreeSet<String>,
+        announcements: Option<Announcements>,
+    ) -> bool {
         self.0.send_if_modified(|data| {
             let (exports, export_error) = match exports {
                 Ok(exports) => (exports.map(Arc::new), None),
                 Err(why) => (data.requests.exports.clone(), Some(why)),
             };
-            let same_exports = (&data.requests.exports, &data.requests.export_error) == (&exports, &export_error);
+            let same_exports = (&data.requests.exports, &data.requests.export_error) == (&exports, &export_error)
+                && data.requests.announcements == announcements;
             if same_exports && data.requests.kinds == kinds {
                 return false;
             }
@@ -123,7 +140,7 @@ impl ExchangeState {
             data.status.live &= kinds.is_subset(&data.requests.kinds);
             data.status.version += 1;
             let version = data.requests.version + 1;
-            data.requests = ExchangeRequests { version, exports, export_error, kinds };
+            data.requests = ExchangeRequests { version, exports, export_error, kinds, announcements };
             true
         })
     }
@@ -199,7 +216,9 @@ impl ExchangeState {
     pub(super) fn exports_before(&self, mesh: ClusterId) -> BTreeMap<Key, ValueBytes> {
         let data = self.0.borrow();
         let mut earlier = data.status.exports.known.earlier_than(mesh);
-        earlier.retain(|key, _| key.host().is_some_and(|host| !data.forgotten_hosts.contains(host)));
+        earlier.retain(|key, _| {
+            key.host().or(key.as_str().strip_prefix(Key::PEERS)).is_none_or(|host| !data.forgotten_hosts.contains(host))
+        });
         earlier
     }
 

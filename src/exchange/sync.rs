@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_store::Space;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::session::{Proposer, StoreCallError};
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{ExportView, HostName, Key, ReplicatedStoreClient, Revision, StoreHandle, ValueBytes};
 
+use super::announcements;
 use crate::exchange::cache::ExportCache;
 use crate::exchange::state::{ExchangeState, PublishState};
 use crate::graph::assemble::KnownExports;
@@ -48,8 +50,9 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 self.state.requests_changed(requests.version).await;
                 continue;
             };
-            let (publish_state, pause) = match self.client.publish(exports).await {
-                Ok(_) => {
+            let published = announcements::publish(&self.client, &self.store, exports, requests.announcements.as_ref());
+            let (publish_state, pause) = match published.await {
+                Ok(()) => {
                     let revision = self.manifest_revision();
                     self.state.set_publish_state(requests.version, PublishState::Published(revision.0));
                     self.wait_until_outdated(requests.version, revision).await;
@@ -163,7 +166,17 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
         let mut earlier = self.state.exports_before(self.mesh);
         earlier.retain(|key, _| {
             let host = key.host().and_then(|host| HostName::parse(host).ok());
-            host.is_some_and(|host| self.store.read(|keyspace| keyspace.manifest(&host)).is_none())
+            self.store.read(|keyspace| match (key.space(), host) {
+                (Space::Exports, Some(host)) => keyspace.manifest(&host).is_none(),
+                // It stays until the host has written it again, or lists its maps without this one.
+                (Space::Maps, Some(host)) => {
+                    keyspace.get(key.as_str()).is_none()
+                        && keyspace.get(Key::announcements_of(&host).as_str()).is_none_or(|list| {
+                            String::from_utf8_lossy(&list.value).lines().any(|map| key.user_map() == Some(map))
+                        })
+                }
+                _ => keyspace.get(key.as_str()).is_none(),
+            })
         });
         Arc::new(earlier)
     }

@@ -1,8 +1,8 @@
 //! Turns a document into a graph, with every vertex and edge, and reports all problems with their positions.
 //!
-//! The result depends only on the document, the options, the known exports of other hosts and the table of kinds. There
-//! is a graph if and only if the file has no errors; exports of other hosts cannot cause one. The same input gives the
-//! same graph. Must not know how any kind works, read any file, or access the store.
+//! Files without `graph:` are expanded first. There is a graph if and only if the files have no errors; exports of other
+//! hosts cannot cause one. The same files, facts and exports give the same graph. Must not know how any kind works, or
+//! access the store.
 
 mod automatic;
 pub mod builder;
@@ -11,6 +11,7 @@ mod collect_exports;
 mod convert;
 mod edges;
 mod edited_lines;
+pub(crate) mod expand;
 mod foreign_words;
 mod glob;
 mod kinds;
@@ -18,10 +19,8 @@ mod meta;
 pub mod model;
 pub mod options;
 mod owners;
-mod rejected;
 mod resources;
 mod top_level;
-mod trust;
 mod unknown_keys;
 mod vertices;
 
@@ -35,7 +34,6 @@ use mgmt_resources::{HostServices, KindInfo};
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 pub use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::document::{self, Document};
 
 use builder::VertexBuilder;
 use kinds::KindTable;
@@ -46,6 +44,7 @@ use top_level::TopLevelKeys;
 pub use crate::graph::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::graph::known_exports::KnownExports;
 
+pub use expand::{Expansion, GraphSite, HostInputs, ShownValue};
 pub(crate) use top_level::declares_name;
 pub(crate) use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 
@@ -59,7 +58,7 @@ pub(crate) use top_level::TOP_KEYS;
 pub(crate) use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
 
 /// The result of assembling a document.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct AssembledGraph {
     /// The finished graph; `None` if there are errors.
     pub graph: Option<Graph>,
@@ -77,24 +76,8 @@ pub struct AssembledGraph {
     pub needs_mesh: bool,
     /// Whether the file names its graph with `graph: NAME`.
     pub declares_name: bool,
-}
-
-impl AssembledGraph {
-    /// The result for a file that cannot be read or parsed.
-    pub fn failed(options: &AssembleOptions, problem: GraphProblem) -> Self {
-        let mut problems = GraphProblems::for_file(&options.file);
-        problems.push(problem);
-        Self {
-            graph: None,
-            problems,
-            locations: Vec::new(),
-            for_other_hosts: 0,
-            rejected: 0,
-            exchange: GraphExchange::default(),
-            needs_mesh: false,
-            declares_name: false,
-        }
-    }
+    /// The values, and the plain documents that the graph was made from.
+    pub expansion: Expansion,
 }
 
 /// Reads a graph file from disk (`-`: standard input) and assembles it.
@@ -105,10 +88,7 @@ pub fn load(
     kinds: &[&'static KindInfo],
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
-    match document::read(path) {
-        Ok(bytes) => parse_and_assemble(&bytes, options, known_exports, kinds, host),
-        Err(problem) => AssembledGraph::failed(options, problem),
-    }
+    assemble(&mut GraphSite::open(path), options, known_exports, kinds, host)
 }
 
 /// Parses and assembles a graph file.
@@ -119,41 +99,67 @@ pub fn parse_and_assemble(
     kinds: &[&'static KindInfo],
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
-    match document::parse(bytes) {
-        Ok(document) => assemble(&document, options, known_exports, kinds, host),
-        Err(problem) => AssembledGraph::failed(options, problem),
-    }
+    assemble(&mut GraphSite::from_bytes(bytes), options, known_exports, kinds, host)
 }
 
-/// Assembles a parsed document.
+/// Expands and assembles a site.
 pub fn assemble(
-    document: &Document,
+    site: &mut GraphSite,
     options: &AssembleOptions,
     known_exports: &KnownExports,
     kinds: &[&'static KindInfo],
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
     let mut problems = GraphProblems::for_file(&options.file);
-    let kinds = KindTable(kinds);
-    let top = TopLevelKeys::read(document, kinds, options, &mut problems);
-    let strict = options.strict || top.format == GraphFormat::Second;
-    let options = &AssembleOptions { strict, ..options.clone() };
-    let mut resources = ResourceReader::new(options, kinds, top.format);
-    for (map, first_dialect) in [(top.types, true), (top.resources, false)] {
-        if let Some(map) = map {
-            resources.read_kinds(map, first_dialect, top.applies_here, &mut problems);
+    let expansion = site.expand(options, known_exports, KindTable(kinds), &mut problems);
+    let expanded = problems.iter_mut().count();
+    let mut assembled =
+        assemble_plain(&expansion, &VertexBuilder { options, known_exports, host }, KindTable(kinds), problems);
+    expansion.hide_secrets(&mut assembled.problems, expanded);
+    assembled.problems.sort();
+    assembled.needs_mesh |= !expansion.key_prefixes.is_empty();
+    assembled.exchange.collected_kinds.extend(expansion.key_prefixes.iter().cloned());
+    AssembledGraph { expansion, ..assembled }
+}
+
+fn assemble_plain(
+    expansion: &Expansion,
+    builder: &VertexBuilder<'_>,
+    kinds: KindTable<'_>,
+    mut problems: GraphProblems,
+) -> AssembledGraph {
+    let (options, strict_options) = (builder.options, AssembleOptions { strict: true, ..builder.options.clone() });
+    let mut resources = ResourceReader::new(options, kinds, &expansion.notes);
+    let (mut name, mut listed_edges) = (String::new(), edges::ListedEdges::default());
+    let (mut items, mut all_items) = (Vec::new(), Vec::new());
+    for document in &expansion.documents {
+        let top = TopLevelKeys::read(document, kinds, options, &mut problems);
+        let options = if top.format == GraphFormat::Second { &strict_options } else { options };
+        (resources.options, resources.format, name) = (options, top.format, top.name);
+        for (map, first_dialect) in [(top.types, true), (top.resources, false)] {
+            if let Some(map) = map {
+                resources.read_kinds(map, first_dialect, top.applies_here, &mut problems);
+            }
         }
+        let listed = edges::read_edges(top.edges, options, &mut problems);
+        listed_edges.edges.extend(listed.edges);
+        listed_edges.rejected_ends.extend(listed.rejected_ends);
+        // A file that is not for this host collects nothing here.
+        let read = collect::read_items(top.collect, kinds, options, &mut problems);
+        items.extend(read.iter().filter(|_| top.applies_here).cloned());
+        all_items.extend(read);
     }
-    let listed_edges = edges::read_edges(top.edges, options, &mut problems);
     resources.reject_ends(listed_edges.rejected_ends);
-    // A file that is not for this host collects nothing here.
-    let all_items = collect::read_items(top.collect, kinds, options, &mut problems);
-    let items = if top.applies_here { all_items.clone() } else { Vec::new() };
-    let mut graph = Graph::new(top.name);
-    let mut vertices =
-        VertexBuilder { options, known_exports, host }.build(resources, items, &mut graph, &mut problems);
+    let declares_name = resources.format == GraphFormat::First;
+    let strict = options.strict || (!declares_name && expansion.documents.len() == 1);
+    let mut graph = Graph::new(name);
+    let mut vertices = builder.build(resources, items, expansion.gaps.clone(), &mut graph, &mut problems);
+    vertices.exchange.is_partial = vertices.gaps.may_share_more;
+    if !declares_name {
+        vertices.exchange.announcements.get_or_insert_default();
+    }
     owners::check_owners(&graph, &vertices, &mut problems);
-    edited_lines::check_edited_lines(&graph, &vertices, options.strict, &mut problems);
+    edited_lines::check_edited_lines(&graph, &vertices, strict, &mut problems);
     let mut edges = edges::add_edges(&mut graph, listed_edges.edges, &vertices, &mut problems);
     // What is wrong for another host rejects the file only where that was asked for.
     if strict {
@@ -168,10 +174,10 @@ pub fn assemble(
         Ok(left_out) => automatic::report_left_out(&graph, &vertices, &left_out, &mut problems),
         Err(cycle) => edges.report_cycle(&cycle, &mut problems),
     }
-    problems.sort();
     AssembledGraph {
         needs_mesh: needs_mesh(&graph, &vertices),
-        declares_name: declares_name(document),
+        declares_name,
+        expansion: Expansion::default(),
         graph: (problems.errors() == 0).then_some(graph),
         problems,
         locations: vertices.locations,
@@ -197,7 +203,7 @@ pub fn canonical_kind(kind: &str) -> Cow<'_, str> {
 /// The message and hint for an unknown or unsupported kind.
 pub fn explain_missing_kind(kind: &str, kinds: &[&'static KindInfo]) -> (String, Option<String>) {
     let GraphProblem { message, hint, .. } =
-        KindTable(kinds).unknown_kind_problem(&KindTable::canonical(kind), SourceLocation { line: 1, column: 1 });
+        KindTable(kinds).unknown_kind_problem(&KindTable::canonical(kind), SourceLocation::new(1, 1));
     (message, hint)
 }
 

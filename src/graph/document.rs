@@ -8,12 +8,14 @@
 mod build;
 mod read;
 mod syntax_help;
+mod write;
 
 use std::iter::FusedIterator;
 
 pub use crate::common::diagnostic::SourceLocation;
-pub use build::parse;
+pub use build::{decode, parse};
 pub use read::read;
+pub(crate) use write::DocumentWriter;
 
 /// Largest file, in bytes.
 pub const GRAPH_FILE_BYTES_MAX: usize = 16 << 20;
@@ -28,8 +30,19 @@ pub const NODES_MAX: usize = 1_000_000;
 /// end before it returns the first item, at about 170 bytes a token. This limit keeps it from filling the memory.
 pub const SYNTAX_CHARS_MAX: usize = 2_000_000;
 
+/// The tag that keeps `{{ }}` in a value from being an expression.
+pub const TEXT_TAG: &str = "!text";
+
+/// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
+///
+/// # Errors
+/// It cannot be read, or it is no text.
+pub fn read_text(path: &std::path::Path) -> Result<String, crate::common::diagnostic::GraphProblem> {
+    Ok(decode(&read(path)?)?.replace("\r\n", "\n"))
+}
+
 /// A parsed document. Its nodes are accessed through [`YamlNode`].
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Document {
     /// All scalars, concatenated.
     text: String,
@@ -43,6 +56,8 @@ pub struct Document {
 struct YamlEntry {
     location: SourceLocation,
     node_kind: NodeKind,
+    /// Whether it has the tag `!text`.
+    is_literal: bool,
     /// Number of the entry after this one and its contents.
     end: u32,
     /// Start of the text in [`Document::text`]. For an alias: the number of its target, which is never an alias.
@@ -108,7 +123,17 @@ impl Document {
         &self.unknown_tags
     }
 
-    fn node(&self, number: u32) -> YamlNode<'_> {
+    /// A copy whose positions refer to the file with this number.
+    #[must_use]
+    pub fn in_source(&self, source: u32) -> Self {
+        let mut copy = self.clone();
+        copy.entries.iter_mut().for_each(|entry| entry.location.source = source);
+        copy.unknown_tags.iter_mut().for_each(|(location, _)| location.source = source);
+        copy
+    }
+
+    /// The node with this [number](YamlNode::number).
+    pub(crate) fn node(&self, number: u32) -> YamlNode<'_> {
         // An alias has the value of its target, but its own position.
         YamlNode { document: self, number: self.target(number), location: self.entry(number).location }
     }
@@ -143,6 +168,36 @@ impl<'d> YamlNode<'d> {
             NodeKind::Map => YamlValue::Map(YamlPairs { document, position: number + 1, end: entry.end }),
             kind => YamlValue::Scalar(YamlScalar { text: document.text(entry), plain: kind == NodeKind::Plain }),
         }
+    }
+
+    /// Identifies the node in its document.
+    pub(crate) fn number(self) -> u32 {
+        self.number
+    }
+
+    /// The value of a key, if this is a map and the value is not null.
+    pub fn get(self, key: &str) -> Option<Self> {
+        let YamlValue::Map(mut pairs) = self.value() else { return None };
+        pairs.find(|pair| pair.key == key).map(|pair| pair.value).filter(|value| !value.is_null())
+    }
+
+    /// The text, if this is a scalar.
+    pub fn as_text(self) -> Option<&'d str> {
+        match self.value() {
+            YamlValue::Scalar(scalar) => Some(scalar.text),
+            _ => None,
+        }
+    }
+
+    /// Whether it has the tag [`TEXT_TAG`].
+    pub fn is_literal(self) -> bool {
+        self.document.entry(self.number).is_literal
+    }
+
+    /// The last line that may belong to it.
+    pub fn last_line(self) -> u32 {
+        let next = self.document.entries.get(self.document.entry(self.number).end as usize);
+        next.map_or(u32::MAX, |next| next.location.line.saturating_sub(1).max(self.location.line))
     }
 
     /// Whether an alias refers to this node or to a part of it.

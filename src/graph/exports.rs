@@ -1,7 +1,9 @@
 //! What a graph exports and collects.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::Params;
@@ -13,7 +15,7 @@ use crate::common::diagnostic::SourceLocation;
 pub struct GraphExchange {
     /// The exports of this host, in the order of the file.
     pub exports: Vec<ExportedResource>,
-    /// The kinds of exports that the graph collects.
+    /// The kinds of exports that the graph collects, and the prefixes of other keys that it reads.
     pub collected_kinds: BTreeSet<String>,
     /// The collected resources, in the order of their vertices, which follow all others.
     pub collected: Vec<CollectedResource>,
@@ -21,6 +23,15 @@ pub struct GraphExchange {
     pub skipped: Vec<SkippedExport>,
     /// Vertices whose purge waits until the exports of other hosts are known.
     pub waiting_purges: Vec<Id>,
+    /// Vertices whose value is not there yet, each with what it waits for.
+    pub waiting: BTreeMap<Id, Arc<str>>,
+    /// The maps in which this host announces something, with the values that are known. `None` for the first format,
+    /// whose entries are never withdrawn.
+    pub announcements: Option<BTreeMap<String, Option<String>>>,
+    /// The same for shared keys.
+    pub written_keys: BTreeMap<String, Option<String>>,
+    /// Whether waiting declarations may export or announce more. Nothing is withdrawn then.
+    pub is_partial: bool,
 }
 
 /// A resource that this host exports.

@@ -4,16 +4,20 @@
 //! this is never an error. No service is contacted and no program is started. Facts that kinds of resources depend on
 //! come from [`SystemInfo`].
 
+mod network;
 mod parse;
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
+use std::path::PathBuf;
 
 use serde::Serialize;
 
 use mgmt_resources::system::machine::{HostRoot, SystemInfo};
 
 /// Facts about this host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct HostFacts {
     /// The host name.
     pub hostname: String,
@@ -39,6 +43,63 @@ pub struct HostFacts {
     pub container: Option<String>,
     /// The hypervisor that this machine runs on, if one is detected.
     pub virtualization: Option<&'static str>,
+    /// The host name with its domain, if `/etc/hosts` or the name itself has one.
+    pub fqdn: String,
+    /// The address of the interface with the default route.
+    pub address: Option<IpAddr>,
+    /// The addresses of each interface.
+    pub addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// The mounted file systems, by mount point. Those of the kernel are left out.
+    pub mounts: BTreeMap<String, MountFacts>,
+    /// The public keys of its SSH server, by type.
+    pub ssh_host_keys: BTreeMap<&'static str, String>,
+    /// The labels of `--label`.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A mounted file system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct MountFacts {
+    /// What is mounted.
+    pub device: String,
+    /// The type of the file system.
+    pub fstype: String,
+}
+
+/// What the command line adds to the facts.
+#[derive(Debug, Clone, Default)]
+pub struct FactSettings {
+    /// The labels.
+    pub labels: BTreeMap<String, String>,
+    /// The private ed25519 key of the host, if it is not that of the SSH server.
+    pub host_key: Option<PathBuf>,
+}
+
+impl FactSettings {
+    /// The private key that opens secrets.
+    pub fn host_key(&self) -> PathBuf {
+        self.host_key.clone().unwrap_or_else(|| "/etc/ssh/ssh_host_ed25519_key".into())
+    }
+
+    fn public_keys(&self) -> [(&'static str, PathBuf); 3] {
+        let usual = |kind| (kind, format!("/etc/ssh/ssh_host_{kind}_key.pub").into());
+        [("ed25519", self.host_key().with_added_extension("pub")), usual("ecdsa"), usual("rsa")]
+    }
+}
+
+/// The files whose changes may change a fact.
+pub fn files_of(fact: &str, settings: &FactSettings) -> Vec<PathBuf> {
+    match fact {
+        "os" => vec!["/etc/os-release".into()],
+        "fqdn" => vec!["/etc/hosts".into()],
+        "ssh_host_keys" => settings.public_keys().into_iter().map(|(_, path)| path).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The number that a version starts with.
+pub(super) fn major_version(version: &str) -> Option<u64> {
+    version.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// A distribution, from `os-release`.
@@ -50,12 +111,26 @@ pub struct OsFacts {
     pub name: Option<String>,
     /// The version, such as `13`.
     pub version: Option<String>,
+    /// The number that the version starts with.
+    pub major: Option<u64>,
+    /// The name of the release, such as `trixie`.
+    pub codename: Option<String>,
 }
 
 impl HostFacts {
     /// Collects the facts of this machine.
-    pub fn collect() -> Self {
-        Self::from_root(Path::new("/"))
+    pub fn collect(settings: &FactSettings) -> Self {
+        let read_key = |(kind, path)| Some((kind, parse::public_key(&std::fs::read_to_string::<PathBuf>(path).ok()?)?));
+        Self {
+            ssh_host_keys: settings.public_keys().into_iter().filter_map(read_key).collect(),
+            labels: settings.labels.clone(),
+            ..Self::from_root(Path::new("/"))
+        }
+    }
+
+    /// The facts as expressions and other hosts see them.
+    pub fn to_json(&self) -> serde_json::Value {
+        serde_json::to_value(self).expect("texts, numbers, lists and maps are JSON")
     }
 
     /// Collects facts from files below `root`. Facts from the kernel are always those of this machine.
@@ -65,9 +140,23 @@ impl HostFacts {
         let uname = rustix::system::uname();
         let kernel = uname.release().to_string_lossy().into_owned();
         let uid = rustix::process::geteuid().as_raw();
+        let (addresses, text) = (network::addresses(), |name| root.text(name).unwrap_or_default());
+        let mount = |[device, point, fstype]: [String; 3]| (point, MountFacts { device, fstype });
         Self {
             hostname: hostname(),
-            os: OsFacts { id: os.id, name: os.name, version: os.version },
+            fqdn: parse::fqdn(&hostname(), &text("etc/hosts")),
+            address: network::main_address(&addresses, &text("proc/net/route"), &text("proc/net/ipv6_route")),
+            addresses,
+            mounts: parse::mounts(&text("proc/self/mounts")).map(mount).collect(),
+            ssh_host_keys: BTreeMap::new(),
+            labels: BTreeMap::new(),
+            os: OsFacts {
+                id: os.id,
+                name: os.name,
+                major: os.version.as_deref().and_then(major_version),
+                version: os.version,
+                codename: os.codename,
+            },
             architecture: uname.machine().to_string_lossy().into_owned(),
             init,
             package_manager,

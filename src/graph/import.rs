@@ -17,11 +17,15 @@ struct TextEdit {
 /// # Errors
 /// Parts that have to be changed by hand, all of them.
 pub fn convert(text: &str, document: &Document, file: &str) -> Result<String, GraphProblems> {
+    if !crate::graph::assemble::declares_name(document) {
+        return Ok(text.to_owned());
+    }
     let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(index, _)| index + 1)).collect();
     let mut importer = Importer { text, line_starts, edits: Vec::new(), problems: GraphProblems::for_file(file) };
     if let YamlValue::Map(pairs) = document.root().value() {
         importer.read_top_level(pairs);
     }
+    importer.keep_braces(document);
     let Importer { mut edits, problems, .. } = importer;
     if problems.errors() > 0 {
         return Err(problems);
@@ -63,6 +67,28 @@ impl Importer<'_> {
                 }
                 "resources" => self.read_kinds(pair.value, false),
                 _ => {}
+            }
+        }
+    }
+
+    /// Tags each text with `{{`, which would otherwise become an expression.
+    fn keep_braces(&mut self, document: &Document) {
+        for (location, _) in document.texts().filter(|(_, text)| text.contains("{{")) {
+            let mut start = self.offset(location);
+            // The position of a block is that of its first line. Its tag belongs before the `|` or `>`.
+            let before = self.text[..start].trim_end();
+            let line = before.rfind('\n').map_or(0, |newline| newline + 1);
+            let header = before[line..]
+                .split(" #")
+                .next()
+                .unwrap_or_default()
+                .trim_end()
+                .trim_end_matches(|c: char| c.is_ascii_digit() || "+-".contains(c));
+            if header.ends_with(['|', '>']) {
+                start = line + header.len() - 1;
+            }
+            if !self.edits.iter().any(|edit| (edit.start..edit.end).contains(&start)) {
+                self.edits.push(TextEdit { start, end: start, text: format!("{} ", crate::graph::document::TEXT_TAG) });
             }
         }
     }

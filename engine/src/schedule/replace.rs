@@ -75,6 +75,7 @@ impl Schedule {
         self.generation_count = self.generation_count.wrapping_add(1);
         let mut new = ScheduledVertex::new(vertex.id.clone(), vertex.meta.clone(), self.generation_count, cause, now);
         new.uses_shipped_things = vertex.resource.uses_shipped_things();
+        new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
         if refresh_pending {
             new.inherit_refresh(self.next_revision());
         }

@@ -69,6 +69,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) leads_to_package: bool,
     /// See [`Resource::uses_shipped_things`](crate::resource::Resource::uses_shipped_things).
     pub(crate) uses_shipped_things: bool,
+    /// See [`Resource::waits_for_new_graph`](crate::resource::Resource::waits_for_new_graph).
+    pub(crate) waits_for_new_graph: bool,
     /// Something did not exist at its last action.
     pub(crate) lacks_something: bool,
     /// Without repairs: the slot of an earlier vertex that would have changed something.
@@ -142,6 +144,7 @@ impl ScheduledVertex {
             replacement: None,
             leads_to_package: false,
             uses_shipped_things: false,
+            waits_for_new_graph: false,
             lacks_something: false,
             unrepaired_predecessor: None,
             only_polled: false,
@@ -221,6 +224,7 @@ impl ScheduledVertex {
             || self.repair_chain.as_ref().is_some_and(|chain| chain.is_suspended());
         match self.phase {
             Phase::Idle => Activity::Idle,
+            Phase::AwaitingWatch if self.waits_for_new_graph => Activity::Idle,
             // Another attempt at each poll is no news, unless it succeeds.
             _ if self.only_polled && self.last_check == LastCheck::Failed => Activity::Polling,
             Phase::AwaitingWatch

@@ -185,6 +185,7 @@ static FIELDS: &[ParamInfo] = &[
         "false",
         "With `recurse`: remove members of the directory that neither `source` nor another resource provides.",
     ),
+    super::check_command::FILE_CHECK,
     field("symlink", ParamType::Bool, "false", "Make a symbolic link to `source`."),
     field(
         "durable",

@@ -16,6 +16,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
+use crate::kinds::check_command::{CheckCommand, FILE_CHECK};
 use crate::kinds::file::edited::{PartDrift, PartlyManagedFile};
 use crate::system::lines::pattern::LinePattern;
 use crate::system::paths::normalize_path;
@@ -113,6 +114,7 @@ static FIELDS: &[ParamInfo] = &[
     field("before", ParamType::Text, "", "The former name of `above`. With it, all lines of the file count."),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the line or block exists."),
     field("create", ParamType::Bool, "false", "Create the file if it is missing."),
+    FILE_CHECK,
 ];
 
 #[derive(Debug, PartialEq)]
@@ -153,7 +155,10 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         DependencyKey::NearestParent(path.clone()),
         DependencyKey::PackageOf(path.clone()),
     ];
-    let line = LineResource(PartlyManagedFile::new(&path, edit, HostRef(Arc::clone(context.host))));
+    let line = LineResource(
+        PartlyManagedFile::new(&path, edit, HostRef(Arc::clone(context.host)))
+            .with_check(CheckCommand::parse(params, true)?),
+    );
     let edited_file = Some(line.0.edited_file());
     Ok(BuiltResource {
         resource: Arc::new(line),

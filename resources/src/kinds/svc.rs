@@ -19,6 +19,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
+use crate::kinds::check_command::{CheckCommand, SERVICE_CHECK};
 use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
 
 use decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
@@ -98,6 +99,7 @@ resources:
             "reload if possible, or else restart",
             "What a notify edge does to the running unit. `reload` fails if the unit does not support it.",
         ),
+        SERVICE_CHECK,
         field(
             "session",
             ParamType::Bool,
@@ -119,6 +121,7 @@ struct Svc {
     desired: DesiredUnitState,
     /// What a refresh does; `None` reloads the unit if that is enough.
     on_refresh: Option<RefreshAction>,
+    check: Option<CheckCommand>,
     session: bool,
     sensitive: bool,
     files: UnitFiles,
@@ -364,6 +367,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let desired = DesiredUnitState { state, startup };
     let relations = relations(&unit, session, &files, &desired);
     let svc = Svc {
+        check: CheckCommand::parse(params, false)?,
         desired,
         on_refresh,
         unit,

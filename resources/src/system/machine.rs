@@ -26,6 +26,8 @@ pub struct OsRelease {
     pub name: Option<String>,
     /// The version, such as `13`.
     pub version: Option<String>,
+    /// The name of the release, such as `trixie`.
+    pub codename: Option<String>,
 }
 
 /// Package managers, by a file that each one installs. Native ones precede those that any distribution can add.
@@ -125,7 +127,12 @@ fn parse_os_release(text: &str) -> OsRelease {
         // As in a shell, the last assignment wins.
         text.lines().rev().find_map(assigned).filter(|value| !value.is_empty())
     };
-    OsRelease { id: value("ID"), name: value("PRETTY_NAME").or_else(|| value("NAME")), version: value("VERSION_ID") }
+    OsRelease {
+        id: value("ID"),
+        name: value("PRETTY_NAME").or_else(|| value("NAME")),
+        version: value("VERSION_ID"),
+        codename: value("VERSION_CODENAME"),
+    }
 }
 
 /// Removes the quotes from the value of a shell assignment.

@@ -1,7 +1,7 @@
 //! Paths as text, and where they lead.
 
 mod real;
-pub(crate) mod remote_mounts;
+pub mod remote_mounts;
 
 use std::path::{Path, PathBuf};
 
@@ -82,7 +82,7 @@ pub fn is_shared_directory(path: &[u8]) -> bool {
 
 /// Decodes a path of a mount table, in which spaces, tabs, newlines and backslashes are written as a backslash and three
 /// octal digits.
-pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
+pub fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((first, tail)) = rest.split_first() {

@@ -3,6 +3,7 @@
 //!
 //! Commands from graph files run in `exec` instead. This module must not know what any program does.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -35,7 +36,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command to run: a program with its arguments, environment, input and limits.
 #[derive(Debug)]
 pub struct Tool {
-    name: &'static str,
+    name: Cow<'static, str>,
     arguments: Vec<OsString>,
     environment: Vec<(&'static str, OsString)>,
     input: Vec<u8>,
@@ -96,9 +97,9 @@ pub fn find_tool(name: &str) -> Option<PathBuf> {
 impl Tool {
     /// A command without arguments.
     #[must_use]
-    pub fn new(name: &'static str) -> Self {
+    pub fn new(name: impl Into<Cow<'static, str>>) -> Self {
         Self {
-            name,
+            name: name.into(),
             arguments: Vec::new(),
             environment: Vec::new(),
             input: Vec::new(),
@@ -163,7 +164,7 @@ impl Tool {
     /// # Errors
     /// The program does not exist, cannot be started, or exceeds its time limit.
     pub async fn run(self) -> Result<ToolOutput, Fault> {
-        let Some(path) = find_tool(self.name) else {
+        let Some(path) = find_tool(&self.name) else {
             let message = format!("the program '{}' is not installed (looked in {TOOL_PATH})", self.name);
             return Err(Fault::missing(message));
         };
@@ -173,7 +174,7 @@ impl Tool {
         command.stdin(if self.input.is_empty() { Stdio::null() } else { Stdio::piped() });
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir("/").process_group(0);
         command.kill_on_drop(self.time_limit.is_some());
-        let (name, bytes_max) = (self.name, self.output_bytes_max);
+        let (name, bytes_max) = (&*self.name, self.output_bytes_max);
         let files = if self.time_limit.is_none() {
             Some(OutputFiles::of(&mut command).map_err(output_fault(name))?)
         } else {
@@ -207,12 +208,12 @@ impl Tool {
     /// # Errors
     /// Those of [`run`](Self::run), and an exit status other than 0. The fault contains the last lines of output.
     pub async fn run_successfully(self) -> Result<ToolOutput, Fault> {
-        let name = self.name;
-        self.run().await?.require_success(name)
+        let name = self.name.clone();
+        self.run().await?.require_success(&name)
     }
 }
 
-fn output_fault(name: &'static str) -> impl Fn(std::io::Error) -> Fault {
+fn output_fault(name: &str) -> impl Fn(std::io::Error) -> Fault {
     move |error| Fault::new(format!("cannot read the output of {name}: {error}"))
 }
 

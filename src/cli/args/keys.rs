@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args as ArgGroup, Subcommand};
 
 use crate::cli::args::values::parse_seconds;
+use crate::cli::print::OutputArgs;
 use crate::common::host_dir::HostDirArgs;
 use crate::mesh::control::pipe::line::ID_BYTES_MAX;
 use crate::mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
@@ -53,9 +54,9 @@ pub struct KvGetArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt kv put`
@@ -75,9 +76,9 @@ pub struct KvPutArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt kv delete`
@@ -95,9 +96,9 @@ pub struct KvDeleteArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt kv list`
@@ -115,9 +116,9 @@ pub struct KvListArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt kv watch`

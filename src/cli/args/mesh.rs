@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args as ArgGroup, Subcommand, ValueEnum};
 
 use crate::cli::args::values::parse_seconds;
+use crate::cli::print::OutputArgs;
 use crate::common::host_dir::HostDirArgs;
 
 /// How a run takes part in a mesh. Any of these options makes it take part in one.
@@ -77,9 +78,9 @@ pub struct AgentQueryArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt exports`
@@ -98,9 +99,9 @@ pub struct ExportsArgs {
     /// State that no other host exports anything, so that purges stop waiting for that
     #[arg(long, conflicts_with = "forget")]
     pub none: bool,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt doctor`
@@ -123,9 +124,9 @@ pub struct DoctorArgs {
     /// The host to diagnose.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt join`
@@ -198,9 +199,9 @@ pub struct ClusterInitArgs {
     /// Let N hosts join with the first token
     #[arg(long, value_name = "N", default_value_t = 8)]
     pub uses: u32,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt cluster leave`
@@ -251,9 +252,9 @@ pub struct ClusterSizeArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt cluster recover`
@@ -265,9 +266,9 @@ pub struct ClusterRecoverArgs {
     /// The host whose data is used.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt cluster allow`, `disallow`
@@ -316,9 +317,9 @@ pub struct TokenCreateArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt token revoke`
@@ -350,9 +351,9 @@ pub struct SnapshotSaveArgs {
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt snapshot inspect`
@@ -360,9 +361,9 @@ pub struct SnapshotSaveArgs {
 pub struct SnapshotInspectArgs {
     /// The saved file
     pub file: PathBuf,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// `mgmt snapshot restore`
@@ -373,7 +374,7 @@ pub struct SnapshotRestoreArgs {
     /// The host whose mesh is filled.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
-    /// Print one JSON object
-    #[arg(long)]
-    pub json: bool,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }

@@ -8,11 +8,19 @@ use clap::{Arg, Command};
 use crate::kinds::KINDS;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 4] = [
+pub const TOPICS: [(&str, &str); 12] = [
     ("meta", "meta parameters: how any resource is treated"),
     ("graph", "the graph file: its keys, edges, and the keys that every resource has"),
     ("edges", "automatic edges: which resources wait for which others"),
-    ("collect", "resources of other hosts: how to export and collect them"),
+    ("values", "values, their types, `entries`, and {{ expressions }}"),
+    ("layers", "other values for some hosts"),
+    ("loops", "`for`, `when` and `hosts`: how often and where an item is made"),
+    ("templates", "Jinja files, with their filters and functions"),
+    ("modules", "`use`: graph files with parameters, and directories of files"),
+    ("facts", "what expressions know about the host"),
+    ("collect", "what other hosts announce and export"),
+    ("waiting", "values that are not there yet; `check` and `once`"),
+    ("secrets", "encrypted value files"),
 ];
 
 /// Accepts any topic, and offers the known ones to shell completions.

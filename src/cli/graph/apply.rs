@@ -39,7 +39,7 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     batch::prepare_process()?;
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));
-    let listener = if args.json { record_events(&events) } else { print_events(progress.clone(), style) };
+    let listener = if args.output.is_data() { record_events(&events) } else { print_events(progress.clone(), style) };
     let settings = RunSettings {
         host_directory: host_dir.path(),
         state,
@@ -64,7 +64,11 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     let age = KnownExportsAge::describe(age, &outcome.exchange);
     let agent = if outcome.counters.changes() > 0 { other_agent(&agent_args, &outcome) } else { None };
     let report = ApplyReport { outcome: &outcome, events: &events, age, agent };
-    let printed = if args.json { report.print_json() } else { report.print(style) };
+    let printed = if args.output.is_data() {
+        args.output.write(&report.record(), &mut std::io::stdout())
+    } else {
+        report.print(style)
+    };
     Failure::unless_closed(printed)?;
     Ok(batch::exit_code(&outcome, true, args.common.detailed_exitcode))
 }
@@ -164,7 +168,7 @@ impl ApplyReport<'_> {
         self.outcome.duration.as_secs_f64() * 1e3
     }
 
-    fn print_json(&self) -> std::io::Result<()> {
+    fn record(&self) -> Value {
         let failed = self.count(&[VertexState::Failed]);
         let mut value = json!({
             "format_version": 1,
@@ -193,7 +197,7 @@ impl ApplyReport<'_> {
                 "pid": agent.process, "file": agent.file, "resources": agent.common_resources,
             });
         }
-        writeln!(std::io::stdout().lock(), "{value:#}")
+        value
     }
 
     fn print(&self, style: ResultStyle) -> std::io::Result<()> {
@@ -210,6 +214,7 @@ impl ApplyReport<'_> {
         let has_failed = failed + held_back + contested > 0;
         let (ending, colour) = match (self.outcome.timed_out, self.outcome.converged) {
             (true, _) => ("timed out after", Colour::Red),
+            _ if !self.outcome.exchange.waiting.is_empty() => ("not converged after", Colour::Red),
             (_, false) => ("stopped after", Colour::Red),
             _ if has_failed => ("not converged after", Colour::Red),
             _ => ("converged in", Colour::Green),

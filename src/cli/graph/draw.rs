@@ -32,6 +32,7 @@ pub fn run(
         Failure::new(Exit::Graph, format!("cannot find the directory of {}: {error}", path.display()))
     })?;
     options.no_autoedge = args.no_autoedges;
+    options.site = args.site.options();
     options.hostname = crate::common::host_dir::resolve_hostname(args.hostname.as_deref())?;
     draw(args, &assemble::load(path, &options, &KnownExports::default(), kinds, host), out, problems)
 }
@@ -109,7 +110,7 @@ mod tests {
 
     #[test]
     fn an_invalid_graph_is_reported_and_not_drawn() {
-        let invalid = assembled(None, GraphProblem::error(SourceLocation { line: 3, column: 1 }, "", "bad"));
+        let invalid = assembled(None, GraphProblem::error(SourceLocation::new(3, 1), "", "bad"));
         let (mut out, mut problems) = (Vec::new(), Vec::new());
         let failure =
             draw(&args(DrawingFormat::Dot, None), &invalid, &mut out, &mut problems).expect_err("it is broken");

@@ -1,10 +1,12 @@
 //! `mgmt init`: writes a first graph, which works on any machine and needs no privileges.
 //!
-//! Writes a single file and never overwrites one.
+//! Writes the graph, and its schema for editors. It never overwrites a graph.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
+
+use mgmt_resources::system::files::{Durability, replace_file};
 
 use crate::cli::{args, print};
 use crate::common::failure::{Exit, Failure};
@@ -14,6 +16,8 @@ const GRAPH: &str = include_str!("init/graph.yaml");
 
 /// The usual name of a graph file.
 const FILE: &str = "graph.yaml";
+/// The file that the first line of the graph names.
+const SCHEMA_FILE: &str = ".mgmt.schema.json";
 
 /// Writes the graph, and creates its directory if it is missing.
 ///
@@ -40,6 +44,9 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
         drop(fs::remove_file(&path));
         return Err(Failure::new(Exit::Disk, format!("cannot write {}: {error}", path.display())));
     }
+    let schema = crate::cli::help::schema::schema();
+    replace_file(&directory.join(SCHEMA_FILE), 0o644, Durability::Atomic, |file| writeln!(file, "{schema}"))
+        .map_err(|error| failure("write into", error))?;
     print::text(&next_steps(directory, &path), out)?;
     Ok(Exit::Done)
 }

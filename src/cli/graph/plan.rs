@@ -35,6 +35,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
+    options.site = args.source.site.options();
     options.no_autoedge = args.no_autoedges;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let host = source::local_host(&host_dir, &source, true)?;
@@ -49,14 +50,19 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let runtime = agent::runtime()?;
     let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), source.file());
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
-    let results = runtime.block_on(async {
+    let mut results = runtime.block_on(async {
         let results = plan_graph(&graph, !args.no_guards, &refreshes).await;
         mgmt_resources::system::reaper::wait_for_stopping_groups().await;
         results
     });
+    for (id, reason) in &assembled.exchange.waiting {
+        if let Some(number) = graph.number(id) {
+            results[number] = PlannedResult::Unknown { reason: format!("it waits for {reason}") };
+        }
+    }
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    let result = if args.json {
-        print_json(&mut out, &graph, &results, age)
+    let result = if args.output.is_data() {
+        args.output.write(&record(&graph, &results, age), &mut out)
     } else {
         print(&mut out, &graph, &results, args, age, style)
     };
@@ -115,7 +121,7 @@ fn counts(results: &[PlannedResult]) -> Vec<(&'static str, usize)> {
     names.into_iter().map(|name| (name, count(name))).filter(|(name, count)| *count > 0 || *name == "ok").collect()
 }
 
-fn print_json(out: &mut impl Write, graph: &Graph, results: &[PlannedResult], age: ExportsAge) -> std::io::Result<()> {
+fn record(graph: &Graph, results: &[PlannedResult], age: ExportsAge) -> serde_json::Value {
     let resources: Vec<_> = graph
         .order()
         .into_iter()
@@ -143,7 +149,7 @@ fn print_json(out: &mut impl Write, graph: &Graph, results: &[PlannedResult], ag
     if let Some((_, age)) = age {
         value["collected_as_of"] = age;
     }
-    writeln!(out, "{value:#}")
+    value
 }
 
 fn indented(text: &str, style: ResultStyle) -> String {

@@ -41,7 +41,8 @@ pub fn run(
     if args.graphviz_filter.is_some() {
         tracing::warn!("ignoring --graphviz-filter: the file is written in dot format, and no program is run on it");
     }
-    let (source, host_dir, options, state) = source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
+    let (source, host_dir, mut options, state) = source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
+    options.site.follows_mesh = !args.no_network;
     if !args.common.tmp_prefix {
         host_dir.remember_name(&args.host_dir);
     }

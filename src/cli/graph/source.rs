@@ -36,7 +36,7 @@ impl args::GraphSourceArgs {
             (Some("yaml"), None, Some(file))
             | (Some("yaml"), Some(file), None)
             | (Some(file), None, None)
-            | (None, None, Some(file)) => Ok(GraphSource::File(file.into())),
+            | (None, None, Some(file)) => Ok(GraphSource::File(crate::graph::site_files::graph_path(file.as_ref()))),
             (None, None, None) => usage(
                 "no graph given: use `mgmt run FILE` (create a first one with `mgmt init DIR`), or `mgmt run empty` \
                      to run without a graph",
@@ -103,6 +103,7 @@ pub fn prepare_run(
     let mut host_dir = HostDir::from_args(host_dir_args)?;
     let mut options = assemble_options(&graph_source, &host_dir.hostname)?;
     options.strict = source.strict;
+    options.site = source.site.options();
     options.noop = common.noop;
     options.parallel_max = common.sema.and_then(|count| count.0);
     options.no_autoedge = common.no_autoedges;

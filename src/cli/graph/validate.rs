@@ -1,75 +1,147 @@
 //! `mgmt validate`: reports all problems of graph files.
 
-use std::io::Write as _;
+use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 
+use serde::Serialize;
 use serde_json::json;
 
-use crate::agent::settings::GraphSource;
 use crate::cli::args;
+use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::source;
+use crate::common::diagnostic::{Escaped, Printable};
 use crate::common::diagnostic::{GraphProblems, Severity};
 use crate::common::failure::{Exit, Failure, print_message};
-use crate::common::host_dir::{HostDir, resolve_hostname};
 use crate::common::journal::{Priority, is_journal};
 use crate::common::plural::counted;
-use crate::graph::assemble::{self, KnownExports};
-use crate::kinds::KINDS;
+use crate::graph::assemble::AssembledGraph;
+use crate::graph::assemble::KnownExports;
 
 /// Runs `mgmt validate`.
 ///
 /// # Errors
 /// Output cannot be written.
 pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
-    let hostname = resolve_hostname(args.hostname.as_deref())?;
-    // No state is read or written, so validation needs no privileges. All files share one host, because a user has a
-    // limited number of inotify instances.
-    let host_dir = HostDir { hostname: hostname.clone(), prefix: "/var/lib/mgmt".into() };
-    let host = source::local_host(&host_dir, &GraphSource::Empty, true)?;
-    let mut reports = Vec::new();
-    let mut all_valid = true;
     args.files.iter().try_for_each(|file| source::check_language(file))?;
+    let reader = SiteReader::new(&args.fleet)?;
+    let fleet = (args.all_hosts || args.fleet.mesh.is_some()).then(|| load_fleet(&args.fleet)).transpose()?;
+    let mut reports = Vec::new();
     for file in &args.files {
-        let source = GraphSource::File(file.into());
-        let mut options = source::assemble_options(&source, &hostname)?;
-        options.strict = !args.no_strict;
-        let assembled = assemble::load(Path::new(file), &options, &KnownExports::default(), KINDS, &host);
-        let is_valid = assembled.graph.is_some() && assembled.rejected == 0;
-        all_valid &= is_valid;
-        if !args.json {
-            print_problems(&assembled.problems);
+        let mut site = reader.open(Path::new(file))?;
+        (site.options.strict, site.options.site.is_review) = (!args.no_strict, true);
+        let Some(fleet) = &fleet else {
+            reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
+            continue;
+        };
+        let is_for_one = !args.all_hosts && args.fleet.host_dir.hostname.is_some();
+        if is_for_one {
+            check_member(fleet, &reader.hostname)?;
         }
-        let size = assembled.graph.as_ref().map(|graph| (graph.vertices().len(), graph.edges().len()));
-        reports.push(json!({
-            "file": file,
-            "valid": is_valid,
-            "vertices": size.map(|size| size.0),
-            "edges": size.map(|size| size.1),
-            "elsewhere": assembled.for_other_hosts,
-            "problems": assembled.problems,
-        }));
+        let mesh = site.settle(fleet)?;
+        for host in fleet.hosts.keys().filter(|host| !is_for_one || **host == reader.hostname) {
+            reports.push(ValidationReport::new(file, Some(host), site.assemble_for(host, fleet, &mesh)));
+        }
     }
-    let mut out = std::io::stdout().lock();
-    let result = if args.json {
-        writeln!(out, "{:#}", json!({ "format_version": 1, "valid": all_valid, "files": reports }))
+    let (all_valid, mut out) = (reports.iter().all(|report| report.valid), std::io::stdout().lock());
+    Failure::unless_closed(if args.output.is_data() {
+        args.output.write(&json!({ "format_version": 1, "valid": all_valid, "files": reports }), &mut out)
     } else {
-        reports.iter().filter(|report| report["valid"] == true).try_for_each(|report| {
-            let count = |key: &str, noun: &str| counted(report[key].as_u64().unwrap_or_default(), noun);
-            let file = report["file"].as_str().unwrap_or_default();
-            writeln!(out, "{file}: valid: {}, {}", count("vertices", "resource"), count("edges", "edge"))
-        })
-    };
-    Failure::unless_closed(result)?;
-    Ok(if all_valid { Exit::Done } else { Exit::Graph })
+        if fleet.is_some() {
+            print_by_host(&reports)
+        } else {
+            reports.iter().for_each(|report| print_problems(&report.problems))
+        }
+        reports.iter().filter(|report| report.valid).try_for_each(|report| report.print(&mut out))
+    })?;
+    let silent = fleet.iter().flat_map(|fleet| &fleet.silent);
+    let silent =
+        silent.inspect(|(host, why)| tracing::warn!("not validated for {}: {}", Escaped(host), Escaped(why))).count();
+    Ok(match (all_valid, silent) {
+        (false, _) => Exit::Graph,
+        (true, 0) => Exit::Done,
+        (true, _) => Exit::TryAgain,
+    })
+}
+
+/// The result for one graph and one host.
+#[derive(Serialize)]
+struct ValidationReport<'a> {
+    file: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<&'a str>,
+    valid: bool,
+    vertices: Option<usize>,
+    edges: Option<usize>,
+    elsewhere: usize,
+    problems: GraphProblems,
+    /// The resources that wait for a value. They are checked only in part.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    waiting: BTreeMap<String, String>,
+}
+
+impl<'a> ValidationReport<'a> {
+    fn new(file: &'a str, host: Option<&'a str>, assembled: AssembledGraph) -> Self {
+        let (vertices, edges) =
+            assembled.graph.as_ref().map(|graph| (graph.vertices().len(), graph.edges().len())).unzip();
+        let waiting =
+            assembled.exchange.waiting.iter().map(|(id, reason)| (id.to_string(), reason.to_string())).collect();
+        Self {
+            file,
+            host,
+            valid: vertices.is_some() && assembled.rejected == 0,
+            vertices,
+            edges,
+            elsewhere: assembled.for_other_hosts,
+            problems: assembled.problems,
+            waiting,
+        }
+    }
+
+    fn print(&self, out: &mut impl Write) -> std::io::Result<()> {
+        let count = |count: Option<usize>, noun| counted(count.unwrap_or_default() as u64, noun);
+        let host = self.host.map(|host| format!(" for {}", Escaped(host))).unwrap_or_default();
+        writeln!(
+            out,
+            "{}: valid{host}: {}, {}",
+            self.file,
+            count(self.vertices, "resource"),
+            count(self.edges, "edge")
+        )?;
+        self.waiting
+            .iter()
+            .try_for_each(|(id, reason)| writeln!(out, "  {} would wait for {}", Escaped(id), Escaped(reason)))
+    }
+}
+
+/// Prints each problem once, with the hosts that have it.
+fn print_by_host(reports: &[ValidationReport<'_>]) {
+    let (mut order, mut hosts) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for ValidationReport { problems, host, .. } in reports {
+        let more =
+            (problems.hidden_count() > 0).then(|| format!("{}: and {} more", problems.file(), problems.hidden_count()));
+        for text in problems.shown().iter().map(|problem| problems.lines(problem).join("\n")).chain(more) {
+            hosts
+                .entry(text)
+                .or_insert_with_key(|text| {
+                    order.push(text.clone());
+                    Vec::new()
+                })
+                .extend(*host);
+        }
+    }
+    for text in order {
+        print_message(format_args!("{text}\n  on {}\n", Printable(&hosts[&text].join(", "))));
+    }
 }
 
 /// Prints the problems on standard error.
-pub(super) fn print_problems(problems: &GraphProblems) {
+pub fn print_problems(problems: &GraphProblems) {
     if !is_journal(std::io::stderr()) {
         return print_message(problems);
     }
     for problem in problems.shown() {
         let priority = if problem.severity == Severity::Error { Priority::Error } else { Priority::Warning };
-        print_message(format_args!("{}{}\n", priority.prefix(), problem.line(problems.file())));
+        problems.lines(problem).iter().for_each(|line| print_message(format_args!("{}{line}\n", priority.prefix())));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A new kind in the table of kinds is explained without a change here.
 
+pub mod authoring;
 pub mod collect;
 pub mod edges;
 pub mod format;
@@ -37,20 +38,26 @@ fn explain(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let topic = args.topic.as_deref().map(str::to_lowercase);
-    match (topic.as_deref(), args.json) {
+    if let Some(topic) = topic.as_deref().and_then(authoring::find) {
+        return match args.output.is_data() {
+            true => args.output.print(&print::versioned(serde_json::json!({"topic": topic})), out),
+            false => print::text(&topic.text(width), out),
+        };
+    }
+    match (topic.as_deref(), args.output.is_data()) {
         (None, false) => print::text(&list(kinds, width), out),
-        (None, true) => print::json(&KindsRecord::of(kinds), out),
+        (None, true) => args.output.print(&KindsRecord::of(kinds), out),
         (Some("meta"), false) => print::text(&topics::meta(width), out),
-        (Some("meta"), true) => print::json(&topics::meta_record(), out),
+        (Some("meta"), true) => args.output.print(&topics::meta_record(), out),
         (Some("graph"), false) => print::text(&format::text(width), out),
-        (Some("graph"), true) => print::json(&format::record(), out),
+        (Some("graph"), true) => args.output.print(&format::record(), out),
         (Some("edges"), false) => print::text(&edges::text(width), out),
-        (Some("edges"), true) => print::json(&edges::record(), out),
+        (Some("edges"), true) => args.output.print(&edges::record(), out),
         (Some("collect"), false) => print::text(&collect::text(width), out),
-        (Some("collect"), true) => print::json(&collect::record(), out),
+        (Some("collect"), true) => args.output.print(&collect::record(), out),
         (Some(topic), json) => match kinds.iter().find(|info| info.name == assemble::canonical_kind(topic)) {
             None => Err(unknown_topic(topic, kinds)),
-            Some(info) if json => print::json(&KindReply::of(info), out),
+            Some(info) if json => args.output.print(&KindReply::of(info), out),
             Some(info) => print::text(&kind::text(info, width), out),
         },
     }

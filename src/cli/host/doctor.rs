@@ -34,8 +34,8 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
         None => diagnose_own_host(args, &host_dir)?,
     };
     let has_problem = findings.iter().any(|finding| !finding.ok);
-    if args.json {
-        print::json(&print::versioned(json!({"ok": !has_problem, "findings": findings})), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(json!({"ok": !has_problem, "findings": findings})), out)?;
     } else {
         for Finding { check, ok, found, remedy } in &findings {
             let mark = match (ok, remedy) {

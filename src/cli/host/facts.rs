@@ -7,6 +7,8 @@ use serde::Serialize;
 use crate::cli::{args, print};
 use crate::common::diagnostic::Printable;
 use crate::common::failure::{Exit, Failure};
+use crate::control::connect_to_agent;
+use crate::control::mesh::MeshControlRequest;
 use crate::graph::facts::HostFacts;
 
 /// What `--json` prints.
@@ -21,9 +23,22 @@ struct FactsRecord<'a> {
 /// # Errors
 /// Output cannot be written.
 pub fn run(args: &args::FactsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let facts = HostFacts::collect();
-    if args.json {
-        print::json(&FactsRecord { format_version: 1, facts: &facts }, out)?;
+    if args.all_hosts {
+        let fleet = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Facts)?;
+        let silent = fleet["silent"].as_object().cloned().unwrap_or_default();
+        for (host, why) in &silent {
+            tracing::warn!(
+                "the facts of {} are missing: {}",
+                Printable(host),
+                Printable(why.as_str().unwrap_or_default())
+            );
+        }
+        args.output.print(&print::versioned(fleet), out)?;
+        return Ok(if silent.is_empty() { Exit::Done } else { Exit::TryAgain });
+    }
+    let facts = HostFacts::collect(&args.facts.settings());
+    if args.output.is_data() {
+        args.output.print(&FactsRecord { format_version: 1, facts: &facts }, out)?;
     } else {
         print::text(&text(&facts), out)?;
     }
@@ -34,6 +49,7 @@ fn text(facts: &HostFacts) -> String {
     let unknown = || "unknown".to_owned();
     let os = facts.os.name.as_ref().or(facts.os.id.as_ref());
     let user = facts.user.as_ref().map(|name| format!("{name} ({})", facts.uid));
+    let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
     let rows = [
         ("hostname", facts.hostname.clone()),
         ("os", os.cloned().unwrap_or_else(unknown)),
@@ -48,6 +64,22 @@ fn text(facts: &HostFacts) -> String {
         ("user", user.unwrap_or_else(|| facts.uid.to_string())),
         ("container", facts.container.clone().unwrap_or_else(|| "none detected".to_owned())),
         ("virtualization", facts.virtualization.unwrap_or("none detected").to_owned()),
+        ("os codename", facts.os.codename.clone().unwrap_or_else(unknown)),
+        ("fqdn", facts.fqdn.clone()),
+        ("address", facts.address.map_or_else(unknown, |address| address.to_string())),
+        (
+            "addresses",
+            list(
+                facts
+                    .addresses
+                    .iter()
+                    .flat_map(|(name, all)| all.iter().map(move |one| format!("{name} {one}")))
+                    .collect(),
+            ),
+        ),
+        ("mounts", list(facts.mounts.keys().cloned().collect())),
+        ("ssh host keys", list(facts.ssh_host_keys.keys().map(ToString::to_string).collect())),
+        ("labels", list(facts.labels.iter().map(|(name, value)| format!("{name}={value}")).collect())),
     ];
     rows.iter().map(|(name, value)| format!("{name:17}{}\n", Printable(value))).collect()
 }
@@ -101,7 +133,7 @@ mod tests {
     fn facts_are_printed_as_json() {
         let record = FactsRecord { format_version: 1, facts: &facts() };
         let mut out = Vec::new();
-        print::json(&record, &mut out).expect("memory takes it");
+        print::OutputArgs::JSON.print(&record, &mut out).expect("memory takes it");
         expect![[r#"
             {
               "format_version": 1,
@@ -131,7 +163,10 @@ mod tests {
     #[test]
     fn this_machine_has_facts() {
         let mut out = Vec::new();
-        assert_eq!(run(&args::FactsArgs { json: true }, &mut out), Ok(Exit::Done));
+        assert_eq!(
+            run(&args::FactsArgs { output: args::OutputArgs::JSON, ..Default::default() }, &mut out),
+            Ok(Exit::Done)
+        );
         let read: serde_json::Value = serde_json::from_slice(&out).expect("it is JSON");
         assert!(read["facts"]["kernel"].is_string());
     }

@@ -25,7 +25,11 @@ pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure>
         },
     )?;
     let mut out = std::io::stdout().lock();
-    let result = if args.json { writeln!(out, "{status:#}") } else { write!(out, "{}", text(&status, style)) };
+    let result = if args.output.is_data() {
+        args.output.write(&status, &mut out)
+    } else {
+        write!(out, "{}", text(&status, style))
+    };
     result.map_err(|e| Failure::output(&e))?;
     Ok(Exit::Done)
 }
@@ -40,6 +44,7 @@ fn text(status: &Value, style: ResultStyle) -> String {
     let count = |value: &Value, noun: &str| counted(value.as_u64().unwrap_or_default(), noun);
     let state_count = |state: &str| status["counts"][state].as_u64().unwrap_or_default();
     let unsettled: u64 = ["failed", "held back", "contested"].map(state_count).iter().sum();
+    let unsettled = unsettled + status["waiting_for_values"].as_u64().unwrap_or_default();
     let activity = match status["quiet_since"].as_str() {
         Some(since) if unsettled > 0 => format!("not converged, idle since {since}"),
         Some(since) => format!("converged, idle since {since}"),

@@ -84,8 +84,8 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
         Ok(token)
     })?;
     answer["host"] = host_dir.hostname.clone().into();
-    if args.json {
-        print::json(&print::versioned(answer), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(answer), out)?;
         return Ok(Exit::Done);
     }
     let text = |name: &str| answer[name].as_str().unwrap_or_default().to_owned();
@@ -132,7 +132,7 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
         let exit = if error.is_no_member() { Exit::Unavailable } else { Exit::Disk };
         Failure::new(exit, error)
     })?;
-    if args.json {
+    if args.output.is_data() {
         let value = json!({
             "old_cluster": report.old_cluster.to_string(),
             "cluster": report.new_cluster.to_string(),
@@ -142,7 +142,7 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
             "hosts": report.hosts,
             "aside": report.old_files.display().to_string(),
         });
-        print::json(&print::versioned(value), out)?;
+        args.output.print(&print::versioned(value), out)?;
     } else {
         print::text(&format!("{report}\n"), out)?;
     }
@@ -152,8 +152,8 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let masters = args.masters.as_ref().and_then(|masters| masters.parse().ok());
     let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Size { masters })?;
-    if args.json {
-        print::json(&print::versioned(answer), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(answer), out)?;
     } else if masters.is_none() {
         print::text(&format!("{}\n", answer["ideal"]), out)?;
     }
@@ -162,8 +162,8 @@ fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failu
 
 fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let rules = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Rules)?;
-    if args.json {
-        print::json(&print::versioned(rules), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(rules), out)?;
         return Ok(Exit::Done);
     }
     let mut rows = vec![["hosts", "keys"].map(str::to_owned).to_vec()];

@@ -26,8 +26,8 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
         None if args.none => agent.request_mesh(MeshControlRequest::NoOtherExports)?,
         None => agent.request_mesh(MeshControlRequest::Exports)?,
     };
-    if args.json {
-        print::json(&print::versioned(answer), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(answer), out)?;
     } else if args.none {
         print::text("purges in this mesh no longer wait for exports of other hosts\n", out)?;
     } else if let Some(host) = forgotten_host {

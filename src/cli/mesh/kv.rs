@@ -49,8 +49,8 @@ fn get(args: &keys::KvGetArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
     print_age(&answer);
     let value = value(&answer);
-    if args.json {
-        print::json(&print::versioned(answer), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(answer), out)?;
     } else if let Some(bytes) = &value {
         let failure = |e| Failure::output(&e);
         out.write_all(bytes).map_err(failure)?;
@@ -106,7 +106,7 @@ fn put(args: &keys::KvPutArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         limit_ms: millis(args.timeout),
     };
     let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
-    print_result(args.json, answer, out)
+    print_result(args.output, answer, out)
 }
 
 /// A time in whole seconds, rounded up.
@@ -124,9 +124,9 @@ fn read_value() -> Result<Vec<u8>, Failure> {
 }
 
 /// Prints the result of a change only as JSON. Otherwise the exit code says that it succeeded.
-fn print_result(json: bool, answer: Value, out: &mut dyn Write) -> Result<Exit, Failure> {
-    if json {
-        print::json(&print::versioned(answer), out)?;
+fn print_result(output: print::OutputArgs, answer: Value, out: &mut dyn Write) -> Result<Exit, Failure> {
+    if output.is_data() {
+        output.print(&print::versioned(answer), out)?;
     }
     Ok(Exit::Done)
 }
@@ -139,7 +139,7 @@ fn delete(args: &keys::KvDeleteArgs, out: &mut dyn Write) -> Result<Exit, Failur
     let request = MeshControlRequest::Delete { key: key.clone(), all, limit_ms: millis(args.timeout) };
     let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
     let is_missing = answer["deleted"] == 0 && !all;
-    print_result(args.json, answer, out)?;
+    print_result(args.output, answer, out)?;
     if is_missing {
         return Err(Failure::new(Exit::Failed, format!("there is no key {}", Escaped(&key))));
     }
@@ -158,7 +158,7 @@ fn list(args: &keys::KvListArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         let entries = page["keys"].take();
         let header = header.get_or_insert(page);
         let Value::Array(entries) = entries else { continue };
-        if args.json {
+        if args.output.is_data() {
             keys.extend(entries);
             continue;
         }
@@ -172,10 +172,10 @@ fn list(args: &keys::KvListArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
             print::text(&line, out)?;
         }
     }
-    if args.json {
+    if args.output.is_data() {
         let mut output = print::versioned(header.unwrap_or_default());
         output["keys"] = keys.into();
-        print::json(&output, out)?;
+        args.output.print(&output, out)?;
     }
     Ok(Exit::Done)
 }

@@ -16,8 +16,8 @@ use crate::control::mesh::MeshControlRequest;
 /// There is no agent or mesh, or output cannot be written.
 pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let members = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?;
-    if args.json {
-        print::json(&print::versioned(members), out)?;
+    if args.output.is_data() {
+        args.output.print(&print::versioned(members), out)?;
     } else {
         print::text(&text(&members), out)?;
     }

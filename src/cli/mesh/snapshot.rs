@@ -23,11 +23,11 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             let file = std::path::absolute(&args.file)
                 .map_err(|e| Failure::new(Exit::Usage, format!("{}: {e}", args.file.display())))?;
             let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Save { file })?;
-            print_summary(args.json, answer, "saved", out)
+            print_summary(args.output, answer, "saved", out)
         }
         mesh::SnapshotCommand::Inspect(args) => {
             let header = backup::inspect(&args.file).map_err(|e| backup::backup_failure(&e))?;
-            print_summary(args.json, backup::header_output(&header), "intact", out)
+            print_summary(args.output, backup::header_output(&header), "intact", out)
         }
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
@@ -38,14 +38,14 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             let mut value = backup::header_output(&header);
             value["goes_on_at"] = first_revision.into();
             value["aside"] = old_files.display().to_string().into();
-            print_summary(args.json, value, "restored", out)
+            print_summary(args.output, value, "restored", out)
         }
     }
 }
 
-fn print_summary(as_json: bool, value: Value, action: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
-    if as_json {
-        print::json(&print::versioned(value), out)?;
+fn print_summary(output: print::OutputArgs, value: Value, action: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
+    if output.is_data() {
+        output.print(&print::versioned(value), out)?;
         return Ok(Exit::Done);
     }
     let text = |name: &str| value[name].as_str().unwrap_or_default().to_owned();

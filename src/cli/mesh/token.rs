@@ -19,8 +19,8 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
         mesh::TokenCommand::Create(args) => create(args, out),
         mesh::TokenCommand::List(args) => {
             let tokens = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::TokenList)?;
-            if args.json {
-                print::json(&print::versioned(tokens), out)?;
+            if args.output.is_data() {
+                args.output.print(&print::versioned(tokens), out)?;
             } else {
                 print::text(&table(&tokens), out)?;
             }
@@ -52,9 +52,9 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         replace: args.replace.is_some(),
     };
     let mut token = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
-    if args.json {
+    if args.output.is_data() {
         token["command"] = join_line(&token).trim().into();
-        print::json(&print::versioned(token), out)?;
+        args.output.print(&print::versioned(token), out)?;
     } else {
         print::text(&format!("{}\n", token["token"].as_str().unwrap_or_default()), out)?;
         // Scripts read the token from standard output, and their standard error may be a log.

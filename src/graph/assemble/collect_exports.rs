@@ -3,6 +3,8 @@
 //! Exports of other hosts never change this host's own resources and never prevent a graph. An export that cannot be
 //! collected is skipped, with the reason. The same exports give the same vertices in the same order.
 
+mod trust;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
@@ -17,8 +19,8 @@ use mgmt_resources::system::paths::normalize_path;
 use crate::common::diagnostic::Printable;
 use crate::graph::assemble::builder::VertexBuilder;
 use crate::graph::assemble::collect::CollectItem;
+use crate::graph::assemble::meta;
 use crate::graph::assemble::model::{BuiltDeclaration, DeclaredResource, ParameterOrigin, VertexTable};
-use crate::graph::assemble::{meta, trust};
 use crate::graph::export_record;
 use crate::graph::exports::{CollectedResource, ExportedResource, SkippedExport};
 

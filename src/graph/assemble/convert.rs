@@ -195,7 +195,7 @@ fn choice(node: YamlNode<'_>, words: &[&str]) -> Result<Option<String>, ValueErr
 }
 
 /// An absolute path. Its spelling is kept, above all a trailing slash.
-fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
+pub(super) fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
     if text.is_empty() || text.starts_with('/') {
         return Ok(text.to_owned());
     }
@@ -233,7 +233,11 @@ pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, pr
 
 /// Why `hosts` is most likely a mistake: it does not match this host, and cannot mean what its author expects.
 pub(super) fn misleading_host(node: YamlNode<'_>, hostname: &str) -> Option<ValueError> {
-    let globs = texts(node).ok()?;
+    misleading_pattern(&texts(node).ok()?, hostname)
+}
+
+/// The same for patterns with their positions.
+pub(super) fn misleading_pattern(globs: &[(&str, SourceLocation)], hostname: &str) -> Option<ValueError> {
     if globs.iter().any(|(glob, _)| glob::matches_host(glob, hostname)) {
         return None;
     }

@@ -63,7 +63,7 @@ pub(super) fn add_edges(
             locations.entry((from_number, to_number)).or_insert(edge.location);
             if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
-            } else {
+            } else if from_number != to_number {
                 optional.push(Edge { from: from_number, to: to_number, notify: edge.notify, automatic: false });
             }
         }
@@ -78,6 +78,10 @@ pub(super) fn check_edges_elsewhere(
     items: &[CollectItem],
     problems: &mut GraphProblems,
 ) {
+    // Other hosts may get such resources from items that are not expanded here.
+    if vertices.gaps.collects_elsewhere || !vertices.gaps.unused_modules.is_empty() {
+        return;
+    }
     for edge in &expand_groups(vertices.edges_elsewhere.iter(), &vertices.groups) {
         for (side, id) in [("from", &edge.from), ("to", &edge.to)] {
             resolve_end(graph, (vertices, items), edge, side, id, problems);
@@ -123,6 +127,9 @@ fn resolve_end(
     if let Some(number) = vertices.other_names.get(id) {
         return Some(EdgeEnd::Own(*number));
     }
+    // A waiting declaration may make it later. A `noop` stands for a whole module.
+    let may_make = |number: &usize| [id.kind.as_str(), "noop"].contains(&graph.vertices()[*number].id.kind.as_str());
+    let placeholders: Vec<_> = vertices.placeholders.iter().copied().filter(may_make).collect();
     let side = edge.key.unwrap_or(side);
     // The name alone, without the exporting host.
     let exported_name = id.name.rsplit_once('@').map_or(&*id.name, |(exported_name, _)| exported_name);
@@ -134,6 +141,12 @@ fn resolve_end(
             return Some(EdgeEnd::Collected(vertices.collected.get(id).cloned().unwrap_or_default()));
         }
         Some(MissingVertex::Exported) => format!("{side}: {id} is exported, not run here"),
+        None if vertices.gaps.has_errors
+            || vertices.gaps.unused_modules.iter().any(|prefix| id.name.starts_with(prefix)) =>
+        {
+            return None;
+        }
+        None if !placeholders.is_empty() => return Some(EdgeEnd::Collected(placeholders)),
         None => format!("{side}: there is no {id}"),
     };
     // A suggestion compares with every vertex, so it is made only for problems that are shown.
@@ -144,7 +157,8 @@ fn resolve_end(
 
 fn suggest_name(graph: &Graph, id: &Id) -> Option<String> {
     let names = graph.vertices().iter().filter(|vertex| vertex.id.kind == id.kind).map(|vertex| &*vertex.id.name);
-    closest_word(&id.name, names).map(|name| format!("did you mean {}[{name}]?", id.kind))
+    let in_module = names.clone().find(|name| !name.starts_with('/') && name.ends_with(&format!("/{}", id.name)));
+    in_module.or_else(|| closest_word(&id.name, names)).map(|name| format!("did you mean {}[{name}]?", id.kind))
 }
 
 /// The items of `edges`.

@@ -33,7 +33,7 @@ pub(super) fn check_edited_lines(graph: &Graph, vertices: &VertexTable, strict: 
                 path.display()
             );
             let subject = graph.vertices()[*number].id.to_string();
-            let hint = format!("also at {}:{}", problems.file(), vertices.locations[*first]);
+            let hint = format!("also at {}", problems.place(vertices.locations[*first]));
             let mut problem = GraphProblem::error(vertices.locations[*number], subject, message).hint(hint);
             if !strict {
                 problem.severity = Severity::Warning;

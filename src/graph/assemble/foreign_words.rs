@@ -19,7 +19,8 @@ const CONDITION: &str = "`hosts` limits a resource to some hosts; only an exec h
 
 /// Keys that must not be ignored, because the resource would do more than its author wants, or something else.
 const KEYS: &[ForeignKeys] = &[
-    keys("when if condition onlyif only_if ifequals ifequals_stdout", &["ifcmd"], CONDITION),
+    keys("when if condition", &["when", "ifcmd"], CONDITION),
+    keys("onlyif only_if ifequals ifequals_stdout", &["ifcmd"], CONDITION),
     keys("unless not_if notif", &["nifcmd"], CONDITION),
     keys("creates removes onlyifexists", &["creates", "ifcmd"], CONDITION),
     keys("failed_when changed_when returns", &["donecmd"], "the result of a resource cannot be redefined"),
@@ -40,9 +41,14 @@ const KEYS: &[ForeignKeys] = &[
     keys("chdir workdir working_dir working_directory", &["cwd"], "this kind has no working directory"),
     keys("environment environ", &["env"], "this kind has no environment"),
     keys("executable interpreter", &["shell"], "this kind runs no shell"),
-    keys("validate validate_cmd verify", &["check"], "a new version cannot be checked before it is in place"),
+    keys(
+        "validate validate_cmd verify",
+        &["check"],
+        "a file, line or svc has `check`, in a graph file without `graph:`",
+    ),
     keys("dest destination target filename file", &["path", "key"], "this kind has no path"),
-    keys("src template erb epp", &["source", "content"], "this kind has no source"),
+    keys("template erb epp", &["template"], "only a file has a template"),
+    keys("src", &["source", "content"], "this kind has no source"),
     keys("exclude excludes except ignore keep exclude_pat maxdepth recurselimit", &[], "exceptions do not exist here"),
     keys("no_log secret confidential show_diff", &["sensitive"], ""),
     keys("checksum sha256sum digest hash integrity", &["sha256"], "this kind compares no checksum"),
@@ -55,9 +61,10 @@ const KEYS: &[ForeignKeys] = &[
     keys("subscribe listen watch onchanges", &[], "write `notify` at the other resource"),
     keys("notifies notify_service handler handlers watch_in", &["notify"], ""),
     keys("host node nodes only_on delegate_to servers", &["hosts"], ""),
-    keys("loop foreach for for_each with_items with_dict", &[], "write one resource for each item"),
+    keys("loop foreach for for_each with_items with_dict", &["for"], "write one resource for each item"),
     keys("check_mode dry_run audit", &[], "write `meta: {noop: true}`"),
-    keys("run_once once serial throttle", &[], "`sema` in `meta` limits how many run at the same time"),
+    keys("run_once once", &["once"], "only an exec can run once for all hosts"),
+    keys("serial throttle", &[], "`sema` in `meta` limits how many run at the same time"),
 ];
 
 /// Keys that only tell something to readers or to another tool. They are ignored, whatever known key they resemble.
@@ -85,7 +92,10 @@ pub(super) fn key_remedy(key: &str, known: &[&str]) -> Option<String> {
 /// Top-level keys of other tools that decide what is applied, and the remedies.
 const TOP_LEVEL_KEYS: &[(&str, &str)] = &[
     ("tasks pre_tasks post_tasks handlers states", "write the resources below `resources`, by kind"),
-    ("roles include includes import imports include_tasks import_tasks", "other files are not included"),
+    (
+        "roles include includes import imports include_tasks import_tasks",
+        "a file without `graph:` includes modules with `use`",
+    ),
     ("when if unless condition", "only `hosts` limits a file"),
 ];
 

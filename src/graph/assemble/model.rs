@@ -9,6 +9,7 @@ use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations};
 
 use crate::common::diagnostic::SourceLocation;
+use crate::common::diagnostic::{GraphProblem, Severity};
 use crate::graph::assemble::collect::CollectItem;
 use crate::graph::document::YamlNode;
 use crate::graph::exports::GraphExchange;
@@ -20,6 +21,36 @@ pub(super) enum GraphFormat {
     First,
     /// Without `graph`: contents make a file, unknown keys are errors, and equal resources may have two names.
     Second,
+}
+
+/// What the expansion knows about a resource besides its parameters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct ResourceNote {
+    /// It is not made on this host, or it has an error that was reported.
+    pub(super) is_elsewhere: bool,
+    /// Some of its parameters are unknown, and left empty.
+    pub(super) is_incomplete: bool,
+    /// It stands for the unknown items of a declaration.
+    pub(super) is_placeholder: bool,
+    /// It is made from values of the mesh or from files of the host.
+    pub(super) is_from_outside: bool,
+    /// The value that is not there yet. Unless it is incomplete, its parameters are those of its last version.
+    pub(super) waits_for: Option<std::sync::Arc<str>>,
+}
+
+/// What an expanded graph may lack.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ExpansionGaps {
+    /// Some items were not made because of errors.
+    pub(super) has_errors: bool,
+    /// Waiting declarations may export or announce something.
+    pub(super) may_share_more: bool,
+    /// Some items of `collect` are for other hosts.
+    pub(super) collects_elsewhere: bool,
+    /// Directories below which waiting declarations may have paths.
+    pub(super) unknown_directories: Vec<PathBuf>,
+    /// The prefixes of modules that are not used on this host.
+    pub(super) unused_modules: Vec<String>,
 }
 
 /// An edge as written in the file.
@@ -77,6 +108,7 @@ pub(super) struct DeclaredResource<'d> {
     pub(crate) unknown_keys: usize,
     /// Why the resource must not be applied: keys that are not understood and must not be ignored.
     pub(super) rejections: Vec<String>,
+    pub(super) note: ResourceNote,
 }
 
 /// Where the parameters come from, so that they can be read a second time.
@@ -88,6 +120,17 @@ pub(super) enum ParameterOrigin<'d> {
 }
 
 impl<'d> DeclaredResource<'d> {
+    /// Turns an error into a warning, and lets the resource wait, if a value from outside may have caused it.
+    pub(super) fn excuse(&mut self, problem: GraphProblem) -> GraphProblem {
+        if !self.note.is_from_outside || problem.severity != Severity::Error {
+            return problem;
+        }
+        let reason = if self.meta.sensitive { "the reason is hidden: sensitive resource" } else { &problem.message };
+        self.note.waits_for = Some(format!("a value that fits: {reason}").into());
+        self.note.is_incomplete = true;
+        GraphProblem { severity: Severity::Warning, ..problem }
+    }
+
     /// A resource without parameters.
     pub(super) fn new(
         id: Id,
@@ -113,6 +156,7 @@ impl<'d> DeclaredResource<'d> {
             semaphores: Vec::new(),
             unknown_keys: 0,
             rejections: Vec::new(),
+            note: ResourceNote::default(),
         }
     }
 }
@@ -157,6 +201,9 @@ pub(super) struct VertexTable {
     pub(super) rejected: usize,
     /// What the graph exports and collects.
     pub(super) exchange: GraphExchange,
+    pub(super) gaps: ExpansionGaps,
+    /// The vertices that stand for unknown items.
+    pub(super) placeholders: Vec<usize>,
 }
 
 /// A declared resource with its built form.

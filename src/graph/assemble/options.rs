@@ -2,6 +2,13 @@
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::graph::facts::FactSettings;
+use crate::graph::fleet::AssumedHost;
+use crate::graph::secrets::OperatorIdentities;
+use crate::graph::site_files::graph_path;
+use crate::graph::site_files::is_graph_directory;
 
 /// What a graph depends on besides its file and the kinds.
 #[derive(Debug, Clone, Default)]
@@ -10,6 +17,8 @@ pub struct AssembleOptions {
     pub file: String,
     /// The absolute directory of the graph file, where relative paths start.
     pub directory: PathBuf,
+    /// Whether the graph is that directory itself, with all its files.
+    pub is_directory: bool,
     /// The name of this host, for the key `hosts`.
     pub hostname: String,
     /// Treat unknown keys as errors.
@@ -20,6 +29,27 @@ pub struct AssembleOptions {
     pub parallel_max: Option<NonZeroU32>,
     /// Add no automatic edges.
     pub no_autoedge: bool,
+    /// What files without `graph:` depend on.
+    pub site: SiteOptions,
+}
+
+/// What the values of a graph depend on.
+#[derive(Debug, Clone, Default)]
+pub struct SiteOptions {
+    /// The names and values of `--set`.
+    pub set: Vec<(String, String)>,
+    /// The labels and the SSH key of the host.
+    pub facts: FactSettings,
+    /// Keys that open secrets, besides that of the host.
+    pub identities: OperatorIdentities,
+    /// Whether the run joins a mesh if the graph needs one. Then no default is used before the mesh has answered.
+    pub follows_mesh: bool,
+    /// Whether the graph is only checked. Then a failure with a value of another host is an error too.
+    pub is_review: bool,
+    /// Whether the graph is read to find its secret files. They are not opened then, and need not exist.
+    pub lists_secrets: bool,
+    /// What to assume instead of reading this host and its mesh.
+    pub other_host: Option<Arc<AssumedHost>>,
 }
 
 impl AssembleOptions {
@@ -31,9 +61,17 @@ impl AssembleOptions {
         let (file, directory) = if path.as_os_str() == "-" {
             ("<stdin>".to_owned(), std::path::absolute(".")?)
         } else {
+            let path = &graph_path(path);
             let absolute = std::path::absolute(path)?;
-            (path.display().to_string(), absolute.parent().unwrap_or(Path::new("/")).to_owned())
+            (
+                path.display().to_string(),
+                if is_graph_directory(path) {
+                    absolute.clone()
+                } else {
+                    absolute.parent().unwrap_or(Path::new("/")).to_owned()
+                },
+            )
         };
-        Ok(Self { file, directory, ..Self::default() })
+        Ok(Self { file, directory, is_directory: is_graph_directory(path), ..Self::default() })
     }
 }

@@ -42,7 +42,7 @@ impl<'a> OwnerCheck<'a> {
     /// Reports that `number` contradicts `first`. Exports of other hosts cause no errors, only warnings.
     fn report(&mut self, number: usize, first: usize, message: String) {
         let own_count = self.vertices.relations.len() - self.vertices.exchange.collected.len();
-        let hint = format!("also at {}:{}", self.problems.file(), self.vertices.locations[first]);
+        let hint = format!("also at {}", self.problems.place(self.vertices.locations[first]));
         let subject = self.graph.vertices()[number].id.to_string();
         let location = self.vertices.locations[number];
         let problem = match number.max(first) < own_count {

@@ -1,9 +1,13 @@
 //! Reads the resources of a document one by one.
 
+use std::collections::HashMap;
+
 use mgmt_engine::graph::id::{Id, Kind};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 
+use super::model::ResourceNote;
+use super::top_level::DELETE_GRAPH_LINE;
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
 use crate::graph::assemble::convert::ValueError;
 use crate::graph::assemble::kinds::KindTable;
@@ -22,11 +26,47 @@ use names::ResourceNames;
 /// Keys that resources of all kinds have.
 pub(crate) const COMMON_KEYS: [&str; 7] = ["name", "names", "meta", "hosts", "after", "notify", "sensitive"];
 
+/// Keys of a resource that only the second format has.
+const SECOND_FORMAT_KEYS: [&str; 5] = ["for", "when", "template", "check", "once"];
+
+/// The lists below `resources`, each with its kind. An unknown kind is reported, and has no table entry.
+pub(super) fn kind_lists<'d>(
+    map: YamlNode<'d>,
+    kinds: KindTable<'_>,
+    problems: &mut GraphProblems,
+) -> Vec<(Kind, Option<&'static KindInfo>, YamlNode<'d>)> {
+    let YamlValue::Map(pairs) = map.value() else {
+        let message = format!("resources: expected a map of kinds, found {}", map.type_name());
+        let hint = "below `resources`, write a kind such as `file:` without a dash, and below that its resources";
+        problems.push(GraphProblem::error(map.place(), "", message).hint(hint.to_owned()));
+        return Vec::new();
+    };
+    let mut lists = Vec::new();
+    for YamlPair { key, location, value } in pairs {
+        let name = KindTable::canonical(key);
+        let info = kinds.get(&name);
+        if info.is_none() {
+            problems.push(kinds.unknown_kind_problem(&name, location));
+        }
+        if let YamlValue::List(_) = value.value() {
+            lists.push((Kind::new(&name), info, value));
+        } else if !value.is_null() {
+            let message = format!("{name}: expected a list of resources, found {}", value.type_name());
+            let hint = "begin each resource with a dash: `- name: …`";
+            problems.push(GraphProblem::error(value.place(), "", message).hint(hint.to_owned()));
+        }
+    }
+    lists
+}
+
 /// The resources read so far.
 pub(super) struct ResourceReader<'a, 'd> {
-    options: &'a AssembleOptions,
+    /// The options for the present document.
+    pub(super) options: &'a AssembleOptions,
+    /// The format of that document.
+    pub(super) format: GraphFormat,
     kinds: KindTable<'a>,
-    format: GraphFormat,
+    notes: &'a HashMap<u32, ResourceNote>,
     /// Resources to create, in the order of the file. Some may be for other hosts.
     pub(super) declared: Vec<DeclaredResource<'d>>,
     /// Exported resources, named without the `@@`.
@@ -38,9 +78,22 @@ pub(super) struct ResourceReader<'a, 'd> {
 }
 
 impl<'a, 'd> ResourceReader<'a, 'd> {
-    pub(super) fn new(options: &'a AssembleOptions, kinds: KindTable<'a>, format: GraphFormat) -> Self {
+    pub(super) fn new(
+        options: &'a AssembleOptions,
+        kinds: KindTable<'a>,
+        notes: &'a HashMap<u32, ResourceNote>,
+    ) -> Self {
         let (declared, exported) = (Vec::new(), Vec::new());
-        Self { options, kinds, format, declared, exported, invalid: Vec::new(), groups: Vec::new() }
+        Self {
+            options,
+            kinds,
+            notes,
+            format: GraphFormat::First,
+            declared,
+            exported,
+            invalid: Vec::new(),
+            groups: Vec::new(),
+        }
     }
 
     /// Rejects the resources that these edges concern.
@@ -61,28 +114,8 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         applies_here: bool,
         problems: &mut GraphProblems,
     ) {
-        let YamlValue::Map(kinds) = map.value() else {
-            let message = format!("resources: expected a map of kinds, found {}", map.type_name());
-            let hint = "below `resources`, write a kind such as `file:` without a dash, and below that its resources";
-            return problems.push(GraphProblem::error(map.place(), "", message).hint(hint.to_owned()));
-        };
-        for YamlPair { key, location, value } in kinds {
-            let name = KindTable::canonical(key);
-            let info = self.kinds.get(&name);
-            if info.is_none() {
-                problems.push(self.kinds.unknown_kind_problem(&name, location));
-            }
-            let items = match value.value() {
-                YamlValue::List(items) => items,
-                _ if value.is_null() => continue,
-                _ => {
-                    let message = format!("{name}: expected a list of resources, found {}", value.type_name());
-                    let hint = "begin each resource with a dash: `- name: …`";
-                    problems.push(GraphProblem::error(value.place(), "", message).hint(hint.to_owned()));
-                    continue;
-                }
-            };
-            let kind = Kind::new(&name);
+        for (kind, info, list) in kind_lists(map, self.kinds, problems) {
+            let YamlValue::List(items) = list.value() else { continue };
             for item in items {
                 match info {
                     Some(info) => self.read_resources(item, info, &kind, first_dialect, applies_here, problems),
@@ -144,18 +177,27 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         let origin = ParameterOrigin::File(item);
         let mut declared = DeclaredResource::new(id, info, origin, item.place(), meta::default_meta(self.options));
         declared.first_dialect = first_dialect;
-        declared.applies_here = applies_here;
+        if self.format == GraphFormat::Second {
+            declared.note = self.notes.get(&item.number()).cloned().unwrap_or_default();
+            declared.note.is_from_outside &= !self.options.site.is_review;
+            // Known before the first problem, whose message may quote a value.
+            declared.meta.sensitive = item.get("sensitive").is_some();
+        }
+        declared.applies_here = applies_here && !declared.note.is_elsewhere;
         declared.format = self.format;
         let translated_keys = self.translate(item, &mut declared, problems);
         let mut poll = None;
         for pair in pairs.filter(|pair| !translated_keys.contains(&pair.key)) {
             if let Err(problem) = self.read_key(pair, &mut declared, &mut poll, problems) {
-                problems.push(problem);
+                problems.push(declared.excuse(problem));
             }
         }
         declared.meta.poll = declared.meta.poll.or(poll);
-        problems.extend(defaults::set_defaults(&mut declared));
+        problems.extend(defaults::set_defaults(&mut declared).filter(|_| !declared.note.is_incomplete));
         problems.extend(defaults::link_target_warning(&declared, &self.options.directory));
+        if declared.note.is_elsewhere && declared.note.is_incomplete {
+            return self.invalid.push((declared.id, MissingVertex::OtherHost));
+        }
         match exported_name {
             _ if problems.errors() > errors_before + declared.unknown_keys => {
                 self.invalid.push((declared.id, MissingVertex::Invalid))
@@ -213,6 +255,11 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         problems: &mut GraphProblems,
     ) -> Result<(), GraphProblem> {
         let subject = || declared.id.to_string();
+        if self.format == GraphFormat::First && SECOND_FORMAT_KEYS.contains(&pair.key) {
+            let problem = GraphProblem::error(pair.location, subject(), format!("unknown key '{}'", pair.key));
+            self.reject(problem.hint(DELETE_GRAPH_LINE.to_owned()), declared, problems);
+            return Ok(());
+        }
         let field = declared.info.fields.iter().find(|field| field.name == pair.key);
         // Such a key of a kind is also the one of every resource: what names a resource is an edge.
         let is_edge = field.is_some() && matches!(pair.key, "after" | "before") && self.names_resources(pair.value);
@@ -302,7 +349,11 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
     ) {
         let fields = declared.info.fields.iter();
         let ignored = fields.clone().filter(|field| field.param_type == ParamType::Ignored);
-        let known: Vec<_> = COMMON_KEYS.into_iter().chain(fields.map(|field| field.name)).collect();
+        let template = (declared.info.name == "file").then_some("template");
+        let known =
+            COMMON_KEYS.into_iter().chain(fields.map(|field| field.name)).chain(["for", "when"]).chain(template);
+        let known: Vec<_> =
+            known.filter(|key| self.format == GraphFormat::Second || !SECOND_FORMAT_KEYS.contains(key)).collect();
         let notes: Vec<_> = ignored.map(|field| field.name).chain(["comment"]).collect();
         let owner = KeyOwner {
             subject: &declared.id.to_string(),

@@ -17,7 +17,11 @@ pub(crate) const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-const SECOND_FORMAT_KEYS: [&str; 6] = ["graph", "comment", "resources", "collect", "edges", "hosts"];
+const SECOND_FORMAT_KEYS: [&str; 10] =
+    ["graph", "comment", "resources", "collect", "edges", "hosts", "values", "entries", "layers", "use"];
+/// The remedy for a key of the second format in a file of the first.
+pub(super) const DELETE_GRAPH_LINE: &str =
+    "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The usual name of a graph file. Its directory says more about the graph.
 const USUAL_FILE_STEM: &str = "graph";
@@ -60,12 +64,13 @@ impl<'d> TopLevelKeys<'d> {
         if !declares_name(document) {
             top.format = GraphFormat::Second;
             top.name = default_name(options);
-            report_expressions(document, problems);
         }
-        tags::report_tags(document, options.strict || top.format == GraphFormat::Second, problems);
+        tags::report_tags(document, top.format, options.strict, problems);
         let errors_before = problems.errors();
         pairs.for_each(|pair| top.read_key(pair, kinds, options, problems));
-        let has_graph = pairs.clone().any(|pair| matches!(pair.key, "graph" | "resources" | "collect"));
+        let has_graph = pairs
+            .clone()
+            .any(|pair| matches!(pair.key, "graph" | "resources" | "collect" | "use" | "values" | "edges"));
         if !has_graph && problems.errors() == errors_before {
             problems.push(GraphProblem::error(root.place(), "", "the key 'resources' is missing"));
         }
@@ -86,6 +91,22 @@ impl<'d> TopLevelKeys<'d> {
             "resources" => self.resources = value,
             "collect" => self.collect = value,
             "edges" => self.edges = value,
+            // The expansion reads them.
+            "hosts" | "values" | "entries" | "layers" | "use" if self.format == GraphFormat::Second => {}
+            "values" | "entries" | "layers" | "use"
+                if value.is_some_and(|value| value.as_text().is_none() && !value.is_used_by_alias()) =>
+            {
+                problems.push(
+                    GraphProblem::error(pair.location, "", format!("unknown key '{}'", pair.key))
+                        .hint(DELETE_GRAPH_LINE.to_owned()),
+                );
+            }
+            "vars" | "variables" | "defaults" | "params" if self.format == GraphFormat::Second => {
+                problems.push(
+                    GraphProblem::error(pair.location, "", format!("unknown key '{}'", pair.key))
+                        .hint("write 'values'".to_owned()),
+                );
+            }
             "hosts" => {
                 if let Some(error) = value.and_then(|hosts| convert::misleading_host(hosts, &options.hostname)) {
                     problems.push(error.into_problem("", "hosts"));
@@ -178,12 +199,7 @@ fn default_name(options: &AssembleOptions) -> String {
     }
 }
 
-/// Refuses `{{` in a graph of the second format, where it is reserved for expressions.
-fn report_expressions(document: &Document, problems: &mut GraphProblems) {
-    for (location, _) in document.texts().filter(|(_, text)| text.contains("{{")) {
-        let hint = "keep the text in a file of its own and name that with `source`, or begin this file with \
-                    `graph: NAME`: then braces are plain text";
-        let message = "{{ is reserved for expressions, which do not exist yet";
-        problems.push(GraphProblem::error(location, "", message).hint(hint.to_owned()));
-    }
+/// Reports the unknown tags of a value file.
+pub(super) fn check_tags(document: &Document, problems: &mut GraphProblems) {
+    tags::report_tags(document, GraphFormat::Second, true, problems);
 }

@@ -85,7 +85,7 @@ pub(super) fn reject(
         problems.push(problem);
         return None;
     }
-    let place = problem.location.map(|location| format!(" at {}:{location}", problems.file())).unwrap_or_default();
+    let place = problem.location.map(|location| format!(" at {}", problems.place(location))).unwrap_or_default();
     let hint = problem.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
     let reason = format!("{}{place}{hint}", problem.message);
     problem.severity = Severity::Warning;

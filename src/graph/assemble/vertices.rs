@@ -1,5 +1,9 @@
 //! Builds vertices from declared resources, merges duplicates, and adds the collected resources of other hosts.
 
+mod announcements;
+mod rejected;
+mod waiting;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,16 +15,17 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
 
+use super::model::ExpansionGaps;
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 use crate::graph::assemble::builder::VertexBuilder;
 use crate::graph::assemble::collect::CollectItem;
 use crate::graph::assemble::collect_exports::ExportCollector;
+use crate::graph::assemble::convert;
 use crate::graph::assemble::meta::SemaphoreCounts;
 use crate::graph::assemble::model::{
     BuiltDeclaration, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
 };
 use crate::graph::assemble::resources::{ResourceReader, defaults};
-use crate::graph::assemble::{convert, rejected};
 use crate::graph::document::{YamlNode, YamlValue};
 use crate::graph::exports::ExportedResource;
 
@@ -30,10 +35,13 @@ impl VertexBuilder<'_> {
         &self,
         resources: ResourceReader<'_, '_>,
         items: Vec<CollectItem>,
+        gaps: ExpansionGaps,
         graph: &mut Graph,
         problems: &mut GraphProblems,
     ) -> VertexTable {
         let mut vertices = VertexTable {
+            for_other_hosts: resources.invalid.iter().filter(|(_, why)| *why == MissingVertex::OtherHost).count(),
+            gaps,
             missing: resources.invalid.into_iter().collect(),
             groups: resources.groups.into_iter().collect(),
             items,
@@ -50,7 +58,9 @@ impl VertexBuilder<'_> {
         declarations.extend(collected_resources);
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
-        for (DeclaredResource { id, location, meta, .. }, built) in declarations {
+        for (DeclaredResource { id, location, meta, note, .. }, built) in declarations {
+            vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
+            vertices.exchange.waiting.extend(note.waits_for.map(|reason| (id.clone(), reason)));
             let result = graph.add(Vertex { id, resource: built.resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
@@ -77,7 +87,8 @@ impl VertexBuilder<'_> {
         let mut numbers: HashMap<Id, usize> = HashMap::with_capacity(declared.len());
         let mut owners: HashMap<PathBuf, usize> = HashMap::new();
         for mut declared in declared {
-            let Some(built) = self.build_and_report(&mut declared, problems) else {
+            let entry = announcements::MeshEntry::of(&declared);
+            let Some(mut built) = self.build_or_wait(&mut declared, problems) else {
                 vertices.missing.insert(declared.id, MissingVertex::Invalid);
                 continue;
             };
@@ -87,14 +98,17 @@ impl VertexBuilder<'_> {
                 vertices.missing.insert(declared.id, MissingVertex::OtherHost);
                 continue;
             }
+            if let Some(entry) = entry {
+                entry.record(&declared, &mut built, &mut vertices.exchange);
+            }
             vertices.edges.append(&mut declared.edges);
             for (semaphore, location) in &declared.semaphores {
                 semaphores.check(semaphore, *location, &declared.id, problems);
             }
             if let Some(number) = numbers.get(&declared.id) {
                 let (first, first_built) = &declarations[*number];
-                if first.meta != declared.meta || !first_built.resource.equals(&*built.resource) {
-                    problems.push(duplicate_problem(&declared, first.location, problems.file()));
+                if !may_be_equal((first, first_built), (&declared, &built)) {
+                    problems.push(duplicate_problem(&declared, &problems.place(first.location)));
                 }
             } else if let Some(number) = find_equal(&declared, &built, &owners, &declarations) {
                 vertices.other_names.insert(declared.id, number);
@@ -128,7 +142,8 @@ impl VertexBuilder<'_> {
             if let Some(message) = &error {
                 problems.push(GraphProblem::error(declared.location, &subject, message.clone()));
             }
-            let Some(built) = built.filter(|_| error.is_none()) else {
+            let Some(built) = built.filter(|_| error.is_none() && !declared.note.is_incomplete) else {
+                vertices.gaps.may_share_more = true;
                 vertices.missing.insert(declared.id, MissingVertex::Invalid);
                 continue;
             };
@@ -161,7 +176,7 @@ impl VertexBuilder<'_> {
             };
             match exports.iter().find(|other: &&ExportedResource| other.id == export.id) {
                 Some(first) if !first.is_equal_to(&export) => {
-                    problems.push(duplicate_problem(&declared, first.location, problems.file()))
+                    problems.push(duplicate_problem(&declared, &problems.place(first.location)))
                 }
                 Some(_) => {}
                 None => exports.push(export),
@@ -186,8 +201,7 @@ impl VertexBuilder<'_> {
         graph_paths.owned.extend(unpurged_paths);
         declarations.iter().for_each(|(_, built)| graph_paths.add(&built.relations));
         let purged = declarations.iter().filter_map(|(_, built)| built.relations.purges.clone());
-        graph_paths.waiting_purges =
-            purged.filter(|directory| self.purge_must_wait(directory, &vertices.items)).collect();
+        graph_paths.waiting_purges = purged.filter(|directory| self.purge_must_wait(directory, vertices)).collect();
         let graph_paths = Arc::new(graph_paths);
         for (declared, built) in declarations.iter_mut().filter(|(_, built)| built.relations.manages_members) {
             declared.params = self.reread_params(declared);
@@ -208,12 +222,16 @@ impl VertexBuilder<'_> {
         }
     }
 
-    /// Whether a purge of this directory has to wait because unknown exports may belong there.
-    fn purge_must_wait(&self, directory: &Path, items: &[CollectItem]) -> bool {
+    /// Whether a purge of this directory has to wait because unknown exports or items may belong there.
+    fn purge_must_wait(&self, directory: &Path, VertexTable { items, gaps, .. }: &VertexTable) -> bool {
         let overlaps = |pattern: &Path| pattern.starts_with(directory) || directory.starts_with(pattern);
         let is_unknown =
             |item: &&CollectItem| !item.rejections.is_empty() || !self.known_exports.covers(item.kind.as_str());
-        items.iter().filter(is_unknown).any(|item| item.pattern.as_deref().map_or(item.info.name == "file", overlaps))
+        gaps.unknown_directories.iter().any(|unknown| overlaps(unknown))
+            || items
+                .iter()
+                .filter(is_unknown)
+                .any(|item| item.pattern.as_deref().map_or(item.info.name == "file", overlaps))
     }
 
     fn reread_params(&self, declared: &DeclaredResource<'_>) -> Params {
@@ -235,6 +253,26 @@ impl VertexBuilder<'_> {
         params
     }
 
+    /// Builds a resource of the file, or what takes its place while a value is not there yet.
+    fn build_or_wait(
+        &self,
+        declared: &mut DeclaredResource<'_>,
+        problems: &mut GraphProblems,
+    ) -> Option<BuiltResource> {
+        let may_wait = declared.note.is_from_outside || declared.note.waits_for.is_some();
+        let paths = if may_wait { waiting::known_paths(declared) } else { Vec::new() };
+        let built = match &declared.note {
+            note if note.is_placeholder => None,
+            // Its problems may come from the parameters that it lacks.
+            note if note.is_incomplete => self.build_one(declared, &Arc::default()).0,
+            _ => self.build_and_report(declared, problems),
+        };
+        match declared.note.waits_for.clone() {
+            Some(reason) => Some(waiting::waiting(declared, built, paths, reason)),
+            None => built,
+        }
+    }
+
     /// Builds a resource of the file, and reports its problems.
     fn build_and_report(
         &self,
@@ -249,9 +287,10 @@ impl VertexBuilder<'_> {
                 field => format!("{field}: {}", problem.message),
             };
             let id = declared.id.to_string();
+            let strict = self.options.strict || declared.format == GraphFormat::Second;
             problems.push(match built {
-                Some(_) if !(problem.is_mistake && self.options.strict) => GraphProblem::warning(location, id, message),
-                _ => GraphProblem::error(location, id, message),
+                Some(_) if !(problem.is_mistake && strict) => GraphProblem::warning(location, id, message),
+                _ => declared.excuse(GraphProblem::error(location, id, message)),
             });
         }
         built
@@ -310,10 +349,17 @@ fn find_equal(
     }
     let number = owned_names(built).find_map(|name| owners.get(&name).copied())?;
     let (first, first_built) = &declarations[number];
-    let is_equal = first.id.kind == declared.id.kind
-        && first.meta == declared.meta
-        && first_built.resource.equals(&*built.resource);
-    is_equal.then_some(number)
+    (first.id.kind == declared.id.kind && may_be_equal((first, first_built), (declared, built))).then_some(number)
+}
+
+/// Whether two resources are equal. One that waits for a value is compared when that is there.
+fn may_be_equal(
+    (first, first_built): (&DeclaredResource<'_>, &BuiltResource),
+    (second, second_built): (&DeclaredResource<'_>, &BuiltResource),
+) -> bool {
+    first.note.waits_for.is_some()
+        || second.note.waits_for.is_some()
+        || (first.meta == second.meta && first_built.resource.equals(&*second_built.resource))
 }
 
 /// A failing resource for a `collect` item that must not be used.
@@ -328,9 +374,9 @@ fn rejected_item<'d>(item: &CollectItem) -> Option<BuiltDeclaration<'d>> {
     Some((declared, rejected::rejected(&item.rejections, ResourceRelations::default())))
 }
 
-fn duplicate_problem(declared: &DeclaredResource<'_>, first: SourceLocation, file: &str) -> GraphProblem {
+fn duplicate_problem(declared: &DeclaredResource<'_>, first: &str) -> GraphProblem {
     let message = "is declared twice with different parameters";
-    let hint = format!("also at {file}:{first}");
+    let hint = format!("also at {first}");
     GraphProblem::error(declared.location, declared.id.to_string(), message).hint(hint)
 }
 

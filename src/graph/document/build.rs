@@ -40,7 +40,10 @@ pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
 }
 
 /// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, as some editors on Windows save it.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
+///
+/// # Errors
+/// It is in another encoding, or binary.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
     let read_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
@@ -65,7 +68,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, GraphProblem> {
     let before = String::from_utf8_lossy(&bytes[..valid_length]);
     let line = 1 + before.bytes().filter(|byte| *byte == b'\n').count() as u32;
     let column = 1 + before.rsplit('\n').next().map_or(0, |last| last.chars().count()) as u32;
-    Err(GraphProblem::error(SourceLocation { line, column }, "", message).hint("save the file as UTF-8".to_owned()))
+    Err(GraphProblem::error(SourceLocation::new(line, column), "", message).hint("save the file as UTF-8".to_owned()))
 }
 
 /// Rejects files that would give far too many tokens. Inside brackets, each token needs at least one of these
@@ -89,7 +92,7 @@ fn check_syntax_chars(bytes: &[u8]) -> Result<(), GraphProblem> {
 }
 
 fn location_of(mark: &Marker) -> SourceLocation {
-    SourceLocation { line: mark.line() as u32, column: mark.col() as u32 + 1 }
+    SourceLocation::new(mark.line() as u32, mark.col() as u32 + 1)
 }
 
 fn syntax_problem(text: &str, error: &ScanError) -> GraphProblem {
@@ -184,7 +187,14 @@ impl DocumentBuilder {
         let before = self.size;
         let start = self.document.text.len() as u32;
         self.document.text.push_str(text);
-        let number = self.push(YamlEntry { location, node_kind, end: 0, start, length: text.len() as u32 })?;
+        let number = self.push(YamlEntry {
+            location,
+            node_kind,
+            is_literal: is_text_tag(tag),
+            end: 0,
+            start,
+            length: text.len() as u32,
+        })?;
         self.size.add(TreeSize { nodes: 0, bytes: text.len() as u64 });
         if anchor != 0 {
             self.anchors.insert(anchor, (number, self.size.since(before)));
@@ -214,10 +224,11 @@ impl DocumentBuilder {
         if let Some(open) = self.open.last().filter(|open| open.is_map && open.children % 2 == 0) {
             let before = self.document.entry(open.number).location;
             let is_expression = before.line == location.line && before.column + 1 == location.column;
-            return Err(if is_expression { unquoted_expression(before) } else { not_a_key(location) });
+            return Err(if is_expression { syntax_help::unquoted_expression(before) } else { not_a_key(location) });
         }
         let before = self.size;
-        let number = self.push(YamlEntry { location, node_kind, end: 0, start: 0, length: 0 })?;
+        let number =
+            self.push(YamlEntry { location, node_kind, is_literal: is_text_tag(tag), end: 0, start: 0, length: 0 })?;
         self.open.push(OpenNode {
             number,
             is_map: node_kind == NodeKind::Map,
@@ -254,7 +265,15 @@ impl DocumentBuilder {
         }
         self.size.add(size);
         self.add_expansion(size, location)?;
-        self.push(YamlEntry { location, node_kind: NodeKind::Alias, end: 0, start: target, length: 0 }).map(drop)
+        self.push(YamlEntry {
+            location,
+            node_kind: NodeKind::Alias,
+            is_literal: false,
+            end: 0,
+            start: target,
+            length: 0,
+        })
+        .map(drop)
     }
 
     fn add_expansion(&mut self, size: TreeSize, location: SourceLocation) -> Result<(), GraphProblem> {
@@ -377,7 +396,14 @@ impl DocumentBuilder {
                 }
                 for number in [key, self.document.entry(key).end] {
                     let (start, location) = (self.document.target(number), self.document.entry(number).location);
-                    self.push(YamlEntry { location, node_kind: NodeKind::Alias, end: 0, start, length: 0 })?;
+                    self.push(YamlEntry {
+                        location,
+                        node_kind: NodeKind::Alias,
+                        is_literal: false,
+                        end: 0,
+                        start,
+                        length: 0,
+                    })?;
                 }
                 self.add_expansion(TreeSize { nodes: 2, bytes: 0 }, location)?;
             }
@@ -390,11 +416,10 @@ fn not_a_key(location: SourceLocation) -> GraphProblem {
     GraphProblem::error(location, "", "a key must be a text, not a list or a map")
 }
 
-/// `{{ name }}` without quotes is a map in a map.
-fn unquoted_expression(location: SourceLocation) -> GraphProblem {
-    GraphProblem::error(location, "", "a value that begins with {{ needs quotes").hint("\"{{ … }}\"".to_owned())
-}
-
 fn is_text(tag: &Tag) -> bool {
     (tag.is_yaml_core_schema() && tag.suffix == "str") || (tag.handle.is_empty() && tag.suffix == "!")
+}
+
+fn is_text_tag(tag: Option<&Tag>) -> bool {
+    tag.is_some_and(|tag| !tag.is_yaml_core_schema() && tag.suffix == super::TEXT_TAG[1..])
 }

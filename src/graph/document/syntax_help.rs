@@ -67,6 +67,9 @@ pub(super) fn explain(text: &str, info: &str, location: SourceLocation) -> Graph
         return GraphProblem::error(location, "", "not YAML: this line marks code in Markdown")
             .hint("delete the lines that begin with ```".to_owned());
     }
+    if let Some(place) = lines.bare_expression().filter(|place| place.line == location.line) {
+        return unquoted_expression(place);
+    }
     if info.contains("simple key") {
         let place = lines.without_colon().unwrap_or(location);
         return GraphProblem::error(place, "", "not YAML: this line has no key with a colon and a space after it")
@@ -77,6 +80,11 @@ pub(super) fn explain(text: &str, info: &str, location: SourceLocation) -> Graph
             .hint(Some(hint.to_string()).filter(|hint| !hint.is_empty())),
         None => GraphProblem::error(location, "", format!("not YAML: {info}")),
     }
+}
+
+/// `{{ name }}` without quotes is a map in a map.
+pub(super) fn unquoted_expression(location: SourceLocation) -> GraphProblem {
+    GraphProblem::error(location, "", "a value in {{ }} needs quotes here").hint("\"{{ ... }}\"".to_owned())
 }
 
 /// The last line to look at, and the two lines before it that are neither blank nor comments. Nearest first.
@@ -98,7 +106,7 @@ impl<'t> NearbyLines<'t> {
                 let is_odd = ODD_SPACES.contains(&c);
                 let is_tab = c == '\t';
                 if (in_indentation && (is_odd || is_tab)) || (is_odd && matches!(previous, ':' | '-')) {
-                    return Some((SourceLocation { line: *number, column }, is_tab));
+                    return Some((SourceLocation::new(*number, column), is_tab));
                 }
                 in_indentation &= c == ' ';
                 previous = c;
@@ -107,12 +115,20 @@ impl<'t> NearbyLines<'t> {
         })
     }
 
+    /// The first `{{` outside of quotes in the nearest line.
+    fn bare_expression(&self) -> Option<SourceLocation> {
+        let (number, line) = self.0.first()?;
+        let is_bare = |before: &&str| ['"', '\''].iter().all(|quote| before.matches(*quote).count().is_multiple_of(2));
+        let before = line.match_indices("{{").take(100).map(|(index, _)| &line[..index]).find(is_bare)?;
+        Some(SourceLocation::new(*number, 1 + before.chars().count() as u32))
+    }
+
     /// The nearest line without a key.
     fn without_colon(&self) -> Option<SourceLocation> {
         let has_key = |line: &str| line.contains(": ") || line.trim_end().ends_with(':');
         let (number, line) = self.0.iter().find(|(_, line)| !has_key(line))?;
         let column = 1 + line.chars().take_while(|c| *c == ' ').count() as u32;
-        Some(SourceLocation { line: *number, column })
+        Some(SourceLocation::new(*number, column))
     }
 }
 

@@ -43,6 +43,32 @@ pub(super) fn is_virtual(text: &str) -> bool {
     flags.is_some_and(|line| line.split_whitespace().any(|flag| flag == "hypervisor"))
 }
 
+/// The name with a domain that `/etc/hosts` has for this host, or else the name itself.
+pub(super) fn fqdn(hostname: &str, hosts: &str) -> String {
+    let mut names =
+        hosts.lines().flat_map(|line| line.split('#').next().unwrap_or_default().split_whitespace().skip(1));
+    let is_own = |name: &&str| name.split_once('.').is_some_and(|(first, _)| first.eq_ignore_ascii_case(hostname));
+    names.find(is_own).unwrap_or(hostname).to_owned()
+}
+
+/// Device, mount point and type of each line of `/proc/mounts`, except below the directories of the kernel.
+pub(super) fn mounts(text: &str) -> impl Iterator<Item = [String; 3]> {
+    text.lines().filter_map(|line| {
+        let mut fields = line.split(' ').map(|field| {
+            String::from_utf8_lossy(&mgmt_resources::system::paths::unescape(field.as_bytes())).into_owned()
+        });
+        let mount = [fields.next()?, fields.next()?, fields.next()?];
+        (!["/proc", "/sys", "/dev", "/run"].iter().any(|kernel| std::path::Path::new(&mount[1]).starts_with(kernel)))
+            .then_some(mount)
+    })
+}
+
+/// A public SSH key without its comment.
+pub(super) fn public_key(text: &str) -> Option<String> {
+    let mut words = text.split_whitespace();
+    Some(format!("{} {}", words.next()?, words.next()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +93,17 @@ mod tests {
         assert_eq!(hypervisor("Microsoft Corporation", "Virtual Machine"), Some("hyper-v"));
         assert_eq!(hypervisor("Microsoft Corporation", "Surface"), None);
         assert_eq!(hypervisor("", ""), None);
+    }
+
+    #[test]
+    fn the_domain_comes_from_the_hosts_file() {
+        let hosts = "# 10.0.0.1 web1.old\n10.0.0.2 web10.example.com\n127.0.1.1 web1.example.com web1\n";
+        assert_eq!(["web1", "db1", "a.b"].map(|name| fqdn(name, hosts)), ["web1.example.com", "db1", "a.b"]);
+    }
+
+    #[test]
+    fn mounts_of_the_kernel_are_left_out() {
+        let found: Vec<_> = mounts("proc /proc proc rw 0 0\n/dev/sdb /system\\040data xfs rw 0 0\n").collect();
+        assert_eq!(found, [["/dev/sdb", "/system data", "xfs"]]);
     }
 }

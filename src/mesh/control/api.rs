@@ -134,6 +134,7 @@ impl MeshControl {
     async fn answer_single(&self, request: MeshControlRequest) -> Result<Value, Failure> {
         match request {
             MeshControlRequest::Members => Ok(members::list_members(&self.mesh()?, self.node().ok()).await),
+            MeshControlRequest::Facts => Ok(peers::list_facts(&self.mesh()?, &*self.node()?).await),
             MeshControlRequest::Get { key, latest_ms } => {
                 keys::get(&self.mesh()?, self.node().ok(), &key, latest_ms).await
             }

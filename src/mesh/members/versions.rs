@@ -14,7 +14,8 @@ use crate::common::failure::{Exit, Failure};
 use crate::mesh::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
 /// The feature levels that this program supports.
-pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_SHARES };
+pub const SUPPORTED_LEVELS: FeatureLevels =
+    FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_ANNOUNCEMENTS };
 
 /// The message on a host whose program does not support the feature level of its mesh.
 #[must_use]

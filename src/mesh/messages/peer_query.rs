@@ -42,6 +42,8 @@ pub enum PeerQuery {
     Farewell {},
     /// Checksums of its store → [`PeerQueryAnswer::Digests`]
     Digests {},
+    /// The facts of the host → [`PeerQueryAnswer::Facts`]
+    Facts {},
 }
 
 /// Selects events.
@@ -70,6 +72,8 @@ pub enum PeerQueryAnswer {
     Collected(CollectedExports),
     /// Some revisions, each with the digest of the store.
     Digests(Vec<(u64, u64)>),
+    /// The facts of the host, by name.
+    Facts(serde_json::Value),
     /// The information was recorded.
     Noted {},
     /// The query is rejected.

@@ -47,10 +47,11 @@ impl ExchangeProbe {
     }
 }
 
-/// The revision of the last change of any host's exports; 0 without exports. Costs two look-ups for each host.
+/// The revision of the last change of any host's exports or announcements; 0 without any.
 #[must_use]
 pub fn last_exports_revision(keyspace: &Keyspace) -> u64 {
-    let (mut last, mut from) = (0, Space::Exports.prefix().to_owned());
+    let announced = keyspace.prefix(Space::Maps.prefix()).map(|(_, entry)| entry.mod_revision.0).max();
+    let (mut last, mut from) = (announced.unwrap_or(0), Space::Exports.prefix().to_owned());
     // '0' sorts right after the slash, so this is after the exports of all hosts.
     let end = "x0";
     loop {

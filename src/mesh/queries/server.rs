@@ -58,6 +58,8 @@ pub struct HostConvergence {
 pub trait StatusProvider: Send + Sync + 'static {
     /// The status. May block for milliseconds, so it is called on a blocking thread.
     fn status(&self) -> HostStatus;
+    /// The facts. Reads files, so it is called on a blocking thread.
+    fn facts(&self) -> serde_json::Value;
     /// Whether the host is converged.
     fn convergence(&self) -> HostConvergence;
     /// The event log.
@@ -203,6 +205,12 @@ impl PeerQueryServer {
                 Err(refusal) => refusal,
             },
             PeerQuery::Digests {} => PeerQueryAnswer::Digests(self.store.digests()),
+            PeerQuery::Facts {} => match self.agent() {
+                Ok(agent) => tokio::task::spawn_blocking(move || PeerQueryAnswer::Facts(agent.facts()))
+                    .await
+                    .unwrap_or_else(|error| PeerQueryAnswer::refused(RejectionKind::Other, error.to_string())),
+                Err(refusal) => refusal,
+            },
             PeerQuery::Farewell {} => {
                 let mut ended_members = self.ended_members();
                 if ended_members.len() < ENDED_MEMBERS_MAX {

@@ -3,6 +3,8 @@
 //! A collecting host holds one [`ExportView`] and refreshes it from its replica. Two views are equal if their kinds and
 //! exports are, whatever their revisions. The comparison is cheap, so a change that does not concern a host causes no
 //! work there.
+//!
+//! A kind with a slash is a prefix of other keys, which the view then contains too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -101,18 +103,21 @@ impl ExportView {
     }
 
     fn select(&self, keys: &CowMap<Key, KeyEntry>) -> ViewContent {
-        if self.kinds.is_empty() {
-            return ViewContent::default();
-        }
-        let prefix = Space::Exports.prefix();
-        let exports = keys.iter_from(prefix).take_while(|(key, _)| key.as_str().starts_with(prefix));
-        let wanted = exports.filter(|(key, _)| self.includes(key));
+        let prefixes: BTreeSet<_> =
+            self.kinds.iter().map(|kind| if kind.contains('/') { kind } else { Space::Exports.prefix() }).collect();
+        let below = prefixes
+            .into_iter()
+            .flat_map(|prefix| keys.iter_from(prefix).take_while(move |(key, _)| key.as_str().starts_with(prefix)));
+        let wanted = below.filter(|(key, _)| self.includes(key));
         ViewContent::new(wanted.map(|(key, entry)| (key.clone(), Arc::clone(&entry.value))))
     }
 
-    /// Whether this is the key of an export of these kinds.
+    /// Whether this is the key of an export of these kinds, or has one of the prefixes.
     fn includes(&self, key: &Key) -> bool {
-        key.export().is_some_and(|(kind, _)| self.kinds.contains(kind))
+        match key.export() {
+            Some((kind, _)) => self.kinds.contains(kind),
+            None => self.kinds.iter().any(|kind| kind.contains('/') && key.as_str().starts_with(kind)),
+        }
     }
 
     /// This view after some changes, which must follow its revision without a gap.

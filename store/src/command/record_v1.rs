@@ -22,6 +22,14 @@ pub(crate) fn to_host(text: &str) -> Result<HostName, DecodeError> {
 
 const VERSION: u8 = 1;
 
+impl PeerRecord {
+    /// Decodes the value of a key of the registry.
+    #[must_use]
+    pub fn from_stored(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok()
+    }
+}
+
 /// A value that has a stored format.
 pub(crate) trait StoredRecord: Sized {
     /// Encodes the value.

@@ -160,6 +160,22 @@ impl Key {
         Self(format!("{}{host}", Self::EXPORTS_COMPLETE).into())
     }
 
+    /// The key that lists, one in each line, the maps whose entries go when this host leaves the registry.
+    #[must_use]
+    pub fn announcements_of(host: &HostName) -> Self {
+        Self(format!("m/mgmt-announced/{host}").into())
+    }
+
+    /// The name of the map, if this is an entry of a map that the program does not keep for itself.
+    #[must_use]
+    pub fn user_map(&self) -> Option<&str> {
+        let (map, _) = self.0.strip_prefix(Space::Maps.prefix())?.split_once('/')?;
+        (!["mgmt-announced", "mgmt-exports-complete"].contains(&map) && !self.0.starts_with(Self::ONCE)).then_some(map)
+    }
+
+    /// Prefix of the maps in which hosts record that a command has run for all of them.
+    pub const ONCE: &'static str = "m/mgmt-once-";
+
     /// The key of one export of a host.
     ///
     /// # Errors

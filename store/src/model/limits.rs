@@ -40,6 +40,8 @@ pub const NAME_BYTES_MAX: usize = 255;
 
 /// The feature level that brings shares for each host, and admissions that prove their token. It ends the rate limit.
 pub const LEVEL_SHARES: u32 = 2;
+/// From this feature level on, the announcements of a host are deleted when it leaves the registry.
+pub const LEVEL_ANNOUNCEMENTS: u32 = 3;
 
 /// Maximum size of the keys, map entries and locks that a host other than an admin has written last.
 pub const HOST_BYTES_MAX: u64 = STORE_BYTES_MAX / 4;

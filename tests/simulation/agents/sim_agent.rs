@@ -190,7 +190,7 @@ impl SimAgent {
         match embed_sources::encode_exports(&host, &assembled.exchange.exports) {
             Ok(exports) => {
                 self.estate.ledger.record_set(self.estate.number, edition, exports.items());
-                self.board.set_requests(Ok(Some(exports)), assembled.exchange.collected_kinds.clone());
+                self.board.set_requests(Ok(Some(exports)), assembled.exchange.collected_kinds.clone(), None);
                 // If the edit has not changed the exports, they are published already.
                 self.estate.publishes(&self.board.status().publish_state);
             }

@@ -97,6 +97,13 @@ const FIELDS: &[ParamInfo] = &[
     field("timeout", ParamType::Seconds, "0 (none)", "Stop `cmd` or `donecmd` if it runs longer than this."),
     field("refreshonly", ParamType::Bool, "false", "Run only on a refresh from a notify edge."),
     field(
+        "once",
+        ParamType::Text,
+        "",
+        "One host of the mesh runs the command for this name and text, such as a version. The others wait for its success. \
+         If it fails, the next host tries.",
+    ),
+    field(
         "watchcmd",
         ParamType::Text,
         "",

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::kind::{self, BuildContext, DependencyKey, GraphPaths, ParamProblem, Params, ResourceRelations};
+use crate::kinds::check_command::CheckCommand;
 use crate::kinds::file::confined;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::modes::FileMode;
@@ -42,6 +43,8 @@ pub(super) struct FileSpec {
     pub(super) durable: bool,
     /// Whether the contents are an edit of the present version, whose other parts exist nowhere else.
     pub(super) is_edit: bool,
+    /// Must accept each new version.
+    pub(super) check: Option<CheckCommand>,
     /// The paths of all resources. Empty unless members of a directory are managed.
     pub(super) graph_paths: Arc<GraphPaths>,
     /// Whether the path or a source is on a file system that may be slow. Then no worker thread accesses it.
@@ -122,6 +125,7 @@ pub(super) fn parse_spec(
         slow: remote_mounts::any_remote(std::iter::once(path.as_path()).chain(entry_type.sources())),
         parent,
         is_edit: false,
+        check: parse_check(params, &entry_type)?,
         behind_link: (is_directory && context.confined_to.is_none()).then(|| path.join(".")),
         create: !is_absent && (file_params.state.is_some() || context.original_format),
         mode: mode.filter(|_| !matches!(entry_type, DesiredType::Link(_))),
@@ -137,6 +141,15 @@ pub(super) fn parse_spec(
         entry_type,
     };
     Ok((desired, warnings))
+}
+
+fn parse_check(params: &mut Params, entry_type: &DesiredType) -> Result<Option<CheckCommand>, Vec<ParamProblem>> {
+    match (CheckCommand::parse(params, true)?, entry_type) {
+        (Some(_), DesiredType::Directory(_) | DesiredType::Link(_)) => {
+            Err(vec![ParamProblem::new("check", "works only for a regular file: put it on the svc")])
+        }
+        (check, _) => Ok(check),
+    }
 }
 
 /// The path as written: `path`, `dirname` with `basename`, or the name if it is absolute.

@@ -24,6 +24,7 @@ use mgmt_engine::resource::{
 
 use crate::host::HostRef;
 use crate::kind::{EditedFile, FilePart};
+use crate::kinds::check_command::CheckCommand;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
@@ -138,10 +139,17 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             purge: false,
             durable: true,
             is_edit: true,
+            check: None,
             graph_paths: Arc::default(),
         };
         let file = FileResource { desired: Arc::new(desired), host, sync_pending: SyncPending::default() };
         Self { file, edit: Arc::new(edit) }
+    }
+
+    /// Lets a command accept or refuse each new version.
+    pub(crate) fn with_check(mut self, check: Option<CheckCommand>) -> Self {
+        Arc::make_mut(&mut self.file.desired).check = check;
+        self
     }
 
     /// The file and the managed part of it, for comparison with other resources of the graph.

@@ -85,6 +85,9 @@ async fn write_file(
         let version = NewFileVersion { stream: stream.as_ref(), mode: drift.final_bits(), ids, replaces };
         TempFile::create_with_contents(entry, &version, &context.stop)?
     };
+    if let Some(check) = &desired.check {
+        check.run(Some((&desired.parent.join(&temporary.name), &desired.path)), &context.stop).await?;
+    }
     if desired.mode.is_none() && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
         let path = desired.path.display();
         tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");

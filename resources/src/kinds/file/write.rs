@@ -34,7 +34,7 @@ pub(super) struct NewFileVersion<'a> {
 #[derive(Debug)]
 pub(super) struct TempFile<'a> {
     parent: BorrowedFd<'a>,
-    name: PathBuf,
+    pub(super) name: PathBuf,
     /// `None` for a symbolic link.
     pub(super) file: Option<File>,
     pub(super) length: u64,

@@ -105,6 +105,7 @@ impl Svc {
 
     /// Starts the unit. Returns false if another program has requested something else meanwhile.
     async fn start(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
+        self.run_check(context).await?;
         let held = self.manager().hold(&self.unit).await;
         let started = self.start_held(drift, context).await;
         // Without the hold, only the reason of an unmet condition may be missing.
@@ -112,6 +113,13 @@ impl Svc {
             tracing::debug!("svc: cannot hold {}: {fault}", self.unit);
         }
         started
+    }
+
+    async fn run_check(&self, context: &ApplyContext) -> Result<(), Fault> {
+        match &self.check {
+            Some(check) => check.run(None, &context.stop).await,
+            None => Ok(()),
+        }
     }
 
     async fn start_held(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
@@ -249,6 +257,7 @@ impl Svc {
         if !matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating) {
             return Ok(Applied::Unchanged);
         }
+        self.run_check(context).await?;
         // Between two automatic restarts, no process runs that could reload anything.
         if !unit.awaits_restart() && self.reload_suffices(&unit)? {
             match self.run_job(JobType::Reload, "reload", context).await {

@@ -223,6 +223,7 @@ fn svc(host: &Arc<crate::HostServices>, name: &str, pairs: &[(&'static str, &str
             startup: value("startup")
                 .map(|text| if text == "enabled" { StartupState::Enabled } else { StartupState::Disabled }),
         },
+        check: None,
         on_refresh: None,
         files: UnitFiles::of(&unit, false),
         unit,

@@ -35,7 +35,7 @@ struct MountTableCache {
 static MOUNTS: Mutex<Option<MountTableCache>> = Mutex::new(None);
 
 /// Whether one of these paths is on a remote mount. If the table cannot be read, all paths count as local.
-pub(crate) fn any_remote<'a>(paths: impl Iterator<Item = &'a Path>) -> bool {
+pub fn any_remote<'a>(paths: impl Iterator<Item = &'a Path>) -> bool {
     let mut mounts = MOUNTS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Err(error) = refresh(&mut mounts) {
         tracing::debug!("cannot read the mount table: {error}");

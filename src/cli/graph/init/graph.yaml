@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=.mgmt.schema.json
 ---
 # A first graph. All files are in the directory files/ beside this one; no privileges are needed.
 # For an explanation of the keys, run:  mgmt explain file   mgmt explain exec   mgmt explain meta   mgmt explain graph

@@ -27,7 +27,7 @@ pub const ITEM_KEY_DOCS: [KeyDoc; 7] = [
 ];
 
 const RULES: [&str; 5] = [
-    "collect: a list of items. Each item collects resources that hosts export. A resource is exported if its name \
+    "An item with `kind` collects resources that hosts export. A resource is exported if its name \
      starts with @@. It is not created on the exporting host, but on every host that collects it; that may include the \
      exporter. A graph that exports or collects makes its host create or join a mesh.",
     "A resource f from host a is called f@a here. If two items collect it into two directories, the second one is \
@@ -48,8 +48,7 @@ const RULES: [&str; 5] = [
 const EXPORTING: &str = "The source of an exported file is read and sent along, up to 256 KiB. Directories, fragments \
     and recurse cannot be exported. A host can export 1,000 resources with 8 MiB in total.";
 
-const EXAMPLE: &str = "  graph: web
-  resources:
+const EXAMPLE: &str = "  resources:
     file:
     - {name: keys, path: /srv/keys/, state: exists}
     - name: '@@web1.pub'
@@ -67,8 +66,9 @@ const EXAMPLE: &str = "  graph: web
 pub(super) fn text(width: usize) -> String {
     let [introduction, naming, accepted, conflicts, lifetime] = RULES.map(|rule| paragraph(rule, width));
     [
+        super::authoring::COLLECT.text(width),
         introduction,
-        format!("Keys of an item:\n{}", table(&ITEM_KEY_DOCS, 13, width)),
+        format!("Keys of such an item:\n{}", table(&ITEM_KEY_DOCS, 13, width)),
         naming,
         accepted,
         conflicts,
@@ -84,8 +84,13 @@ pub(super) fn text(width: usize) -> String {
 pub(super) struct CollectTopicRecord {
     format_version: u32,
     collect: &'static [KeyDoc],
+    values: &'static [KeyDoc],
 }
 
 pub(super) fn record() -> CollectTopicRecord {
-    CollectTopicRecord { format_version: FORMAT_VERSION, collect: &ITEM_KEY_DOCS }
+    CollectTopicRecord {
+        format_version: FORMAT_VERSION,
+        collect: &ITEM_KEY_DOCS,
+        values: super::authoring::COLLECT.keys,
+    }
 }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::authoring;
 use crate::cli::help::explain::topics::{KeyDoc, key_doc, paragraph, table};
 use crate::cli::print::FORMAT_VERSION;
 
@@ -89,6 +90,8 @@ pub(super) fn text(width: usize) -> String {
             "Keys of every resource, in addition to the parameters of its kind:\n{}",
             table(&RESOURCE_KEY_DOCS, 13, width)
         ),
+        format!("Further keys of a file without `graph:`:\n{}", table(&authoring::TOP_KEY_DOCS, 13, width)),
+        format!("Further keys of its resources:\n{}", table(&authoring::RESOURCE_KEY_DOCS, 13, width)),
         format!("Keys of an edge:\n{}", table(&EDGE_KEY_DOCS, 13, width)),
         paragraph(FORMATS, width),
         paragraph(DIALECTS, width),

@@ -99,12 +99,24 @@ fn exports_output(stored: Vec<(ExportKey, usize, u64)>, results: Vec<MemberQuery
     json!({"exports": exports, "not_in_the_store": unpublished, "silent": silent, "more": more})
 }
 
-/// Removes all exports of a host that will not come back.
+/// Removes all exports and announcements of a host that will not come back.
 pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<Value, Failure> {
     let host = cluster::parse_host(name)?;
     let was_cached = mesh.query_server().forget_exports(host.as_str());
+    let announcements: Vec<_> = node.store.read(|keyspace| {
+        let keys = keyspace.prefix(Space::Maps.prefix()).map(|(key, _)| key);
+        keys.filter(|key| key.user_map().is_some() && key.host() == Some(host.as_str())).cloned().collect()
+    });
+    let (announced, mut revision) = (announcements.len(), 0);
+    for key in announcements {
+        let result = node.client.delete(key, ADMIN_TIMEOUT).await;
+        revision = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?.0.0;
+    }
     let has_exports = node.store.read(|keyspace| keyspace.manifest(&host)).is_some();
     if !has_exports {
+        if announced > 0 {
+            return Ok(json!({"forgotten": announced, "revision": revision}));
+        }
         if was_cached {
             return Ok(json!({"forgotten": 0, "here": true}));
         }
@@ -113,7 +125,7 @@ pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Resu
     let result = node.client.call(CommandBody::ExportForget { host: host.clone() }, ADMIN_TIMEOUT).await;
     let (revision, effect) = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     let count = if let mgmt_store::CommandEffect::Deleted { count } = effect { count } else { 0 };
-    Ok(json!({"forgotten": count, "revision": revision.0}))
+    Ok(json!({"forgotten": count as usize + announced, "revision": revision.0}))
 }
 
 #[cfg(test)]

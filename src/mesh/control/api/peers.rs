@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 use crate::mesh::control::api::members;
 use crate::mesh::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
+use crate::mesh::node::Node;
+use crate::mesh::queries::server::query_members;
 use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_all_members};
 use crate::mesh::state::Mesh;
 
@@ -23,6 +25,25 @@ pub(super) async fn list_peers(mesh: &Mesh) -> Value {
     let queries = query_all_members(mesh.runtime(), &node.replica, &PeerQuery::Status {}, STATUS_TIMEOUT);
     let (members, results) = tokio::join!(members::list_members(mesh, Some(node.clone())), queries);
     peers_output(&members, &statuses_by_host(results))
+}
+
+/// The facts of all registered hosts. Those that do not answer are listed as `silent`.
+pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> Value {
+    let is_registered = |_, member: &_| node.is_registered(member);
+    let results =
+        query_members(mesh.runtime(), &node.replica, is_registered, &PeerQuery::Facts {}, 3 * STATUS_TIMEOUT).await;
+    let mut silent: BTreeMap<_, _> = node.store.read(|keyspace| {
+        keyspace.peers().map(|(host, _)| (host.to_string(), "it is not in the Raft group now".to_owned())).collect()
+    });
+    let mut hosts = BTreeMap::new();
+    for MemberQueryResult { member, answer, .. } in results {
+        match answer {
+            Ok(PeerQueryAnswer::Facts(facts)) if facts.is_object() => _ = hosts.insert(member.host, facts),
+            other => _ = silent.insert(member.host, other.err().unwrap_or(QueryError::Unsupported).to_string()),
+        }
+    }
+    silent.retain(|host, _| !hosts.contains_key(host));
+    json!({"hosts": hosts, "silent": silent})
 }
 
 /// The answers by host. A host that has joined again may be listed twice; then the id that answers counts.

@@ -17,6 +17,10 @@ struct Agent {
 }
 
 impl StatusProvider for Agent {
+    fn facts(&self) -> serde_json::Value {
+        serde_json::Value::Null
+    }
+
     fn status(&self) -> HostStatus {
         HostStatus { changes: self.asked.fetch_add(1, Ordering::Relaxed), revision: 5, ..HostStatus::default() }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::model::host::HostName;
 use crate::model::key::Key;
+use crate::model::limits::LEVEL_ANNOUNCEMENTS;
 use crate::model::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, PEERS_MAX, ZONE_PARTS_MAX};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing, PeerRole, Quota};
 use crate::model::record::{FeatureLevels, PeerRecord};
@@ -63,6 +64,15 @@ impl CommandContext<'_> {
         self.check_other_admin(host)?;
         self.derived.remove_member(host);
         self.delete_key(Key::peer(host).as_str());
+        let list = Key::announcements_of(host);
+        if self.level >= LEVEL_ANNOUNCEMENTS
+            && let Some(maps) = self.tables.keys.get(list.as_str()).map(|entry| entry.value.clone())
+        {
+            for map in String::from_utf8_lossy(&maps).lines() {
+                self.delete_key(&format!("m/{map}/{host}"));
+            }
+            self.delete_key(list.as_str());
+        }
         Ok(CommandEffect::Applied)
     }
 

@@ -24,6 +24,9 @@ const PERMISSION_BITS: u32 = 0o777;
 /// The reason why the export is not collected at all.
 pub(super) fn filter_parameters(item: &CollectItem, params: &Params) -> Result<(Params, Vec<String>), String> {
     let kind = item.info.name;
+    if params.has("check") && !item.allow.contains("check") {
+        return Err("it has check, a command that this item does not allow".to_owned());
+    }
     if kind != "file" {
         if item.hosts.is_empty() && !HARMLESS_KINDS.contains(&kind) {
             return Err(format!("{kind} resources of other hosts are collected only by an item with `hosts`"));

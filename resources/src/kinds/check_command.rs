@@ -1,0 +1,85 @@
+//! The parameter `check`: a command that must succeed before a file is replaced or a service is started.
+
+use std::path::Path;
+
+use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+
+use crate::kind::{ParamInfo, ParamProblem, ParamType, Params, field};
+use crate::system::tools::{Tool, format_status};
+
+/// The parameter for `file` and `line`.
+pub(crate) const FILE_CHECK: ParamInfo = field(
+    "check",
+    ParamType::Text,
+    "",
+    "A command that must accept a new version before it replaces the old one, such as `visudo -cf %`. `%` is the new \
+     version, a hidden file in the same directory; `%%` is a percent sign. It runs without a shell, for at most a minute.",
+);
+/// The parameter for `svc`.
+pub(crate) const SERVICE_CHECK: ParamInfo = field(
+    "check",
+    ParamType::Text,
+    "",
+    "A command that must succeed before each start, reload or restart, such as `nginx -t`. Otherwise the unit is left \
+     as it is. It runs without a shell, for at most a minute.",
+);
+
+/// Characters of the command's output that a failure shows.
+const SHOWN_CHARS_MAX: usize = 1000;
+
+/// A program with its arguments.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CheckCommand(Box<[String]>);
+
+impl CheckCommand {
+    /// Takes the parameter.
+    pub(crate) fn parse(params: &mut Params, is_for_file: bool) -> Result<Option<Self>, Vec<ParamProblem>> {
+        let Some(text) = params.non_empty_text("check") else { return Ok(None) };
+        let is_shell_word = |word: &String| {
+            ["|", "||", "&&"].contains(&&**word)
+                || word.trim_start_matches(['1', '2']).starts_with(['>', '<']) && text.contains(&format!(" {word}"))
+        };
+        let problem = match shlex::split(&text) {
+            None => "has an unclosed quote",
+            Some(words) if words.is_empty() => "names no program",
+            Some(words) if words.iter().any(is_shell_word) => "runs without a shell: write sh -c '…'",
+            Some(_) if is_for_file && !text.replace("%%", "").contains('%') => {
+                "has no %, so it would not see the new version: write % for its path, or put `check` on the svc"
+            }
+            Some(words) => return Ok(Some(Self(words.into()))),
+        };
+        Err(vec![ParamProblem::new("check", problem)])
+    }
+
+    /// Runs it. For a file, `paths` are those of the new version and of the file itself.
+    pub(crate) async fn run(&self, paths: Option<(&Path, &Path)>, stop: &StopSignal) -> Result<(), Fault> {
+        let paths = paths.map(|(new, own)| (new.to_string_lossy(), own.to_string_lossy()));
+        let fill_in = |word: &String| match &paths {
+            Some((new, _)) => {
+                word.split("%%").map(|part| part.replace("%s", "%").replace('%', new)).collect::<Vec<_>>().join("%")
+            }
+            None => word.clone(),
+        };
+        let tool = Tool::new(self.0[0].clone()).args(self.0[1..].iter().map(fill_in));
+        let output = tokio::select! {
+            biased;
+            () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("its check was cancelled")),
+            output = Box::pin(tool.run()) => output.map_err(|fault| fault.clone().with_message(format!("check: {fault}")))?,
+        };
+        if output.status.success() {
+            return Ok(());
+        }
+        let lines = output.stderr.lines().chain(output.stdout.lines()).map(str::trim).filter(|line| !line.is_empty());
+        let mut words: String = lines.flat_map(|line| ["; ", line]).collect::<String>().replacen(';', ":", 1);
+        let mut kept = "the unit is left as it is";
+        if let Some((new, own)) = &paths {
+            (words, kept) = (words.replace(&**new, own), "the file is left as it is");
+        }
+        let words: String = words.chars().take(SHOWN_CHARS_MAX).collect();
+        Err(Fault::new(format!(
+            "its check has failed, and {kept}: {} ended with {}{words}",
+            self.0[0],
+            format_status(output.status)
+        )))
+    }
+}

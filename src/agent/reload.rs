@@ -1,0 +1,148 @@
+//! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use mgmt_engine::graph::diff::diff_graphs;
+
+use crate::agent::Agent;
+use crate::agent::loading::{GraphCause, LoadedGraph};
+use crate::agent::loading::{invalid_graph, load_graph};
+use crate::agent::site_watch::SiteChange;
+use crate::common::diagnostic::GraphProblems;
+use crate::exchange::state::VersionedExports;
+use crate::graph::assemble::GraphExchange;
+
+/// Longest wait for the exchange in a run that exits once converged.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Agent {
+    /// Applies the known exports if the graph was assembled with older ones. Returns whether the graph has changed.
+    pub(super) fn apply_known_exports(&mut self) -> bool {
+        self.exchange.handled_status = self.exchange.state.status().version;
+        let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
+        self.assemble_again(&exports)
+    }
+
+    /// Handles an event of the site's watches. Returns whether a new graph runs now.
+    pub(super) async fn apply_change(&mut self, change: SiteChange) -> bool {
+        self.site_watch.settled(change).await;
+        if change == SiteChange::Edit {
+            return self.reload();
+        }
+        // A directory on the way to a file may have appeared.
+        self.follow_site(false);
+        self.apply_host_changes()
+    }
+
+    /// Assembles the graph again if a fact or file that it uses has changed. Returns whether the graph has changed.
+    pub(super) fn apply_host_changes(&mut self) -> bool {
+        let is_outdated = self
+            .site
+            .host_inputs()
+            .is_some_and(|inputs| tokio::task::block_in_place(|| inputs.are_outdated(&self.settings.options)));
+        is_outdated && self.assemble_again(&self.exchange.state.status().exports)
+    }
+
+    /// Reads the files of the graph again. Returns whether a new graph runs now.
+    pub(super) fn reload(&mut self) -> bool {
+        if self.settings.source.is_stdin() {
+            tracing::warn!("cannot reload a graph that came from standard input");
+            return false;
+        }
+        let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);
+        match tokio::task::block_in_place(|| {
+            load_graph(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
+        }) {
+            Ok(loaded) => {
+                (self.site, self.site_watch.rejected_site) = (site, None);
+                self.accept(&loaded);
+                self.apply_graph(loaded);
+            }
+            Err(problems) => {
+                self.site_watch.rejected_site = Some(site);
+                tracing::error!("{}; the previous graph keeps running", invalid_graph(&problems).message);
+                self.set_graph_error(Some(&problems));
+            }
+        }
+        self.follow_site(true);
+        self.site_watch.rejected_site.is_none()
+    }
+
+    /// Assembles the graph from the same files. Returns whether it has changed.
+    fn assemble_again(&mut self, exports: &VersionedExports) -> bool {
+        let result = tokio::task::block_in_place(|| {
+            load_graph(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
+        });
+        let mut is_new = false;
+        match result {
+            Ok(loaded) => {
+                self.exchange.log_new_problems(&loaded.problems);
+                self.accept(&loaded);
+                let current = self.engine.graph();
+                let difference = diff_graphs(&current, &loaded.graph);
+                is_new = !difference.removed_vertices.is_empty()
+                    || difference.kept() < difference.vertices.len()
+                    || current.edges() != loaded.graph.edges();
+                if is_new { self.apply_graph(loaded) } else { self.share(loaded.exchange, loaded.cause) }
+            }
+            Err(problems) => {
+                self.exchange.log_new_problems(&problems);
+                self.set_graph_error(Some(&problems));
+            }
+        }
+        self.exchange.state.set_applied(exports.version);
+        self.follow_site(false);
+        is_new
+    }
+
+    /// Prepares the run for a valid graph.
+    fn accept(&mut self, loaded: &LoadedGraph) {
+        if self.site_watch.rejected_site.is_none() {
+            self.set_graph_error(None);
+        }
+        if let Err(failure) = self.start_mesh_if_needed(loaded.needs_mesh) {
+            tracing::error!("{}; continuing without a mesh", failure.message);
+        }
+    }
+
+    fn set_graph_error(&self, problems: Option<&GraphProblems>) {
+        *self.control.graph_error.lock().unwrap_or_else(PoisonError::into_inner) =
+            problems.map(|problems| invalid_graph(problems).message);
+    }
+
+    /// Passes on what a graph exports and collects. Without expressions, only an edit can change what it asks for.
+    pub(super) fn share(&mut self, exchange: GraphExchange, cause: GraphCause) {
+        self.exchange.report_graph(exchange, cause);
+        if cause == GraphCause::FileRead || self.site.host_inputs().is_some() {
+            self.exchange.update_requests(&self.settings, &self.host);
+        }
+    }
+
+    pub(super) fn follow_site(&mut self, was_reopened: bool) {
+        tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
+    }
+
+    /// Whether the exchange is complete, or not worth waiting for. The first call sets the deadline.
+    pub(super) fn exchange_is_complete(&mut self, deadline: &mut Option<Instant>) -> bool {
+        // These exports may lead to more work.
+        if self.exchange.state.unapplied_exports().is_some() {
+            return false;
+        }
+        let Some(incomplete) = self.exchange.state.incomplete() else {
+            self.exchange_problem = None;
+            return true;
+        };
+        let now = Instant::now();
+        let deadline = *deadline.get_or_insert_with(|| {
+            if incomplete.can_complete {
+                tracing::info!("{}; waiting up to {} s", incomplete.reason, EXCHANGE_TIMEOUT.as_secs());
+            }
+            now + EXCHANGE_TIMEOUT
+        });
+        self.exchange_problem = Some(incomplete.reason);
+        !incomplete.can_complete || now >= deadline
+    }
+}

@@ -1,0 +1,83 @@
+//! Follows everything that the graph is made of: the files of the site, and the facts and files of the host that it uses.
+
+mod fact_events;
+mod paths;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mgmt_resources::HostServices;
+
+use self::fact_events::FactEvents;
+use self::paths::PathWatcher;
+use super::file_watches::{ChangeSignal, FileSetWatch};
+use super::settings::RunSettings;
+use crate::graph::assemble::GraphSite;
+
+/// What has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SiteChange {
+    /// A graph file, module, template or value file.
+    Edit,
+    /// Perhaps a fact, or a file that `file(PATH)` has read.
+    Host,
+}
+
+/// The watches of a site.
+#[derive(Default)]
+pub(super) struct SiteWatch {
+    /// For a file with `graph:`. It uses no other files, and needs no further thread.
+    single_file: FileSetWatch,
+    watcher: Option<PathWatcher>,
+    host_changes: Arc<ChangeSignal>,
+    fact_events: FactEvents,
+    /// The last edit, while it has errors. The remedy may be in a file that only it names.
+    pub(super) rejected_site: Option<GraphSite>,
+}
+
+impl SiteWatch {
+    /// Watches what this site has read. Changes since it was read are reported too.
+    pub(super) fn follow(&mut self, site: &GraphSite, settings: &RunSettings, host: &HostServices, was_reopened: bool) {
+        let newest = self.rejected_site.as_ref().unwrap_or(site);
+        let watches_edits = settings.watch_file && settings.source.file().is_some();
+        let files = if watches_edits { newest.paths() } else { BTreeSet::new() };
+        let directory = newest.directory().filter(|_| watches_edits);
+        let host_files = site.host_inputs().map(|inputs| inputs.paths(&settings.options)).unwrap_or_default();
+        let mut is_new = self
+            .fact_events
+            .follow(site.host_inputs().map(|inputs| inputs.used_facts()).unwrap_or_default(), &self.host_changes);
+        if newest.host_inputs().or(site.host_inputs()).is_none() || (!watches_edits && host_files.is_empty()) {
+            self.watcher = None;
+            self.single_file.set_paths(host, files);
+        } else {
+            let watcher = self.watcher.get_or_insert_with(|| {
+                PathWatcher::new(Arc::clone(&self.single_file.changes), Arc::clone(&self.host_changes))
+            });
+            is_new |= watcher.follow(&files, directory, &host_files);
+            self.single_file.set_paths(host, BTreeSet::new());
+        }
+        if (is_new || was_reopened) && watches_edits && newest.is_outdated() {
+            self.single_file.changes.raise();
+        }
+        if is_new && site.host_inputs().is_some_and(|inputs| inputs.are_outdated(&settings.options)) {
+            self.host_changes.raise();
+        }
+    }
+
+    /// Waits for the next change. Cancel safe.
+    pub(super) async fn changed(&self) -> SiteChange {
+        tokio::select! {
+            biased;
+            () = self.single_file.changed() => SiteChange::Edit,
+            () = self.host_changes.raised() => SiteChange::Host,
+        }
+    }
+
+    /// Waits until there has been no such change for a moment.
+    pub(super) async fn settled(&self, change: SiteChange) {
+        match change {
+            SiteChange::Edit => self.single_file.changes.settled().await,
+            SiteChange::Host => self.host_changes.settled().await,
+        }
+    }
+}

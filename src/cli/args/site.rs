@@ -1,0 +1,182 @@
+//! The arguments of the commands for authors: values, labels, other hosts, and secrets.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use crate::cli::print::OutputArgs;
+use crate::common::host_dir::HostDirArgs;
+use crate::graph::assemble::options::SiteOptions;
+use crate::graph::facts::FactSettings;
+
+/// What the command line adds to the facts.
+#[derive(Debug, Clone, Default, Args)]
+pub struct FactArgs {
+    /// Give this host a label, for `hosts` and `facts.labels`
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
+    pub label: Vec<(String, String)>,
+    /// The ed25519 key that opens secrets [default: that of sshd]
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| std::path::absolute(path))]
+    pub host_key: Option<PathBuf>,
+}
+
+impl FactArgs {
+    /// The settings for collecting facts.
+    pub fn settings(&self) -> FactSettings {
+        FactSettings { labels: self.label.iter().cloned().collect(), host_key: self.host_key.clone() }
+    }
+}
+
+/// Values and labels.
+#[derive(Debug, Clone, Default, Args)]
+pub struct SiteArgs {
+    /// Set a value of the graph, above all layers (NAME+= adds)
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
+    pub set: Vec<(String, String)>,
+    /// Labels and host key.
+    #[command(flatten)]
+    pub facts: FactArgs,
+}
+
+impl SiteArgs {
+    /// The options for expanding a graph.
+    pub fn options(&self) -> SiteOptions {
+        SiteOptions { set: self.set.clone(), facts: self.facts.settings(), ..SiteOptions::default() }
+    }
+}
+
+fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) =
+        text.split_once('=').filter(|(name, _)| !name.trim().is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}
+
+/// For which hosts a graph is read, and with which keys.
+#[derive(Debug, Clone, Args)]
+pub struct FleetArgs {
+    /// Host name and state directory.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// Take the hosts and their facts from FILE, as `mgmt facts --all-hosts` writes it
+    #[arg(long, value_name = "FILE")]
+    pub mesh: Option<PathBuf>,
+    /// Open secrets with the private key in FILE
+    #[arg(short, long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
+    /// Values and labels.
+    #[command(flatten)]
+    pub site: SiteArgs,
+}
+
+/// `mgmt validate`
+#[derive(Debug, Args)]
+pub struct ValidateArgs {
+    /// The graph files or directories (`-`: standard input)
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<String>,
+    /// Report unknown keys as warnings instead of errors, as `run` does
+    #[arg(long)]
+    pub no_strict: bool,
+    /// Validate for every host of the mesh, or of --mesh
+    #[arg(long)]
+    pub all_hosts: bool,
+    /// The hosts.
+    #[command(flatten)]
+    pub fleet: FleetArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// `mgmt values` and `mgmt expand`
+#[derive(Debug, Args)]
+pub struct ShowSiteArgs {
+    /// The graph file or directory (`-`: standard input)
+    #[arg(value_name = "FILE")]
+    pub file: String,
+    /// The host.
+    #[command(flatten)]
+    pub fleet: FleetArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// `mgmt schema`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  mgmt schema > mgmt.schema.json\nand in the first line of a graph file:\n  # yaml-language-server: $schema=mgmt.schema.json"
+)]
+pub struct SchemaArgs {
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// `mgmt facts`
+#[derive(Debug, Default, Args)]
+pub struct FactsArgs {
+    /// Ask every host of the mesh, and print a file for --mesh
+    #[arg(long)]
+    pub all_hosts: bool,
+    /// The agent to ask.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// Labels and host key.
+    #[command(flatten)]
+    pub facts: FactArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// `mgmt secret`
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// Create or change a secret file in $VISUAL or $EDITOR
+    Edit {
+        /// The secret file, such as secrets/db.yaml.age
+        file: PathBuf,
+        /// Who can open it.
+        #[command(flatten)]
+        recipients: RecipientArgs,
+    },
+    /// Replace value files by secret files: FILE becomes FILE.age
+    Encrypt {
+        /// The value files
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+        /// Do not remove the plain files
+        #[arg(long)]
+        keep: bool,
+        /// Who can open them.
+        #[command(flatten)]
+        recipients: RecipientArgs,
+    },
+    /// Encrypt secret files again, for the present hosts and operators
+    Rekey {
+        /// Secret files, or a graph for all of its secrets
+        #[arg(value_name = "FILE", default_value = ".")]
+        files: Vec<PathBuf>,
+        /// Who can open them.
+        #[command(flatten)]
+        recipients: RecipientArgs,
+    },
+}
+
+/// Who can open a secret: the hosts that its layer names, and the keys in `operators.pub` beside the graph file.
+#[derive(Debug, Args)]
+pub struct RecipientArgs {
+    /// The graph that names the secret [default: the nearest one above it]
+    #[arg(long, value_name = "FILE")]
+    pub graph: Option<PathBuf>,
+    /// There is no mesh: this host is the only one
+    #[arg(long, conflicts_with = "mesh")]
+    pub local: bool,
+    /// Leave out hosts that do not answer; they cannot open it until the next rekey
+    #[arg(long)]
+    pub skip_silent: bool,
+    /// The hosts.
+    #[command(flatten)]
+    pub fleet: FleetArgs,
+}

@@ -1,0 +1,185 @@
+//! Reads a graph without running it: for this host, or for the hosts of a fleet with what they would announce.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_resources::HostServices;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use crate::agent::settings::GraphSource;
+use crate::cli::args::FleetArgs;
+use crate::cli::graph::source;
+use crate::common::diagnostic::{GraphProblems, suggest_word};
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::{HostDir, resolve_hostname};
+use crate::control::connect_to_agent;
+use crate::control::mesh::MeshControlRequest;
+use crate::graph::assemble::options::SiteOptions;
+use crate::graph::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
+use crate::graph::document;
+use crate::graph::fleet::Fleet;
+use crate::graph::mesh_values::MeshValues;
+use crate::graph::secrets::OperatorIdentities;
+use crate::kinds::KINDS;
+
+/// Most rounds in which hosts announce something new.
+const ROUNDS_MAX: usize = 20;
+
+/// Opens graphs. No state is read or written, so it needs no privileges.
+pub struct SiteReader {
+    /// The host that is meant if there is only one.
+    pub hostname: String,
+    /// The values, labels and keys.
+    pub options: SiteOptions,
+    /// All graphs share it, because a user has a limited number of inotify instances.
+    host: Arc<HostServices>,
+}
+
+/// A graph that can be assembled for any host.
+pub struct OpenedSite {
+    site: GraphSite,
+    /// How it is read.
+    pub options: AssembleOptions,
+    host: Arc<HostServices>,
+}
+
+impl SiteReader {
+    /// # Errors
+    /// The host name or a key cannot be used.
+    pub fn new(args: &FleetArgs) -> Result<Self, Failure> {
+        let hostname = resolve_hostname(args.host_dir.hostname.as_deref())?;
+        let host = source::local_host(
+            &HostDir { hostname: hostname.clone(), prefix: "/var/lib/mgmt".into() },
+            &GraphSource::Empty,
+            true,
+        )?;
+        Ok(Self {
+            hostname,
+            options: SiteOptions { identities: read_identities(&args.identity)?, ..args.site.options() },
+            host,
+        })
+    }
+
+    /// # Errors
+    /// There is no current directory.
+    pub fn open(&self, file: &Path) -> Result<OpenedSite, Failure> {
+        let options = source::assemble_options(&GraphSource::File(file.into()), &self.hostname)?;
+        Ok(OpenedSite {
+            site: GraphSite::open(file),
+            options: AssembleOptions { site: self.options.clone(), ..options },
+            host: Arc::clone(&self.host),
+        })
+    }
+}
+
+impl OpenedSite {
+    /// Assembles the graph with the facts and files of this machine.
+    pub fn assemble_here(&mut self, known: &KnownExports) -> AssembledGraph {
+        assemble::assemble(&mut self.site, &self.options, known, KINDS, &self.host)
+    }
+
+    /// Assembles the graph for a host of a fleet.
+    pub fn assemble_for(&mut self, host: &str, fleet: &Fleet, mesh: &Arc<MeshValues>) -> AssembledGraph {
+        let (mut options, assumed) =
+            (AssembleOptions { hostname: host.to_owned(), ..self.options.clone() }, fleet.assume(host, mesh));
+        let labels = assumed.facts["labels"].as_object().into_iter().flatten();
+        options
+            .site
+            .facts
+            .labels
+            .extend(labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))));
+        options.site.other_host = Some(Arc::new(assumed));
+        assemble::assemble(&mut self.site, &options, &KnownExports::default(), KINDS, &self.host)
+    }
+
+    /// The mesh when no host announces anything new any more.
+    ///
+    /// # Errors
+    /// That never happens.
+    pub fn settle(&mut self, fleet: &Fleet) -> Result<Arc<MeshValues>, Failure> {
+        let was_review = std::mem::take(&mut self.options.site.is_review);
+        let mut mesh = Arc::new(fleet.mesh());
+        for _ in 0..ROUNDS_MAX {
+            let (mut next, mut is_read) = (fleet.mesh(), false);
+            for (host, member) in &mut next.hosts {
+                let exchange = self.assemble_for(host, fleet, &mesh).exchange;
+                let known = |(name, value): (String, Option<String>)| Some((name, value?.into_bytes().into()));
+                is_read |= !exchange.collected_kinds.is_empty();
+                member.maps = exchange.announcements.into_iter().flatten().filter_map(known).collect();
+                next.keys.extend(exchange.written_keys.into_iter().filter_map(known));
+            }
+            if next == *mesh || !is_read {
+                self.options.site.is_review = was_review;
+                return Ok(mesh);
+            }
+            mesh = Arc::new(next);
+        }
+        let file = &self.options.file;
+        Err(Failure::new(
+            Exit::Graph,
+            format!(
+                "{file}: hosts still announce new values after {ROUNDS_MAX} rounds: a kv depends on what it announces itself"
+            ),
+        ))
+    }
+}
+
+/// The fleet in the file of `--mesh`, or else that of the running agent.
+///
+/// # Errors
+/// The file is wrong, or there is no mesh.
+pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
+    if let Some(path) = &args.mesh {
+        return document::read(path).and_then(|bytes| Fleet::parse(&bytes)).map_err(|problem| {
+            Failure::new(Exit::Graph, GraphProblems::for_file(path.display().to_string()).headline(&problem))
+        });
+    }
+    let answer = connect_to_agent(&args.host_dir).and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
+    let answer = answer.map_err(|failure| {
+        Failure::new(
+            failure.exit,
+            format!("the hosts are unknown: {}. Or list them in a file: --mesh fleet.yaml", failure.message),
+        )
+    })?;
+    serde_json::from_value(answer)
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the answer of the agent: {error}")))
+}
+
+/// Checks that a host is in a fleet.
+///
+/// # Errors
+/// It is not.
+pub fn check_member(fleet: &Fleet, host: &str) -> Result<(), Failure> {
+    if fleet.hosts.contains_key(host) {
+        return Ok(());
+    }
+    let hint = suggest_word(host, fleet.hosts.keys().map(String::as_str));
+    Err(Failure::new(Exit::Usage, format!("'{host}' is not a host of --mesh: name one with --hostname ({hint})")))
+}
+
+/// Reads private keys, and asks for their passphrases.
+///
+/// # Errors
+/// One of them cannot be used.
+pub fn read_identities(paths: &[PathBuf]) -> Result<OperatorIdentities, Failure> {
+    let mut identities = OperatorIdentities::default();
+    for path in paths {
+        let failure = |why: &str| Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", path.display()));
+        let text = document::read_text(path).map_err(|problem| failure(&problem.message))?;
+        identities.add(&text, || ask_passphrase(path).ok()).map_err(failure)?;
+    }
+    Ok(identities)
+}
+
+fn ask_passphrase(key: &Path) -> std::io::Result<String> {
+    let mut terminal = std::fs::File::options().read(true).write(true).open("/dev/tty")?;
+    let usual = tcgetattr(&terminal)?;
+    let mut silent = usual.clone();
+    silent.local_modes = (silent.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    tcsetattr(&terminal, OptionalActions::Now, &silent)?;
+    let line = write!(terminal, "Passphrase for {}: ", key.display())
+        .and_then(|()| BufReader::new(&terminal).lines().next().transpose());
+    tcsetattr(&terminal, OptionalActions::Now, &usual)?;
+    Ok(line?.unwrap_or_default())
+}

@@ -1,0 +1,299 @@
+//! The topics on values, templates and modules.
+
+use serde::Serialize;
+
+use super::topics::{KeyDoc, key_doc, paragraph, table};
+
+/// A topic: its first paragraph, a table of keys, further paragraphs and an example.
+#[derive(Serialize)]
+pub struct AuthoringTopic {
+    /// Its name, and the other words that lead to it.
+    pub names: &'static [&'static str],
+    paragraphs: &'static [&'static str],
+    /// The keys that it describes.
+    pub keys: &'static [KeyDoc],
+    example: &'static str,
+}
+
+impl AuthoringTopic {
+    pub(super) fn text(&self, width: usize) -> String {
+        let mut parts: Vec<_> = self.paragraphs.iter().map(|text| paragraph(text, width)).collect();
+        if !self.keys.is_empty() {
+            parts.insert(1, table(self.keys, 17, width));
+        }
+        parts.push(self.example.lines().fold("Example:\n".to_owned(), |text, line| format!("{text}  {line}\n")));
+        parts.join("\n")
+    }
+}
+
+/// The topic for a word.
+pub(super) fn find(word: &str) -> Option<&'static AuthoringTopic> {
+    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS]
+        .into_iter()
+        .find(|topic| topic.names.contains(&word))
+}
+
+/// The top-level keys that only the second format has.
+pub const TOP_KEY_DOCS: [KeyDoc; 4] = [
+    key_doc("values", "", "Its parameters, with their defaults (`mgmt explain values`)."),
+    key_doc("entries", "", "What each entry of a list or map has, with defaults."),
+    key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
+    key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
+];
+
+/// The keys of resources that only the second format has.
+pub const RESOURCE_KEY_DOCS: [KeyDoc; 3] = [
+    key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+    key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+    key_doc("template", "", "For a file: the Jinja file that makes its contents (`mgmt explain templates`)."),
+];
+
+/// The topic `values`.
+pub const VALUES: AuthoringTopic = AuthoringTopic {
+    names: &["values", "entries", "expressions"],
+    paragraphs: &[
+        "values: the parameters of a graph file without `graph:`, with their defaults. An empty default means that \
+         the value must be given on each host that uses it. A default may use other values, and follows them \
+         through all layers.",
+        "Any text may contain {{ EXPRESSION }}, in the language of Jinja. A text that is one expression keeps the \
+         type of its result. YAML needs quotes around a text that begins with {{, and inside { } and [ ]. The tag \
+         !text keeps braces as they are. {% %} and {# #} are special only in templates.",
+        "Whole numbers, true and false have a type. All other text stays as written: 1.10, 0644, no. A value has \
+         the type of its default; a number also serves as a text. To compare a number with a text is an error.",
+        "entries: what each entry of a list or map has, with defaults. An unknown key in an entry is an error, and \
+         so is a missing one without a default.",
+        "`mgmt values FILE` shows each value and where it comes from. `mgmt expand FILE` prints the plain graph.",
+    ],
+    keys: &[],
+    example: r#"values:
+  version: 1.10
+  release: shop-{{ version }}
+  sites: [{name: shop}]
+entries:
+  sites: {name: , port: 80}
+resources:
+  file:
+  - {path: /etc/release, content: "{{ release }} {{ sites[0].port }}"}"#,
+};
+
+/// The topic `layers`.
+pub const LAYERS: AuthoringTopic = AuthoringTopic {
+    names: &["layers", "layer", "set"],
+    paragraphs: &[
+        "layers: other values for some hosts. The order is: defaults, the layers as written, `with` of the file \
+         that uses this one, --set NAME=VALUE. The last one wins.",
+        "NAME: replaces the whole value. NAME+: adds to the end of a list, or key by key to a map, and there again \
+         with KEY+:. An undeclared name or another type is an error.",
+        "`when` and `file` see the values so far, with those of `with` and --set on top. A value that has chosen a \
+         layer cannot change in a later one.",
+    ],
+    keys: &[
+        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
+        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+        key_doc("values", "", "The values, as a map."),
+        key_doc("file", "", "A file with such a map, relative to the graph file. One that ends in .age is a secret."),
+        key_doc("optional", "", "With true, the file may be missing."),
+    ],
+    example: r#"values: {port: 80, admins: [anna]}
+layers:
+- {hosts: ['web*'], values: {port: 8080, admins+: [bela]}}
+- {file: "values/{{ host }}.yaml", optional: true}"#,
+};
+
+/// The topic `loops`.
+pub const LOOPS: AuthoringTopic = AuthoringTopic {
+    names: &["loops", "for", "when", "hosts"],
+    paragraphs: &[
+        "for, when and hosts work on resources, edges and `use`. `for` and `when` are expressions without braces.",
+        "`when` takes only true or false, and sees the variables of `for`. An edge to a resource that `when` or \
+         `hosts` leaves out is dropped.",
+    ],
+    keys: &[
+        key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
+    ],
+    example: r#"values:
+  people: {anna: 2001, bela: 2002}
+resources:
+  user:
+  - for: name, uid in people
+    when: uid > 2001
+    name: "{{ name }}"
+    uid: "{{ uid }}""#,
+};
+
+/// The topic `templates`.
+pub const TEMPLATES: AuthoringTopic = AuthoringTopic {
+    names: &["templates", "template", "jinja", "filters"],
+    paragraphs: &[
+        "template: a Jinja file that makes the contents of a `file`. Its path is relative to the graph file. It \
+         sees the values of that file, the variables of `for`, `facts` and `host`. Besides the filters of Jinja and \
+         methods such as .items() and .split(), templates and expressions have:",
+        "An undefined name or key is an error; ask with `is defined` or |default(…). Nothing is escaped. The line \
+         of a {% %} tag leaves no empty line, and the last newline stays. Lines end as in Unix. ${# would open a \
+         comment and is an error: put it between {% raw %} and {% endraw %}. {% include %} and {% import %} are \
+         relative to the template.",
+    ],
+    keys: &[
+        key_doc(
+            "file(PATH)",
+            "",
+            "The text of a file on this host, without its last newline. It is watched, and sensitive unless all users \
+         may read it.",
+        ),
+        key_doc("error(TEXT)", "", "Refuses the graph with this message."),
+        key_doc("json, yaml", "", "The value as one line of JSON, or as YAML."),
+        key_doc("quote", "", "The text as one word for a shell."),
+        key_doc("combine", "", "Merges maps: a|combine(b)."),
+        key_doc("regex_replace", "", "Replaces all matches; \\1 is the first group."),
+        key_doc("others", "", "b64encode, sha256, basename, dirname, bool"),
+        key_doc("tests", "", "is version('1.10', '>='), is match(REGEX), is search(REGEX)"),
+    ],
+    example: r#"{% for backend in backends %}
+server {{ backend.host }} {{ backend.address }}:{{ backend.value }}
+{% endfor %}"#,
+};
+
+/// The topic `modules`.
+pub const MODULES: AuthoringTopic = AuthoringTopic {
+    names: &["modules", "module", "use", "with"],
+    paragraphs: &[
+        "use: includes other graph files as modules. A module sees its own values, `facts` and `host`, and nothing \
+         else. Its relative paths start at its own file.",
+        "Packages, units, files, users and keys have one name everywhere. Two resources for one of them must be \
+         equal, and their edges add up. A resource with a `path` needs no name, and edges may use the path. A \
+         `name` beside a path, and the names of exec, noop, timer, msg and line, belong to the module: from outside \
+         they are exec[app/migrate].",
+        "A directory is a graph too. If its name ends in .d, its *.yaml files are one graph; each has its own \
+         values and format. Any other directory stands for its graph.yaml. Modules, templates and value files are \
+         watched like the graph file.",
+    ],
+    keys: &[
+        key_doc("module", "", "A NAME for modules/NAME/graph.yaml beside this file or above it, or a path."),
+        key_doc("name", "", "The name of this use. A second use of one module needs it."),
+        key_doc("with", "", "Values for the module."),
+        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
+        key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+        key_doc("when", "", "Only if this expression is true. With a list, all must be."),
+    ],
+    example: r#"use:
+- {hosts: ['web*'], module: nginx, with: {connections: 4096}}"#,
+};
+
+/// The topic `facts`.
+pub const FACTS: AuthoringTopic = AuthoringTopic {
+    names: &["facts", "labels", "host"],
+    paragraphs: &[
+        "`host` is the name of this host in the mesh. `facts` has what `mgmt facts --format yaml` prints, such \
+         as:",
+        "A running agent follows addresses, mounts, the host name, the SSH keys and os-release. A change renders \
+         only the templates that use that fact. All other facts are read again with each new graph.",
+    ],
+    keys: &[
+        key_doc("address", "", "The address of the interface with the default route."),
+        key_doc("addresses", "", "A list of addresses for each interface."),
+        key_doc("fqdn", "", "The name with its domain, from /etc/hosts."),
+        key_doc("os", "", "id, version (a text), major (a number), codename."),
+        key_doc("cpus, memory", "", "The number of processors, and bytes."),
+        key_doc("architecture", "", "As the kernel calls it: x86_64, aarch64."),
+        key_doc("mounts", "", "device and fstype for each mount point."),
+        key_doc("ssh_host_keys", "", "The public keys: ed25519, ecdsa, rsa."),
+        key_doc("labels", "", "Those of --label NAME=VALUE."),
+    ],
+    example: r#"values:
+  workers: "{{ facts.cpus * 2 }}""#,
+};
+
+/// The topic `collect`.
+pub const COLLECT: AuthoringTopic = AuthoringTopic {
+    names: &["collect"],
+    paragraphs: &[
+        "collect: a list of items. An item without `kind` makes a value: a list of what hosts announce with `kv` \
+         and `mapped: true`, a list of the hosts themselves, or a key of the mesh.",
+        "What another host has written may be used in contents, in `env`, in `once` and in the `value` of a kv, \
+         and nowhere else. An entry that does not fit `entries`, or has a line break, is skipped and reported. \
+         `host` and `address` may be used anywhere. Use only these two in files that give rights, such as sudoers \
+         and pg_hba.conf.",
+        "An announcement goes when its resource leaves the graph, when its host is removed from the mesh, and with \
+         `mgmt exports --forget`.",
+    ],
+    keys: &[
+        key_doc(
+            "map",
+            "",
+            "The name of the kv, with `*` and `?`. Each entry is {host, address, map, value}. Without it, {host, \
+         address}.",
+        ),
+        key_doc("hosts", "", "Only from these hosts: names, never labels."),
+        key_doc("min", "", "With fewer entries, the list is not there yet (`mgmt explain waiting`)."),
+        key_doc("key", "", "A key of the mesh, instead of a list."),
+        key_doc("default", "", "The value while that key is not set."),
+        key_doc("as", "", "The name of the value, if it is not that of the map."),
+    ],
+    example: r#"entries: {backends: 0}
+collect:
+- {map: backends, hosts: ['web*'], min: 1}
+resources:
+  kv:
+  - {hosts: ['web*'], name: backends, mapped: true, value: 8080}"#,
+};
+
+/// The topic `waiting`.
+pub const WAITING: AuthoringTopic = AuthoringTopic {
+    names: &["waiting", "check", "once"],
+    paragraphs: &[
+        "A value can be not there yet: a list below its `min`, a key without a default, anything from a mesh that \
+         has not answered, file(PATH) without such a file, or a secret that this host cannot open.",
+        "A resource that uses it keeps its last version, and what comes after it waits. A `for`, `when` or `use` \
+         keeps what it made last, and purges above that wait. All else continues. `plan` and `status` give the \
+         reason. A run that ends by itself exits with 1 if something still waits.",
+        "check: on a file or line, a command that must accept the new version, which is %. On a svc, it runs \
+         before each start, reload or restart. If it fails, the old file or the running service stays, and nothing \
+         is refreshed.",
+        "once: on an exec, a text such as a version. One host of the mesh runs the command for this name and text, \
+         and the others wait for its success.",
+    ],
+    keys: &[],
+    example: r#"resources:
+  file:
+  - path: /etc/sudoers.d/local
+    content: "{{ file('/srv/rules') }}\n"
+    check: visudo -cf %
+  exec:
+  - {name: migrate, cmd: /opt/shop/migrate, once: production 4.10}"#,
+};
+
+/// The topic `secrets`.
+pub const SECRETS: AuthoringTopic = AuthoringTopic {
+    names: &["secrets", "secret", "age"],
+    paragraphs: &[
+        "A secret is a value file whose name ends in .age. It is encrypted for the hosts that its layer names, by \
+         their ed25519 SSH host keys, and for the public keys in operators.pub beside the graph file. The commands \
+         of `mgmt secret` take the hosts from the mesh, or from --mesh FILE.",
+        "A resource that is made from a secret is sensitive. A secret is refused in an export, in a kv, and in a \
+         name or path. A host that has joined later waits, and `mgmt status` names it until the next rekey. The \
+         names of the values are not encrypted.",
+    ],
+    keys: &[
+        key_doc("edit FILE", "", "Opens it in an editor, with your key in ~/.ssh or --identity."),
+        key_doc("encrypt FILE", "", "Replaces a plain value file by FILE.age."),
+        key_doc("rekey", "", "Encrypts all secrets again, after hosts or operators have changed."),
+    ],
+    example: r#"values: {password: }
+layers:
+- {hosts: ['db*'], file: secrets/db.yaml.age}"#,
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::graph::assemble::expand::{LAYER_KEYS, MESH_ITEM_KEYS, USE_KEYS};
+
+    #[test]
+    fn the_tables_have_the_keys_that_are_read() {
+        for (topic, keys) in [(LAYERS, &LAYER_KEYS[..]), (MODULES, &USE_KEYS), (COLLECT, &MESH_ITEM_KEYS)] {
+            assert_eq!(topic.keys.iter().map(|key| key.name).collect::<Vec<_>>(), keys);
+        }
+    }
+}

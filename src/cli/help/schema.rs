@@ -1,0 +1,115 @@
+//! `mgmt schema`: a JSON Schema (draft 7) of graph files, made from the tables of kinds and keys.
+//!
+//! It accepts every file that loads. Files with `graph:` may have unknown keys, so only their outline is checked.
+
+use std::io::Write;
+
+use mgmt_resources::KindInfo;
+use mgmt_resources::kind::ParamType;
+use serde_json::{Map, Value, json};
+
+use super::explain::topics::{KeyDoc, META_KEY_DOCS};
+use super::explain::{authoring, collect, format};
+use crate::cli::args::{OutputArgs, SchemaArgs};
+use crate::common::failure::{Exit, Failure};
+use crate::kinds::KINDS;
+
+/// Runs `mgmt schema`.
+///
+/// # Errors
+/// Output cannot be written.
+pub fn run(args: &SchemaArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let output = if args.output.is_data() { args.output } else { OutputArgs::JSON };
+    output.print(&schema(), out).map(|()| Exit::Done)
+}
+
+/// The schema.
+pub fn schema() -> Value {
+    let mut kinds: Map<_, _> =
+        KINDS.iter().map(|info| (info.name.to_owned(), described(list_of(resource(info)), info.summary))).collect();
+    kinds.insert("service".to_owned(), json!({"$ref": "#/definitions/resources/properties/svc"}));
+    let top = format::TOP_KEY_DOCS.iter().filter(|key| !["graph", "types", "remote", "hostname"].contains(&key.name));
+    let outline = json!({"type": ["object", "null"], "additionalProperties": list_of(json!({"type": "object"}))});
+    json!({
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "title": "A graph file of mgmt",
+        "type": "object",
+        "if": {"required": ["graph"]},
+        "then": {"properties": {"resources": outline, "types": outline}},
+        "else": object(top.chain(&authoring::TOP_KEY_DOCS)),
+        "definitions": {
+            "resources": {"type": ["object", "null"], "properties": kinds, "additionalProperties": false},
+            "meta": or_expression(object(&META_KEY_DOCS)),
+            "computed": {"type": ["string", "null"], "pattern": r"\{\{"},
+        },
+    })
+}
+
+fn resource(info: &KindInfo) -> Value {
+    let further = authoring::RESOURCE_KEY_DOCS.iter().filter(|key| key.name != "template" || info.name == "file");
+    let mut schema = object(format::RESOURCE_KEY_DOCS.iter().chain(further));
+    for field in info.fields.iter().filter(|field| field.name != "after") {
+        let shape = if (info.name, field.name) == ("kv", "value") { json!({}) } else { parameter(field.param_type) };
+        schema["properties"][field.name] = described(shape, field.doc);
+    }
+    schema
+}
+
+/// A map with these keys and no others.
+fn object<'k>(keys: impl IntoIterator<Item = &'k KeyDoc>) -> Value {
+    let properties: Map<_, _> =
+        keys.into_iter().map(|key| (key.name.to_owned(), described(key_schema(key.name), key.doc))).collect();
+    json!({"type": "object", "properties": properties, "additionalProperties": false})
+}
+
+fn key_schema(key: &str) -> Value {
+    match key {
+        "resources" | "meta" => json!({"allOf": [{"$ref": format!("#/definitions/{key}")}]}),
+        "values" | "entries" | "with" => json!({"type": ["object", "null"]}),
+        "layers" => list_of(object(authoring::LAYERS.keys)),
+        "use" => list_of(object(authoring::MODULES.keys)),
+        "edges" => list_of(object(format::EDGE_KEY_DOCS.iter().chain(authoring::LOOPS.keys))),
+        "collect" => {
+            let when = authoring::LOOPS.keys.iter().filter(|key| key.name == "when");
+            list_of(object(collect::ITEM_KEY_DOCS.iter().chain(authoring::COLLECT.keys).chain(when)))
+        }
+        "name" | "names" | "hosts" | "after" | "notify" | "when" | "allow" | "sema" => parameter(ParamType::Texts),
+        "sensitive" | "optional" | "noop" | "autoedge" | "autogroup" | "hidden" => parameter(ParamType::Bool),
+        "min" => parameter(ParamType::Count),
+        "from" | "to" => parameter(ParamType::TextMap),
+        "default" | "comment" => json!({}),
+        _ => parameter(ParamType::Text),
+    }
+}
+
+fn parameter(param_type: ParamType) -> Value {
+    let scalar = json!({"type": ["string", "number", "boolean", "null"]});
+    match param_type {
+        ParamType::Text | ParamType::Path => scalar,
+        // Editors read YAML 1.2, in which yes and 1_000 are texts.
+        ParamType::Bool => or_expression(
+            json!({"type": ["boolean", "string"], "pattern": "^([yYnN]|[yY]es|YES|[nN]o|NO|[oO]n|ON|[oO]ff|OFF)$"}),
+        ),
+        ParamType::Count => {
+            or_expression(json!({"type": ["integer", "string"], "minimum": 0, "pattern": "^[0-9]+(_[0-9]+)+$"}))
+        }
+        ParamType::Seconds => or_expression(json!({"type": "number", "minimum": 0})),
+        ParamType::Choice(words) => or_expression(json!({"enum": words})),
+        ParamType::Texts | ParamType::Paths => json!({"anyOf": [list_of(scalar.clone()), scalar]}),
+        ParamType::TextMap => or_expression(json!({"type": "object", "additionalProperties": scalar})),
+        ParamType::Ignored => json!({}),
+    }
+}
+
+fn list_of(item: Value) -> Value {
+    json!({"type": ["array", "null"], "items": item})
+}
+
+fn or_expression(schema: Value) -> Value {
+    json!({"anyOf": [schema, {"$ref": "#/definitions/computed"}]})
+}
+
+fn described(mut schema: Value, description: &str) -> Value {
+    schema["description"] = description.into();
+    schema
+}

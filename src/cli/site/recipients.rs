@@ -1,0 +1,167 @@
+//! Finds out whom the secrets of a graph are encrypted for: the hosts whose layers name them, and the operators.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::cli::args::RecipientArgs;
+use crate::cli::graph::fleet::{SiteReader, load_fleet};
+use crate::cli::graph::validate;
+use crate::common::diagnostic::Printable;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::counted;
+use crate::graph::document;
+use crate::graph::facts::HostFacts;
+use crate::graph::fleet::Fleet;
+use crate::graph::secrets::SecretRecipient;
+use crate::graph::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
+
+/// The file with the public keys of the operators, beside the graph file.
+const OPERATORS_FILE: &str = "operators.pub";
+
+/// The secrets of one graph.
+pub(super) struct SiteSecrets {
+    graph: String,
+    fleet: Fleet,
+    skips_silent: bool,
+    pub(super) operators: Vec<SecretRecipient>,
+    /// The hosts for each secret file, by its real path.
+    pub(super) hosts: BTreeMap<PathBuf, Vec<String>>,
+}
+
+/// The keys for one secret, and their owners in words.
+pub(super) struct SecretAudience {
+    pub(super) keys: Vec<SecretRecipient>,
+    pub(super) description: String,
+}
+
+/// An absolute path without symbolic links, as far as it exists.
+pub(super) fn real_path(path: &Path) -> PathBuf {
+    use mgmt_resources::system::paths::{RealPaths, normalize_path};
+    RealPaths::default().of_target(&normalize_path(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
+}
+
+/// The graph in the nearest directory at or above `path`. The file of a module does not count.
+pub(super) fn find_graph(path: &Path) -> Result<PathBuf, Failure> {
+    let names_secrets = |path: &PathBuf| {
+        is_graph_member(path)
+            && document::read_text(path).is_ok_and(|text| text.contains("layers:") && text.contains(".age"))
+    };
+    let in_directory = |directory: &Path| {
+        if is_graph_directory(directory) {
+            return Some(directory.to_owned());
+        }
+        match &list_directory(directory).ok()?.into_iter().filter(names_secrets).collect::<Vec<_>>()[..] {
+            [only] => Some(only.clone()),
+            _ => {
+                [USUAL_GRAPH_FILE, "site.yaml"].map(|name| directory.join(name)).into_iter().find(|path| path.is_file())
+            }
+        }
+    };
+    let is_module = |directory: &&Path| directory.parent().is_some_and(|parent| parent.ends_with("modules"));
+    let found = real_path(path).ancestors().filter(|directory| !is_module(directory)).find_map(in_directory);
+    found.ok_or_else(|| {
+        Failure::new(
+            Exit::Usage,
+            format!("there is no graph file at or above {}: name it with --graph", path.display()),
+        )
+    })
+}
+
+impl SiteSecrets {
+    pub(super) fn read(graph: &Path, reader: &SiteReader, args: &RecipientArgs) -> Result<Self, Failure> {
+        let (mut fleet, local_facts) = (Fleet::default(), HostFacts::collect(&reader.options.facts).to_json());
+        if args.local {
+            fleet.hosts.insert(reader.hostname.clone(), local_facts.clone());
+        } else {
+            let other_way = if args.fleet.mesh.is_none() { ". For this host alone: --local" } else { "" };
+            fleet =
+                load_fleet(&args.fleet).map_err(|failure| Failure::new(failure.exit, failure.message + other_way))?;
+        }
+        // Most layers choose by name, so any facts show whether a silent host needs a secret.
+        fleet.hosts.extend(fleet.silent.keys().map(|host| (host.clone(), local_facts.clone())));
+        let mut site = reader.open(graph)?;
+        site.options.site.lists_secrets = true;
+        let (mesh, mut hosts) = (site.settle(&fleet)?, BTreeMap::<_, Vec<_>>::new());
+        for host in fleet.hosts.keys() {
+            let assembled = site.assemble_for(host, &fleet, &mesh);
+            if assembled.expansion.may_lack_secrets {
+                validate::print_problems(&assembled.problems);
+                return Err(Failure::new(
+                    Exit::Graph,
+                    format!("cannot tell which secrets {} needs: correct the graph first", Printable(host)),
+                ));
+            }
+            assembled
+                .expansion
+                .secret_files
+                .iter()
+                .for_each(|file| hosts.entry(real_path(file)).or_default().push(host.clone()));
+        }
+        let operators = read_operators(&site.options.directory.join(OPERATORS_FILE))?;
+        Ok(Self { graph: site.options.file, fleet, skips_silent: args.skip_silent, operators, hosts })
+    }
+
+    pub(super) fn audience(&self, secret: &Path) -> Result<SecretAudience, Failure> {
+        let (mut keys, mut names, shown) = (self.operators.clone(), Vec::new(), secret.display());
+        let hosts = self.hosts.get(&real_path(secret)).map_or(&[][..], Vec::as_slice);
+        if hosts.is_empty() {
+            tracing::warn!(
+                "no layer of {} names {shown} for a known host: add one, then run `mgmt secret rekey`",
+                self.graph
+            );
+        }
+        for host in hosts {
+            let key = self.fleet.hosts[host]["ssh_host_keys"]["ed25519"].as_str().and_then(SecretRecipient::parse);
+            match (self.fleet.silent.get(host).map(|why| Printable(why)), key) {
+                (Some(why), _) if !self.skips_silent => {
+                    let message = format!(
+                        "{shown} is unchanged: {host} needs it, and its key is unknown ({why}). Try again, or use --mesh FILE or --skip-silent"
+                    );
+                    return Err(Failure::new(Exit::TryAgain, message));
+                }
+                (None, Some(key)) => {
+                    keys.push(key);
+                    names.push(host.clone());
+                }
+                _ => tracing::warn!("{host} cannot open {shown}: its fact ssh_host_keys.ed25519 is unknown"),
+            }
+        }
+        if keys.is_empty() {
+            return Err(Failure::new(
+                Exit::Failed,
+                format!(
+                    "there is no key to encrypt {shown} for: put your public SSH key into {OPERATORS_FILE} beside {}",
+                    self.graph
+                ),
+            ));
+        }
+        names.push(counted(self.operators.len() as u64, "operator"));
+        Ok(SecretAudience { keys, description: names.join(", ") })
+    }
+}
+
+fn read_operators(path: &Path) -> Result<Vec<SecretRecipient>, Failure> {
+    if !path.exists() {
+        tracing::warn!(
+            "there is no {}, so only hosts can open the secrets: put your public SSH key there",
+            path.display()
+        );
+        return Ok(Vec::new());
+    }
+    let text = document::read_text(path)
+        .map_err(|problem| Failure::new(Exit::Graph, format!("{}: {}", path.display(), problem.message)))?;
+    let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+    lines
+        .map(|(line, number)| {
+            SecretRecipient::parse(line).ok_or_else(|| {
+                Failure::new(
+                    Exit::Graph,
+                    format!(
+                        "{}:{number}: this is no public key of the types ssh-ed25519, ssh-rsa or age",
+                        path.display()
+                    ),
+                )
+            })
+        })
+        .collect()
+}

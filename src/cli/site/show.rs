@@ -1,0 +1,80 @@
+//! `mgmt values` and `mgmt expand`: what a graph comes to on one host.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use serde_json::json;
+
+use crate::cli::args::ShowSiteArgs;
+use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
+use crate::cli::graph::{source, validate};
+use crate::cli::print;
+use crate::common::diagnostic::Escaped;
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::HostDir;
+use crate::graph::assemble::{AssembledGraph, ShownValue};
+
+/// Assembles the graph for the host that the arguments name, and prints its problems.
+fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
+    source::check_language(&args.file)?;
+    let (host_dir, reader) = (HostDir::from_args(&args.fleet.host_dir)?, SiteReader::new(&args.fleet)?);
+    let mut site = reader.open(args.file.as_ref())?;
+    let assembled = if args.fleet.mesh.is_some() {
+        let fleet = load_fleet(&args.fleet)?;
+        check_member(&fleet, &host_dir.hostname)?;
+        let mesh = site.settle(&fleet)?;
+        site.assemble_for(&host_dir.hostname, &fleet, &mesh)
+    } else {
+        site.options.hostname.clone_from(&host_dir.hostname);
+        site.assemble_here(&source::load_known_exports(&host_dir, &args.fleet.host_dir)?.0)
+    };
+    validate::print_problems(&assembled.problems);
+    Ok(assembled)
+}
+
+/// Runs `mgmt values`. It also prints the values of a graph with errors, because they may explain them.
+///
+/// # Errors
+/// The host is unknown, or output cannot be written.
+pub fn values(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let assembled = assemble(args)?;
+    let values = assembled.expansion.values(&assembled.problems);
+    match args.output.is_data() {
+        true => args.output.print(&print::versioned(json!({"values": values})), out)?,
+        false if values.is_empty() && assembled.graph.is_some() => print::text("# this graph has no values\n", out)?,
+        false => print::text(&values.iter().map(value_text).collect::<String>(), out)?,
+    }
+    Ok(if assembled.graph.is_some() { Exit::Done } else { Exit::Graph })
+}
+
+/// A value as YAML, with its origin as a comment in the first line.
+fn value_text(ShownValue { name, value, absent, from }: &ShownValue) -> String {
+    let yaml = serde_yaml::to_string(&BTreeMap::from([(name, value)])).expect("it was made as YAML");
+    let (first, rest) = yaml.split_once('\n').unwrap_or((&yaml, ""));
+    let absent = absent.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("{first:39} # {}{}\n{rest}", Escaped(&from.join(" + ")), Escaped(&absent))
+}
+
+/// Runs `mgmt expand`.
+///
+/// # Errors
+/// The host is unknown, or output cannot be written.
+pub fn expand(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let AssembledGraph { graph: Some(_), expansion, exchange, .. } = assemble(args)? else { return Ok(Exit::Graph) };
+    let waiting: BTreeMap<_, _> = exchange.waiting.iter().map(|(id, reason)| (id.to_string(), &**reason)).collect();
+    if args.output.is_json() {
+        args.output.print(
+            &print::versioned(json!({"documents": expansion.plain_documents(false), "waiting": waiting})),
+            out,
+        )?;
+        return Ok(Exit::Done);
+    }
+    for (id, reason) in waiting {
+        print::text(&format!("# {} is left out: it waits for {}\n", Escaped(&id), Escaped(reason)), out)?;
+    }
+    for (number, document) in expansion.plain_documents(true).iter().enumerate() {
+        print::text(if number > 0 { "---\n" } else { "" }, out)?;
+        args.output.print(document, out)?;
+    }
+    Ok(Exit::Done)
+}

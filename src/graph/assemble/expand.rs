@@ -1,0 +1,29 @@
+//! Expands graph files without `graph:` into one plain document: fills in values and templates, repeats and leaves out
+//! items, and includes modules.
+//!
+//! YAML is parsed first, so every node keeps its position. What other hosts announce can make a resource wait, but
+//! cannot make the graph invalid.
+
+mod collect;
+mod evaluate;
+mod expander;
+mod fields;
+mod items;
+mod layers;
+mod modules;
+mod output;
+mod plain_yaml;
+mod rounds;
+mod shapes;
+mod site;
+mod values;
+mod write;
+
+#[cfg(test)]
+pub(crate) use collect::MESH_ITEM_KEYS;
+#[cfg(test)]
+pub(crate) use layers::LAYER_KEYS;
+#[cfg(test)]
+pub(crate) use modules::USE_KEYS;
+pub use output::{Expansion, HostInputs, ShownValue};
+pub use site::GraphSite;

@@ -1,0 +1,328 @@
+//! The fields of one item: its name, its template, and where secrets and the values of other hosts may stand.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use mgmt_resources::kind::ParamType;
+use mgmt_resources::system::paths::normalize_path;
+
+use super::evaluate::{all_of, has_expressions};
+use super::expander::{ErrorHandling, Expander};
+use super::output::{ExpandedItem, ItemSection};
+use crate::common::diagnostic::{GraphProblem, Printable, Severity, closest_word};
+use crate::graph::assemble::convert;
+use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::graph::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
+use crate::graph::site_files::list_directory;
+
+/// What a declaration has made last, by name.
+pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;
+
+/// Kinds whose names belong to their module.
+const MODULE_KINDS: [&str; 5] = ["exec", "noop", "timer", "msg", "line"];
+/// Kinds that are known by their `path`.
+pub(super) const PATH_KINDS: [&str; 4] = ["file", "download", "archive", "mount"];
+/// The parameters in which the values of other hosts may stand, besides the values of `env`.
+const CONTENT_FIELDS: [(&str, &str); 6] =
+    [("file", "content"), ("line", "line"), ("line", "block"), ("msg", "body"), ("kv", "value"), ("exec", "once")];
+/// Keys whose values are shown even for a sensitive resource.
+pub(super) const SHOWN_KEYS: [&str; 9] =
+    ["name", "names", "path", "dirname", "basename", "key", "after", "notify", "meta"];
+
+/// The pairs of an item that stay in the plain graph.
+fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item = YamlPair<'_>> {
+    let pairs = if let YamlValue::Map(pairs) = node.value() { Some(pairs) } else { None };
+    pairs.into_iter().flatten().filter(move |pair| match pair.key {
+        "when" => false,
+        "for" | "hosts" => matches!(section, ItemSection::Collect),
+        "template" => section.name() != "file",
+        _ => true,
+    })
+}
+
+fn is_export(item: &ExpandedItem) -> bool {
+    let mut names = ["name", "names"].into_iter().filter_map(|key| item.get(key)).flat_map(Datum::as_list);
+    names.any(|name| name.text().is_some_and(|name| name.starts_with("@@")))
+}
+
+impl Expander<'_> {
+    /// Fills in a resource for this host.
+    ///
+    /// # Errors
+    /// Not even its name is known. Otherwise its note says what it lacks.
+    pub(super) fn fill_resource(
+        &mut self,
+        item: &mut ExpandedItem,
+        node: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+        earlier: &EarlierItems<'_>,
+    ) -> Result<(), Unavailable> {
+        let named = self.fill_name(item, node, scope);
+        if named.is_ok()
+            && item.get("names").or(item.get("name")).is_some_and(|names| names.as_list().is_empty())
+            && has_expressions(node)
+        {
+            // A computed list of names may be empty.
+            item.fields.clear();
+            self.fill_elsewhere(item, node, scope);
+            return Ok(());
+        }
+        self.subject.1 = item.get("name").cloned();
+        let last = item.get("name").and_then(|name| earlier.get(&*name.text()?).copied());
+        let filled = self.fill_fields(item, node, scope);
+        let result = filled.and(self.fill_template(item, node, scope, last)).and(self.mark_sensitive(item, scope));
+        named?;
+        match result {
+            Ok(()) => {}
+            Err(reason @ Unavailable::Waiting(_)) if is_export(item) => return Err(reason),
+            Err(Unavailable::Waiting(reason)) => {
+                if node.get("path").is_some() && item.get("path").is_none() {
+                    self.hold_purges(item.section, node, &item.module, scope);
+                }
+                self.pass.needs_trial = true;
+                keep_last_version(item, last);
+                item.note.waits_for = Some(reason);
+            }
+            Err(_) => (item.note.is_elsewhere, item.note.is_incomplete) = (true, true),
+        }
+        Ok(())
+    }
+
+    /// Fills in a resource that is not made on this host, as far as needed to check it and to drop edges to it.
+    pub(super) fn fill_elsewhere(&mut self, item: &mut ExpandedItem, node: YamlNode<'_>, scope: &Arc<ValueScope>) {
+        item.note.is_elsewhere = true;
+        item.note.is_incomplete = has_expressions(node) || node.get("template").is_some();
+        self.with_errors(ErrorHandling::Ignore, |this| {
+            // Values may be missing on this host.
+            drop(this.fill_name(item, node, scope));
+            for pair in plain_pairs(node, item.section).filter(|pair| !matches!(pair.key, "name" | "names")) {
+                if !has_expressions(pair.value) || matches!(pair.key, "path" | "after" | "notify") {
+                    drop(this.fill_field(item, pair, node, scope));
+                } else {
+                    item.set(pair.key, Datum::new((), pair.location));
+                }
+            }
+        });
+        if item.note.is_incomplete {
+            item.fields.retain(|field| !matches!(field.name(), "name" | "names") || !field.datum.as_list().is_empty());
+            if item.get("name").or(item.get("names")).is_none() {
+                let written = node.get("name").or(node.get("path")).and_then(YamlNode::as_text).unwrap_or("…");
+                item.set("name", Datum::new(Printable(written).to_string(), node.place()));
+            }
+        }
+    }
+
+    /// Sets the name that the resource has in the whole graph.
+    fn fill_name(
+        &mut self,
+        item: &mut ExpandedItem,
+        node: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<(), Unavailable> {
+        let kind = item.section.name();
+        let thing = match kind {
+            "kv" | "sysctl" => "key",
+            _ if PATH_KINDS.contains(&kind) => "path",
+            _ => "",
+        };
+        let has_name = node.get("name").or(node.get("names")).is_some();
+        for pair in plain_pairs(node, item.section)
+            .filter(|pair| matches!(pair.key, "name" | "names") || (!has_name && pair.key == thing))
+        {
+            self.fill_field(item, pair, node, scope)?;
+        }
+        if let Some(name) = item.get(thing).cloned() {
+            item.set("name", name);
+        } else if !item.module.prefix.is_empty() {
+            let is_own = MODULE_KINDS.contains(&kind) || node.get(thing).or(node.get("dirname")).is_some();
+            let is_group = item.get("names").is_some();
+            let prefixed = |name: &Datum| match name.text().filter(|name| !name.is_empty() && !name.starts_with("@@")) {
+                Some(text) => name.with_text(&format!("{}{text}", item.module.prefix)),
+                None => name.clone(),
+            };
+            for field in item.fields.iter_mut().filter(|field| is_own || (is_group && field.name() == "name")) {
+                field.datum = field.datum.map_items(prefixed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills in all fields that the item lacks.
+    pub(super) fn fill_fields(
+        &mut self,
+        item: &mut ExpandedItem,
+        node: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<(), Unavailable> {
+        all_of(plain_pairs(node, item.section).map(|pair| self.fill_field(item, pair, node, scope))).map(drop)
+    }
+
+    /// A field without a result stays as an empty one, so that its key is still checked.
+    fn fill_field(
+        &mut self,
+        item: &mut ExpandedItem,
+        pair: YamlPair<'_>,
+        node: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<(), Unavailable> {
+        // The keys of a map differ, so only those that were filled in for the name can be there already.
+        if item.fields.iter().take(3).any(|field| field.name() == pair.key) {
+            return Ok(());
+        }
+        let binding = self
+            .convert(pair.value, Some(scope).filter(|_| !node.is_literal()))
+            .and_then(|datum| self.admit(item, pair.key, datum, node));
+        let datum = binding.as_ref().map_or_else(|_| Datum::new((), pair.value.place()), Clone::clone);
+        item.fields.push(DataEntry { key: Datum::new(pair.key, pair.location), datum });
+        binding.map(drop)
+    }
+
+    /// Checks that a value may stand in a field, and gives it the form that the field takes.
+    fn admit(&mut self, item: &ExpandedItem, key: &str, datum: Datum, node: YamlNode<'_>) -> Binding {
+        let kind = item.section.name();
+        if let (Some(variables), "exec", "env") = (datum.entries(), kind, key) {
+            variables.iter().try_for_each(|variable| {
+                self.check_not_foreign(
+                    &Datum::new((), datum.place).marked(variable.key.marks),
+                    "the name of a variable",
+                )
+            })?;
+        } else if !CONTENT_FIELDS.contains(&(kind, key)) {
+            self.check_not_foreign(&datum, key)?;
+        }
+        let is_path = match item.section {
+            ItemSection::Resources(info) => {
+                let is_link_target = key == "source"
+                    && node.get("symlink").is_some_and(|flag| !matches!(convert::boolean(flag), Ok(false)));
+                !is_link_target
+                    && info.fields.iter().any(|field| {
+                        matches!(field.param_type, ParamType::Path | ParamType::Paths) && field.name == key
+                    })
+            }
+            _ => key == "pattern",
+        };
+        if SHOWN_KEYS.contains(&key) || !matches!(item.section, ItemSection::Resources(_)) {
+            self.check_not_secret(&datum, key)?;
+        }
+        if (kind, key) == ("kv", "value") && matches!(datum.data_type(), DataType::List | DataType::Map) {
+            return Ok(
+                datum.with_text(&serde_json::to_string(&datum).expect("texts, numbers, lists and maps are JSON"))
+            );
+        }
+        if !is_path || item.module.directory.as_os_str() == self.input.options.directory.as_os_str() {
+            return Ok(datum);
+        }
+        let absolute = |path: &Datum| {
+            Some(path.with_text(&convert::absolute(&path.text()?, path.place, &item.module.directory).ok()?))
+        };
+        Ok(datum.map_items(|path| absolute(path).unwrap_or_else(|| path.clone())))
+    }
+
+    pub(super) fn check_not_foreign(&mut self, datum: &Datum, what: &str) -> Result<(), Unavailable> {
+        if !datum.totals().marks.has(Marks::FOREIGN) {
+            return Ok(());
+        }
+        let hint = "it may be in contents, in `env` and in the `value` of a kv; `host` and `address` may be anywhere";
+        Err(self.fail(
+            self.problem(datum.place, format!("{what}: a value from another host cannot be used here"), hint),
+            Marks::OUTSIDE,
+            true,
+        ))
+    }
+
+    pub(super) fn check_not_secret(&mut self, datum: &Datum, what: &str) -> Result<(), Unavailable> {
+        if !datum.totals().marks.has(Marks::HIDDEN) {
+            return Ok(());
+        }
+        let hint = "keep names and paths out of secret files and private files; the keys of a map may be used";
+        Err(self.refuse(datum, format!("{what}: this is made from a secret, and would be shown in logs"), hint))
+    }
+
+    fn fill_template(
+        &mut self,
+        item: &mut ExpandedItem,
+        node: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+        last: Option<&ExpandedItem>,
+    ) -> Result<(), Unavailable> {
+        if item.section.name() != "file" {
+            return Ok(());
+        }
+        let Some((name, named)) = self.text_setting(node, "template", scope)? else { return Ok(()) };
+        if let Some(other) = ["content", "source", "fragments"].into_iter().find(|key| item.get(key).is_some()) {
+            return Err(self.mistake(
+                named.place,
+                format!("`template` cannot be combined with `{other}`"),
+                "remove one of them",
+            ));
+        }
+        let file = normalize_path(&item.module.directory.join(&name));
+        let (path, templates): (Arc<str>, _) = (file.to_string_lossy().into(), self.input.templates);
+        if !templates.exists(&path) {
+            let present = list_directory(file.parent().unwrap_or(&file)).unwrap_or_default();
+            let closest = closest_word(
+                name.rsplit('/').next().unwrap_or_default(),
+                present.iter().filter_map(|path| path.file_name()?.to_str()),
+            );
+            let hint = closest
+                .map_or("its path is relative to this graph file".to_owned(), |name| format!("did you mean '{name}'?"));
+            let problem = self.problem(named.place, format!("there is no template {}", self.shown_path(&file)), hint);
+            return Err(self.fail(problem, named.marks, !named.marks.has(Marks::OUTSIDE)));
+        }
+        let rendered = match last
+            .and_then(|last| last.rendered.as_ref())
+            .filter(|rendered| templates.is_current(rendered, &path, scope))
+        {
+            Some(rendered) => Arc::clone(rendered),
+            None => Arc::new(self.render(&path, named.place, scope)?),
+        };
+        let mut content = rendered.text.clone();
+        (content.place, content.is_quoted) = (named.place, true);
+        item.set("content", content);
+        item.rendered = Some(rendered);
+        Ok(())
+    }
+
+    /// Makes a resource sensitive that is made from a secret, and keeps the secret on this host.
+    fn mark_sensitive(&mut self, item: &mut ExpandedItem, scope: &ValueScope) -> Result<(), Unavailable> {
+        let marks = item.fields.iter().fold(scope.marks, |marks, field| marks | field.datum.totals().marks);
+        item.note.is_from_outside = marks.has(Marks::OUTSIDE);
+        if !marks.has(Marks::SENSITIVE) {
+            return Ok(());
+        }
+        item.set("sensitive", Datum::new(true, item.place));
+        let secret = item.fields.iter().find(|field| field.datum.totals().marks.has(Marks::SECRET | Marks::SECRET_KEY));
+        if let Some(field) = secret.filter(|_| item.section.name() == "kv" || is_export(item)) {
+            let message = format!(
+                "{}: a secret cannot be exported or announced, because every host of the mesh could read it",
+                field.name()
+            );
+            let problem =
+                self.problem(field.datum.place, message, "name the hosts that need it in the layer of the secret");
+            return Err(self.fail(problem, marks, true));
+        }
+        if secret.is_some_and(|field| field.name() == "content") && item.get("mode").is_none() && !self.pass.is_trial {
+            let problem = self.problem(
+                item.place,
+                "it contains a secret, and all users may read a new file",
+                "set `mode`, such as '0600'",
+            );
+            self.report(GraphProblem { severity: Severity::Warning, ..problem });
+        }
+        Ok(())
+    }
+}
+
+/// Gives a waiting resource the parameters of its last version, if there is one. Its edges are the present ones.
+fn keep_last_version(item: &mut ExpandedItem, last: Option<&ExpandedItem>) {
+    let Some(last) = last.filter(|last| !last.note.is_incomplete) else {
+        item.note.is_incomplete = true;
+        return;
+    };
+    let is_edge = |field: &DataEntry| matches!(field.name(), "after" | "notify");
+    item.fields.retain(is_edge);
+    item.fields.extend(last.fields.iter().filter(|field| !is_edge(field)).cloned());
+    item.rendered.clone_from(&last.rendered);
+    item.is_kept = true;
+}

@@ -1,0 +1,236 @@
+//! Expands one graph file, and the modules that it uses.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_resources::system::paths::normalize_path;
+
+use super::collect::makes_value;
+use super::expander::{ErrorHandling, Expander};
+use super::output::{ItemSection, ModuleUse};
+use super::rounds::ItemRound;
+use super::values::{AssignedValue, Assignment};
+use crate::common::diagnostic::{GraphProblem, closest_word};
+use crate::graph::assemble::resources;
+use crate::graph::assemble::top_level::{TopLevelKeys, declares_name};
+use crate::graph::document::{Document, YamlNode};
+use crate::graph::jinja::{Datum, Marks, Unavailable, ValueScope};
+use crate::graph::site_files::{USUAL_GRAPH_FILE, list_directory};
+
+/// The keys of an item of `use`.
+pub(crate) const USE_KEYS: [&str; 6] = ["module", "name", "with", "hosts", "for", "when"];
+/// Deepest nesting of modules.
+const MODULE_DEPTH_MAX: usize = 16;
+/// What one use of a module counts against the limit of nodes.
+const USE_NODES: usize = 50;
+
+impl Expander<'_> {
+    /// Expands a graph file without `graph:`. Its own names get the `prefix`, and it has these `marks` from its `use`.
+    pub(super) fn expand_file(
+        &mut self,
+        path: &Path,
+        document: &Arc<Document>,
+        prefix: String,
+        given: Vec<Assignment>,
+        marks: Marks,
+    ) {
+        let (input, root) = (self.input, document.root());
+        self.checked(|problems| TopLevelKeys::read(document, input.kinds, input.options, problems));
+        let directory = path.parent().unwrap_or(path).to_owned();
+        let files = (!self.pass.is_trial).then(|| Arc::clone(&input.host.files));
+        let scope =
+            ValueScope::new(&input.options.hostname, Arc::clone(&input.host.facts), files, directory.clone(), marks);
+        let module = Arc::new(ModuleUse { identity: format!("{prefix} {}", path.display()), prefix, directory });
+
+        let (value_items, export_items): (Vec<_>, _) = self
+            .maps(root.get("collect"), "collect", "{map: backends, hosts: ['web*']}")
+            .into_iter()
+            .partition(|item| makes_value(*item));
+        let collected = value_items.into_iter().filter_map(|item| Some((self.collected_name(item)?, item))).collect();
+        let mut table = self.declare_values(root, collected, self.shown_path(path), Arc::clone(&scope));
+        if module.prefix.is_empty() {
+            self.pass
+                .site_values
+                .extend(table.declared.iter().filter(|value| !value.is_collected).map(|value| value.name.clone()));
+        }
+        for assignment in given {
+            // A value of `--set` may belong to another file of the directory.
+            if !module.prefix.is_empty() || table.declares(assignment.name()) {
+                self.assign(&mut table, assignment, false);
+            }
+        }
+        table.choosing = root.get("hosts").inspect(|hosts| self.check_syntax(*hosts)).map(YamlNode::place);
+        root.get("hosts").into_iter().for_each(|hosts| self.resolve_names_in(&mut table, hosts));
+        let file = ItemRound { applies: self.file_applies(root, path, &scope), scope };
+        if file.applies {
+            self.apply_layers(&mut table, document, &module.directory);
+            self.resolve_all(&mut table, &module.prefix);
+        }
+
+        let mut sections = vec![(ItemSection::Use, self.maps(root.get("use"), "use", "module: NAME"))];
+        for (_, info, list) in root
+            .get("resources")
+            .map(|map| self.checked(|problems| resources::kind_lists(map, input.kinds, problems)))
+            .unwrap_or_default()
+        {
+            self.pass.result.gaps.has_errors |= info.is_none();
+            sections
+                .extend(info.map(|info| (ItemSection::Resources(info), self.maps(Some(list), info.name, "name: …"))));
+        }
+        sections.push((ItemSection::Edges, self.maps(root.get("edges"), "edges", "{from: …, to: …}")));
+        sections.push((ItemSection::Collect, export_items));
+        for (section, items) in sections {
+            items.into_iter().for_each(|item| self.expand_declaration(section, item, &module, &file));
+        }
+    }
+
+    fn file_applies(&mut self, root: YamlNode<'_>, path: &Path, scope: &Arc<ValueScope>) -> bool {
+        let (Some(hosts), options) = (root.get("hosts"), self.input.options) else { return true };
+        self.subject = ("", None);
+        let result = self.is_for_this_host(root, scope);
+        match result {
+            Ok(false) if !options.strict && self.shown_path(path) == options.file => {
+                let message = format!("nothing is applied: this file is not for this host, {}", options.hostname);
+                self.report(GraphProblem::warning(hosts.place(), "", message));
+            }
+            Err(Unavailable::Waiting(_)) => {
+                _ = self.mistake(
+                    hosts.place(),
+                    "`hosts` of a whole file cannot wait for a value",
+                    "write it at a `use` or a resource",
+                )
+            }
+            _ => {}
+        }
+        result.unwrap_or(false)
+    }
+
+    /// One round of an item of `use`.
+    pub(super) fn use_module(
+        &mut self,
+        item: YamlNode<'_>,
+        user: &ModuleUse,
+        round: &ItemRound,
+    ) -> Result<(), Unavailable> {
+        self.check_keys(item, &USE_KEYS)?;
+        if !round.applies {
+            let names = self.with_errors(ErrorHandling::Ignore, |this| this.module_names(item, &round.scope));
+            self.pass
+                .result
+                .gaps
+                .unused_modules
+                .extend(names.ok().map(|(_, _, name)| format!("{}{name}/", user.prefix)));
+            return Ok(());
+        }
+        self.count(USE_NODES, 0, item.place())?;
+        let (module, named, name) = self.module_names(item, &round.scope)?;
+        let pairs = self.pairs(item.get("with"), "with").into_iter();
+        let given = pairs.map(|pair| (pair, self.evaluate(pair.value, &round.scope)));
+        // An `if` without `else` leaves the default in force.
+        let given =
+            given.filter(|(pair, binding)| pair.value.is_null() || !binding.as_ref().is_ok_and(Datum::is_nothing));
+        let given = given
+            .map(|(pair, binding)| Assignment {
+                key: pair.key.to_owned(),
+                place: pair.location,
+                value: AssignedValue::Evaluated(binding),
+            })
+            .collect();
+        let path = self.find_module(&module, &named, &user.directory)?;
+        if self.pass.open_modules.contains(&path) {
+            let cycle = self.pass.open_modules.iter().skip_while(|open| **open != path).chain([&path]);
+            let cycle: Vec<_> = cycle.map(|path| self.shown_path(path)).collect();
+            return Err(self.refuse(
+                &named,
+                format!("these modules form a cycle: {}", cycle.join(" -> ")),
+                "move what they share into another module",
+            ));
+        } else if self.pass.open_modules.len() > MODULE_DEPTH_MAX {
+            return Err(self.refuse(
+                &named,
+                format!("modules are nested deeper than {MODULE_DEPTH_MAX}"),
+                "use them side by side",
+            ));
+        }
+        let prefix = format!("{}{name}/", user.prefix);
+        if let Some(first) = self.pass.used_modules.insert(prefix.clone(), item.place()) {
+            let hint = format!("give each use its own `name`; the first is at {}", self.problems.file_and_line(first));
+            return Err(self.refuse(
+                &named.marked(round.scope.marks),
+                format!("the module name '{name}' is used twice"),
+                hint,
+            ));
+        }
+        let document = self.open(&path, &self.input.files.get(&path), Some(("used by", item.place())))?;
+        if declares_name(&document) {
+            return Err(self.refuse(
+                &named,
+                format!("{} has `graph:`, and cannot be a module", self.shown_path(&path)),
+                "convert it with `mgmt import`",
+            ));
+        }
+        self.pass.open_modules.push(path.clone());
+        self.expand_file(&path, &document, prefix, given, round.scope.marks);
+        self.pass.open_modules.pop();
+        Ok(())
+    }
+
+    /// The module as written, with its position, and the name of this use.
+    fn module_names(
+        &mut self,
+        item: YamlNode<'_>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<(String, Datum, String), Unavailable> {
+        let module = self.text_setting(item, "module", scope)?;
+        let (module, named) =
+            module.ok_or_else(|| self.mistake(item.place(), "the key 'module' is missing", "write `module: NAME`"))?;
+        let stem =
+            module.trim_end_matches(&format!("/{USUAL_GRAPH_FILE}")).trim_end_matches('/').trim_end_matches(".yaml");
+        let default = stem.rsplit('/').next().unwrap_or(stem).to_owned();
+        Ok((module, named, self.text_setting(item, "name", scope)?.map_or(default, |(name, _)| name)))
+    }
+
+    fn find_module(&mut self, module: &str, named: &Datum, directory: &Path) -> Result<PathBuf, Unavailable> {
+        let is_file = module.ends_with(".yaml") || module.ends_with(".yml");
+        let is_path = is_file || module.contains('/');
+        let folders: Vec<_> = if is_path {
+            vec![directory.to_owned()]
+        } else {
+            directory.ancestors().map(|folder| folder.join("modules")).collect()
+        };
+        let file = if is_file { PathBuf::from(module) } else { Path::new(module).join(USUAL_GRAPH_FILE) };
+        let found = folders
+            .iter()
+            .map(|folder| (folder, normalize_path(&folder.join(&file))))
+            .find(|(_, path)| !self.input.files.get(path).is_missing);
+        if let Some((folder, path)) = found {
+            if !is_path && is_planted(folder, directory) {
+                let message =
+                    format!("{} belongs to another user, in a directory that all users may write", folder.display());
+                return Err(self.refuse(named, message, "name the module by its path if you trust it"));
+            }
+            return Ok(path);
+        }
+        let present: Vec<_> = folders.iter().flat_map(|folder| list_directory(folder)).flatten().collect();
+        let closest = closest_word(module, present.iter().filter_map(|path| path.file_name()?.to_str()))
+            .filter(|name| *name != module);
+        let message = match is_path {
+            true => format!("there is no {}", self.shown_path(&normalize_path(&directory.join(file)))),
+            false => format!("there is no modules/{} beside this file or above it", file.display()),
+        };
+        Err(self.refuse(
+            named,
+            message,
+            closest.map_or("create it, or write its path".to_owned(), |name| format!("did you mean '{name}'?")),
+        ))
+    }
+}
+
+/// Whether any user could have made this folder of modules, as in /tmp, and neither root nor the owner of the site has.
+fn is_planted(folder: &Path, site: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    let is_open =
+        folder.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|parent| parent.mode() & 0o002 != 0);
+    let trusted = [0, rustix::process::geteuid().as_raw(), site.metadata().map_or(0, |site| site.uid())];
+    is_open && folder.symlink_metadata().is_ok_and(|folder| !trusted.contains(&folder.uid()))
+}

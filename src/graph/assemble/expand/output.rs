@@ -1,0 +1,216 @@
+//! What an expansion makes, and what the next one remembers of it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use mgmt_resources::KindInfo;
+use serde::Serialize;
+
+use crate::common::diagnostic::{GraphProblems, SourceLocation};
+use crate::graph::assemble::model::{ExpansionGaps, ResourceNote};
+use crate::graph::assemble::options::{AssembleOptions, SiteOptions};
+use crate::graph::document::Document;
+use crate::graph::facts::{self, HostFacts};
+use crate::graph::host_files::HostFiles;
+use crate::graph::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, RenderedTemplate, Unavailable};
+
+/// What is shown instead of a secret.
+pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
+
+/// One use of a graph file.
+#[derive(Debug)]
+pub(super) struct ModuleUse {
+    /// What its own names begin with, such as `app/`. Empty for the files of the site itself.
+    pub(super) prefix: String,
+    /// Where its relative paths start.
+    pub(super) directory: PathBuf,
+    /// Identifies it from one expansion to the next.
+    pub(super) identity: String,
+}
+
+/// The list of a graph file that an item is in.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ItemSection {
+    Resources(&'static KindInfo),
+    Edges,
+    Collect,
+    Use,
+}
+
+impl ItemSection {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Resources(info) => info.name,
+            Self::Edges => "edge",
+            Self::Collect => "collect",
+            Self::Use => "use",
+        }
+    }
+}
+
+/// A resource, an edge or a `collect` item with its values filled in.
+#[derive(Debug, Clone)]
+pub(super) struct ExpandedItem {
+    pub(super) section: ItemSection,
+    pub(super) module: Arc<ModuleUse>,
+    pub(super) place: SourceLocation,
+    pub(super) fields: Vec<DataEntry>,
+    pub(super) note: ResourceNote,
+    pub(super) rendered: Option<Arc<RenderedTemplate>>,
+    /// Whether it is from an earlier expansion, so that the positions of its fields are void.
+    pub(super) is_kept: bool,
+}
+
+impl ExpandedItem {
+    pub(super) fn new(section: ItemSection, module: &Arc<ModuleUse>, place: SourceLocation) -> Self {
+        Self {
+            section,
+            module: Arc::clone(module),
+            place,
+            fields: Vec::new(),
+            note: ResourceNote::default(),
+            rendered: None,
+            is_kept: false,
+        }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Datum> {
+        self.fields
+            .iter()
+            .find(|field| field.name() == key)
+            .map(|field| &field.datum)
+            .filter(|datum| !datum.is_nothing())
+    }
+
+    pub(super) fn set(&mut self, key: &str, datum: Datum) {
+        match self.fields.iter_mut().find(|field| field.name() == key) {
+            Some(field) => field.datum = datum,
+            None => self.fields.insert(if key == "name" { 0 } else { self.fields.len() }, DataEntry::new(key, datum)),
+        }
+    }
+}
+
+/// The items that each declaration with expressions has made last.
+pub(super) type ExpansionMemory = HashMap<String, Vec<Arc<ExpandedItem>>>;
+
+/// A value after all layers.
+#[derive(Debug)]
+pub(super) struct ResolvedValue {
+    pub(super) name: String,
+    pub(super) binding: Binding,
+    /// Where it was set, and where something was added to it.
+    pub(super) places: Vec<SourceLocation>,
+}
+
+/// A value for `mgmt values`.
+#[derive(Debug, Serialize)]
+pub struct ShownValue {
+    /// Its name, after that of its module: `nginx/workers`.
+    pub name: String,
+    /// The value. Secrets are hidden.
+    pub value: serde_yaml::Value,
+    /// Why there is no value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub absent: Option<String>,
+    /// Where it was set, and where something was added to it.
+    pub from: Vec<String>,
+}
+
+/// The result of an expansion.
+#[derive(Debug, Default)]
+pub struct Expansion {
+    /// The files with `graph:`, and one plain document for all others.
+    pub(in crate::graph::assemble) documents: Vec<Arc<Document>>,
+    /// Notes on the resources of that document, by their node numbers.
+    pub(in crate::graph::assemble) notes: HashMap<u32, ResourceNote>,
+    pub(in crate::graph::assemble) gaps: ExpansionGaps,
+    /// The prefixes of the keys of the store that `collect` reads.
+    pub(in crate::graph::assemble) key_prefixes: BTreeSet<String>,
+    pub(super) secret_places: HashSet<SourceLocation>,
+    pub(super) values: Vec<ResolvedValue>,
+    pub(super) memory: ExpansionMemory,
+    /// The secret files that layers name for this host.
+    pub secret_files: BTreeSet<PathBuf>,
+    /// Whether a graph file or a layer has an error, so that there may be more of them.
+    pub may_lack_secrets: bool,
+    /// Number of templates that were rendered. The results of the others were still current.
+    pub rendered_templates: usize,
+}
+
+impl Expansion {
+    /// All values of the site and its modules.
+    pub fn values(&self, problems: &GraphProblems) -> Vec<ShownValue> {
+        let show = |ResolvedValue { name, binding, places }: &ResolvedValue| {
+            let (value, absent) = match binding {
+                Ok(datum) if datum.totals().marks.has(Marks::SENSITIVE) => (HIDDEN_TEXT.into(), None),
+                Ok(datum) => (serde_yaml::to_value(datum).expect("texts, numbers, lists and maps are YAML"), None),
+                Err(Unavailable::Waiting(reason)) => (serde_yaml::Value::Null, Some(format!("waits for {reason}"))),
+                Err(Unavailable::NotGiven(name, _)) => {
+                    (serde_yaml::Value::Null, Some(format!("'{name}' is not given")))
+                }
+                Err(Unavailable::Reported) => (serde_yaml::Value::Null, Some("has an error".to_owned())),
+            };
+            ShownValue {
+                name: name.clone(),
+                value,
+                absent,
+                from: places.iter().map(|place| problems.file_and_line(*place)).collect(),
+            }
+        };
+        self.values.iter().map(show).collect()
+    }
+
+    /// Replaces the messages that may quote a secret. `expanded` problems come from the expansion, and quote none.
+    pub(in crate::graph::assemble) fn hide_secrets(&self, problems: &mut GraphProblems, expanded: usize) {
+        for problem in problems.iter_mut().skip(expanded) {
+            if problem.location.is_some_and(|location| self.secret_places.contains(&location)) {
+                "this value does not fit, and the reason is hidden because it may contain a secret"
+                    .clone_into(&mut problem.message);
+                problem.hint = Some("try it with a harmless value: --set NAME=VALUE".to_owned());
+            }
+        }
+    }
+}
+
+/// The facts and files of the host that an expansion has read.
+#[derive(Clone)]
+pub struct HostInputs {
+    pub(super) facts: Arc<LazyFacts>,
+    pub(super) files: Arc<HostFiles>,
+}
+
+impl HostInputs {
+    pub(super) fn new(options: &SiteOptions) -> Self {
+        let files: Option<BTreeMap<_, _>> = options.other_host.as_ref().map(|host| host.files.clone());
+        let options = options.clone();
+        let facts = LazyFacts::new(move || match &options.other_host {
+            Some(host) => host.facts.clone(),
+            None => HostFacts::collect(&options.facts).to_json(),
+        });
+        Self { facts, files: Arc::new(HostFiles::new(files)) }
+    }
+
+    /// The names of the facts that were used.
+    pub fn used_facts(&self) -> BTreeSet<String> {
+        self.facts.used().clone()
+    }
+
+    /// The files that were read, and those that the used facts come from.
+    pub fn paths(&self, options: &AssembleOptions) -> BTreeSet<PathBuf> {
+        let of_facts = self.used_facts().into_iter().flat_map(|name| facts::files_of(&name, &options.site.facts));
+        of_facts.chain(self.files.paths()).collect()
+    }
+
+    /// Whether any of them has changed since.
+    pub fn are_outdated(&self, options: &AssembleOptions) -> bool {
+        self.files.are_outdated() || self.facts.differ_from(&Self::new(&options.site).facts)
+    }
+}
+
+impl fmt::Debug for HostInputs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HostInputs")
+    }
+}

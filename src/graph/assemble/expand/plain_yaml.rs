@@ -1,0 +1,76 @@
+//! The expanded graph as data, for `mgmt expand`. The parameters of sensitive resources are hidden.
+
+use serde_yaml::value::{Tag, TaggedValue};
+use serde_yaml::{Mapping, Value};
+
+use super::fields::SHOWN_KEYS;
+use super::output::{Expansion, HIDDEN_TEXT};
+use crate::graph::assemble::convert;
+use crate::graph::assemble::top_level::declares_name;
+use crate::graph::document::{TEXT_TAG, YamlNode, YamlValue};
+
+/// Further keys that are shown for a sensitive resource, unless they are made from a secret.
+const HARMLESS_KEYS: [&str; 8] = ["sensitive", "state", "mode", "owner", "group", "user", "mapped", "refreshonly"];
+
+struct PlainConverter<'e> {
+    /// `None` for a file with `graph:`.
+    expansion: Option<&'e Expansion>,
+    with_tags: bool,
+}
+
+impl Expansion {
+    /// The plain documents. `with_tags` marks texts with `{{`, so that the result means the same as a graph file.
+    pub fn plain_documents(&self, with_tags: bool) -> Vec<Value> {
+        self.documents
+            .iter()
+            .map(|document| {
+                let expansion = Some(self).filter(|_| !declares_name(document));
+                PlainConverter { expansion, with_tags: with_tags && expansion.is_some() }.convert(document.root(), 0)
+            })
+            .collect()
+    }
+}
+
+impl PlainConverter<'_> {
+    fn convert(&self, node: YamlNode<'_>, depth: usize) -> Value {
+        match node.value() {
+            YamlValue::Scalar(scalar) if scalar.is_null() => Value::Null,
+            YamlValue::Scalar(scalar) if self.with_tags && scalar.text.contains("{{") => {
+                Value::Tagged(Box::new(TaggedValue { tag: Tag::new(TEXT_TAG), value: scalar.text.into() }))
+            }
+            YamlValue::Scalar(scalar) => match (scalar.text.parse::<serde_yaml::Number>(), scalar.text.parse::<bool>())
+            {
+                (Ok(number), _) if scalar.plain && number.to_string() == scalar.text => Value::Number(number),
+                (_, Ok(flag)) if scalar.plain => Value::Bool(flag),
+                _ => scalar.text.into(),
+            },
+            YamlValue::List(items) => {
+                items.filter(|item| self.is_shown(*item)).map(|item| self.convert(item, depth + 1)).collect()
+            }
+            YamlValue::Map(pairs) => {
+                let is_sensitive = node.get("sensitive").is_some_and(|flag| matches!(convert::boolean(flag), Ok(true)));
+                let fields = pairs.map(|pair| {
+                    let is_secret = pair.key == "password"
+                        || (depth > 1
+                            && self.expansion.is_some_and(|all| all.secret_places.contains(&pair.value.place())));
+                    let is_hidden = is_secret
+                        || (is_sensitive && !SHOWN_KEYS.contains(&pair.key) && !HARMLESS_KEYS.contains(&pair.key));
+                    (pair.key.into(), if is_hidden { HIDDEN_TEXT.into() } else { self.convert(pair.value, depth + 1) })
+                });
+                Value::Mapping(
+                    fields
+                        .filter(|(_, value): &(Value, Value)| {
+                            depth > 1 || !value.as_sequence().is_some_and(Vec::is_empty)
+                        })
+                        .collect::<Mapping>(),
+                )
+            }
+        }
+    }
+
+    /// Resources for other hosts are left out. So are waiting ones: with some of their parameters they would do harm.
+    fn is_shown(&self, item: YamlNode<'_>) -> bool {
+        let note = self.expansion.and_then(|expansion| expansion.notes.get(&item.number()));
+        note.is_none_or(|note| !note.is_elsewhere && !note.is_incomplete)
+    }
+}

@@ -1,0 +1,180 @@
+//! A graph file or directory, with all files that it has used and what it has made last.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_resources::system::paths::normalize_path;
+
+use super::expander::{Expander, ExpansionInput, ExpansionPass};
+use super::output::{Expansion, ExpansionMemory, HostInputs};
+use super::write::write_document;
+use crate::common::diagnostic::{GraphProblem, GraphProblems};
+use crate::graph::assemble::kinds::KindTable;
+use crate::graph::assemble::options::AssembleOptions;
+use crate::graph::assemble::top_level::declares_name;
+use crate::graph::document::{self, Document};
+use crate::graph::jinja::{Marks, TemplateSet};
+use crate::graph::known_exports::KnownExports;
+use crate::graph::site_files::{SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, list_directory};
+
+/// Where a graph starts.
+enum SiteRoot {
+    File(PathBuf),
+    /// A directory whose name ends in `.d`, with what it contains.
+    Directory(PathBuf, Result<Vec<PathBuf>, GraphProblem>),
+    Text(Arc<SiteFile>),
+}
+
+/// The files of a graph at one moment. It can be expanded many times, for other hosts, facts and announcements.
+pub struct GraphSite {
+    root: SiteRoot,
+    files: Arc<SiteFiles>,
+    templates: TemplateSet,
+    memory: Arc<ExpansionMemory>,
+    host_inputs: Option<HostInputs>,
+}
+
+fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
+    let paths =
+        list_directory(directory).map_err(|error| GraphProblem::error(None, "", format!("cannot be read: {error}")))?;
+    let is_misnamed =
+        |path: &Path| path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("yml") || ending == "YAML");
+    Ok(paths.into_iter().filter(|path| is_graph_member(path) || is_misnamed(path)).collect())
+}
+
+impl GraphSite {
+    fn new(root: SiteRoot) -> Self {
+        let files = Arc::<SiteFiles>::default();
+        Self { root, templates: TemplateSet::new(Arc::clone(&files)), files, memory: Arc::default(), host_inputs: None }
+    }
+
+    /// The graph in a file or directory (`-`: standard input). Problems are reported when it is assembled.
+    pub fn open(path: &Path) -> Self {
+        if path.as_os_str() == "-" {
+            return Self::new(SiteRoot::Text(Arc::new(SiteFile::new(document::read(path)))));
+        }
+        let path = graph_path(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
+        Self::new(if is_graph_directory(&path) {
+            SiteRoot::Directory(path.clone(), members(&path))
+        } else {
+            SiteRoot::File(path)
+        })
+    }
+
+    /// The graph in a text.
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self::new(SiteRoot::Text(Arc::new(SiteFile::new(Ok(bytes.to_vec())))))
+    }
+
+    /// The same graph as it is on disk now. It remembers what this one has made last.
+    #[must_use]
+    pub fn reopen(&self) -> Self {
+        let site = match &self.root {
+            SiteRoot::File(path) | SiteRoot::Directory(path, _) => Self::open(path),
+            SiteRoot::Text(text) => Self::new(SiteRoot::Text(Arc::clone(text))),
+        };
+        Self { memory: Arc::clone(&self.memory), ..site }
+    }
+
+    /// Remembers an expansion as the one in force.
+    pub fn remember(&mut self, expansion: Expansion) {
+        self.memory = Arc::new(expansion.memory);
+    }
+
+    /// The files that were read, and those that were looked for.
+    pub fn paths(&self) -> BTreeSet<PathBuf> {
+        self.files.paths()
+    }
+
+    /// The directory whose files are the graph.
+    pub fn directory(&self) -> Option<&Path> {
+        if let SiteRoot::Directory(path, _) = &self.root { Some(path) } else { None }
+    }
+
+    /// Whether any of its files has changed since it was read.
+    pub fn is_outdated(&self) -> bool {
+        self.files.are_outdated() || matches!(&self.root, SiteRoot::Directory(path, known) if members(path) != *known)
+    }
+
+    /// What the last expansion has read of the host; `None` if there was nothing to expand.
+    pub fn host_inputs(&self) -> Option<&HostInputs> {
+        self.host_inputs.as_ref()
+    }
+
+    pub(in crate::graph::assemble) fn expand(
+        &mut self,
+        options: &AssembleOptions,
+        known_exports: &KnownExports,
+        kinds: KindTable<'_>,
+        problems: &mut GraphProblems,
+    ) -> Expansion {
+        let host = HostInputs::new(&options.site);
+        let input = ExpansionInput {
+            options,
+            kinds,
+            known_exports,
+            files: &self.files,
+            templates: &self.templates,
+            host: &host,
+            memory: &self.memory,
+        };
+        let mut expander = Expander::new(input, problems);
+        let (first_format, second_format): (Vec<_>, Vec<_>) =
+            self.open_roots(&mut expander).into_iter().partition(|(_, document)| declares_name(document));
+        let expand_all = |expander: &mut Expander<'_>| {
+            for (path, document) in &second_format {
+                let given = expander.command_line_values();
+                expander.pass.open_modules = vec![path.clone()];
+                expander.expand_file(path, document, String::new(), given, Marks::NONE);
+            }
+        };
+        expand_all(&mut expander);
+        expander.check_command_line_values();
+        let pass = std::mem::replace(&mut expander.pass, ExpansionPass { is_trial: true, ..ExpansionPass::default() });
+        // The trial finds the mistakes that would show only when other hosts have announced something.
+        if pass.needs_trial && (self.host_inputs.is_none() || options.site.is_review) {
+            expand_all(&mut expander);
+        }
+        expander.report_outside_failures();
+        let mut expansion = pass.result;
+        expansion.documents = first_format.into_iter().map(|(_, document)| document).collect();
+        if !expander.is_stopped && (!second_format.is_empty() || self.directory().is_some()) {
+            let document = write_document(&pass.items, &mut expansion);
+            expansion.documents.push(Arc::new(document));
+            self.host_inputs = Some(host);
+        }
+        expansion
+    }
+
+    fn open_roots(&self, expander: &mut Expander<'_>) -> Vec<(PathBuf, Arc<Document>)> {
+        let options = expander.input.options;
+        let files = match &self.root {
+            SiteRoot::File(path) => vec![(path.clone(), self.files.get(path))],
+            SiteRoot::Text(text) => vec![(
+                options.directory.join(Path::new(&options.file).file_name().unwrap_or_default()),
+                Arc::clone(text),
+            )],
+            SiteRoot::Directory(_, listed) => {
+                let listed = listed.clone().map_err(|problem| expander.report(problem)).unwrap_or_default();
+                let (paths, misnamed): (Vec<_>, _) = listed.into_iter().partition(|path| is_graph_member(path));
+                for path in misnamed {
+                    let message = format!("{} is not part of the graph", expander.shown_path(&path));
+                    expander.report(
+                        GraphProblem::warning(None, "", message).hint("its name has to end in .yaml".to_owned()),
+                    );
+                }
+                paths
+                    .into_iter()
+                    .map(|path| (path.clone(), self.files.get(&path)))
+                    .filter(|(_, file)| !file.is_blank())
+                    .collect()
+            }
+        };
+        let open = |(path, file): (PathBuf, Arc<SiteFile>)| {
+            let path = normalize_path(&path);
+            expander.open(&path, &file, None).ok().map(|document| (path, document))
+        };
+        files.into_iter().filter_map(open).collect()
+    }
+}

@@ -1,0 +1,68 @@
+//! The files of this host that one expansion reads with `file(PATH)`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::graph::document;
+
+/// The text of a file, without its last newline.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct HostFileText {
+    pub(super) text: Arc<str>,
+    /// Whether some users may not read it.
+    pub(super) is_private: bool,
+}
+
+/// The text of a file, or why it is not there yet.
+type HostFileResult = Result<HostFileText, String>;
+
+/// The files that were read. Each is read once, so that all resources see the same version.
+#[derive(Default)]
+pub(super) struct HostFiles {
+    read: Mutex<BTreeMap<PathBuf, HostFileResult>>,
+    /// The files of another host. With them, nothing on this host is read.
+    pub(super) given: Option<BTreeMap<PathBuf, String>>,
+}
+
+impl HostFiles {
+    pub(super) fn new(given: Option<BTreeMap<PathBuf, String>>) -> Self {
+        Self { given, read: Mutex::default() }
+    }
+
+    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, HostFileResult>> {
+        self.read.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, path: &Path) -> HostFileResult {
+        if let Some(given) = &self.given {
+            let text = given.get(path).ok_or("it is on another host")?;
+            return Ok(HostFileText { text: without_last_newline(text), is_private: false });
+        }
+        self.files().entry(path.to_owned()).or_insert_with(|| read(path)).clone()
+    }
+
+    pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
+        self.files().keys().cloned().collect()
+    }
+
+    /// Whether a file has changed since it was read. Files of the kernel may differ at each read, and do not count.
+    pub(super) fn are_outdated(&self) -> bool {
+        let is_of_kernel = |path: &Path| path.starts_with("/proc") || path.starts_with("/sys");
+        self.files().iter().any(|(path, text)| !is_of_kernel(path) && read(path) != *text)
+    }
+}
+
+fn read(path: &Path) -> HostFileResult {
+    let bytes = document::read(path).map_err(|problem| problem.message.replace(", not a graph file", ""))?;
+    let text = document::decode(&bytes).map_err(|problem| problem.message)?;
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);
+    let is_public =
+        |real: PathBuf| allows(&real, 0o004) && real.ancestors().skip(1).all(|directory| allows(directory, 0o001));
+    Ok(HostFileText { text: without_last_newline(&text), is_private: !path.canonicalize().is_ok_and(is_public) })
+}
+
+fn without_last_newline(text: &str) -> Arc<str> {
+    text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(text).into()
+}

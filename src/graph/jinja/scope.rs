@@ -1,0 +1,193 @@
+//! The names that an expression can use: the values of its graph file, loop variables, `host`, `facts` and `file`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+
+use mgmt_resources::system::paths::normalize_path;
+use minijinja::value::{Enumerator, Object};
+use minijinja::{Error, ErrorKind, Value};
+
+use super::data::Datum;
+use super::rewrite::FILE_FUNCTION;
+use super::trace::{FailedLookup, Marks, TemplateInput, Unavailable, add_marks, with_trace};
+use crate::common::diagnostic::SourceLocation;
+use crate::graph::host_files::HostFiles;
+
+/// What a name stands for.
+pub(crate) type Binding = Result<Datum, Unavailable>;
+
+/// The facts of a host. They are collected when the first one is used.
+pub(crate) struct LazyFacts {
+    facts: LazyLock<Datum, Box<dyn FnOnce() -> Datum + Send>>,
+    used: Mutex<BTreeSet<String>>,
+}
+
+impl LazyFacts {
+    pub(crate) fn new(collect: impl FnOnce() -> serde_json::Value + Send + 'static) -> Arc<Self> {
+        let collect = Box::new(move || Datum::from_json(&collect(), Marks::NONE, SourceLocation::START));
+        Arc::new(Self { facts: LazyLock::new(collect), used: Mutex::default() })
+    }
+
+    /// The names of the facts that were used.
+    pub(crate) fn used(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a fact that was used has another value in `now`.
+    pub(crate) fn differ_from(&self, now: &Self) -> bool {
+        let of = |facts: &Self, name| facts.facts.get(name).map(Datum::fingerprint);
+        self.used().iter().any(|name| of(self, name) != of(now, name))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Datum> {
+        let mut used = self.used();
+        if !used.contains(name) {
+            used.insert(name.to_owned());
+        }
+        self.facts.get(name)
+    }
+}
+
+impl fmt::Debug for LazyFacts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("facts")
+    }
+}
+
+impl Object for LazyFacts {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let name = key.as_str()?;
+        with_trace(|trace| trace.add_input(TemplateInput::Fact(key.clone())));
+        if self.get(name).is_some_and(Datum::is_nothing) && name == "address" {
+            set_unavailable(Unavailable::Waiting("an address of this host".into()));
+        }
+        self.facts.value.get_attr(name).ok().filter(|fact| !fact.is_undefined())
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.facts.entries().unwrap_or_default().iter().map(|entry| entry.key.read()).collect())
+    }
+}
+
+fn set_unavailable(reason: Unavailable) {
+    with_trace(|trace| _ = trace.unavailable.get_or_insert(reason));
+}
+
+/// The names of one graph file.
+#[derive(Debug)]
+struct FileNames {
+    values: Mutex<BTreeMap<Box<str>, Binding>>,
+    facts: Arc<LazyFacts>,
+    file_function: Value,
+}
+
+/// The names at one place of a graph file.
+#[derive(Debug)]
+pub(crate) struct ValueScope {
+    file: Arc<FileNames>,
+    variables: Vec<(Arc<str>, Datum)>,
+    /// The marks that every evaluation starts with.
+    pub(crate) marks: Marks,
+}
+
+impl ValueScope {
+    /// The scope of a graph file in `directory`, without values. Without `files`, every file of the host is empty.
+    pub(in crate::graph) fn new(
+        host: &str,
+        facts: Arc<LazyFacts>,
+        files: Option<Arc<HostFiles>>,
+        directory: PathBuf,
+        marks: Marks,
+    ) -> Arc<Self> {
+        let file_function = Value::from_function(move |earlier: u8, path: &str| {
+            read_file(files.as_deref(), normalize_path(&directory.join(path)), Marks(earlier))
+        });
+        let values = Mutex::new(BTreeMap::from([("host".into(), Ok(Datum::new(host, SourceLocation::START)))]));
+        Arc::new(Self { file: Arc::new(FileNames { values, facts, file_function }), variables: Vec::new(), marks })
+    }
+
+    /// The scope inside a `for` or `when`, whose expression had these marks.
+    pub(crate) fn inner(&self, mut variables: Vec<(Arc<str>, Datum)>, marks: Marks) -> Arc<Self> {
+        variables.extend_from_slice(&self.variables);
+        Arc::new(Self { file: Arc::clone(&self.file), variables, marks: self.marks | marks.only(Marks::OUTSIDE) })
+    }
+
+    fn values(&self) -> MutexGuard<'_, BTreeMap<Box<str>, Binding>> {
+        self.file.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets a value for the whole graph file.
+    pub(crate) fn bind(&self, name: &str, binding: Binding) {
+        self.values().insert(name.into(), binding);
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Binding> {
+        let variable = self.variables.iter().find(|(variable, _)| **variable == *name);
+        variable.map(|(_, datum)| Ok(datum.clone())).or_else(|| self.values().get(name).cloned())
+    }
+
+    pub(super) fn facts(&self) -> &LazyFacts {
+        &self.file.facts
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        let variables = self.variables.iter().map(|(name, _)| name.to_string());
+        variables.chain(self.values().keys().map(ToString::to_string)).chain(["facts".to_owned()]).collect()
+    }
+}
+
+impl Object for ValueScope {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let name = key.as_str()?;
+        with_trace(|trace| {
+            trace.scope_lookups += 1;
+            trace.add_input(TemplateInput::Name(key.clone()));
+        });
+        let not_given = match self.get(name) {
+            Some(Ok(datum)) => return Some(datum.read()),
+            Some(Err(Unavailable::NotGiven(name, place))) => Some((name, place)),
+            Some(Err(reason)) => {
+                set_unavailable(reason);
+                return None;
+            }
+            None if name == "facts" => return Some(Value::from_dyn_object(Arc::clone(&self.file.facts))),
+            None if name == FILE_FUNCTION => return Some(self.file.file_function.clone()),
+            None if is_function(name) => return None,
+            None => None,
+        };
+        with_trace(|trace| {
+            trace.failed_lookup = Some(FailedLookup { name: key.clone(), map: None, is_certain: true, not_given })
+        });
+        None
+    }
+}
+
+/// Whether a name belongs to the language.
+pub(super) fn is_function(name: &str) -> bool {
+    name.starts_with("__") || ["range", "dict", "namespace", "error", "loop", "self", "super", "caller"].contains(&name)
+}
+
+/// `file(PATH)`. The evaluation has the marks of the path, and had the `earlier` ones before.
+fn read_file(files: Option<&HostFiles>, path: PathBuf, earlier: Marks) -> Result<Value, Error> {
+    let path_marks = add_marks(Marks::NONE);
+    add_marks(earlier | Marks::OUTSIDE);
+    with_trace(|trace| trace.add_input(TemplateInput::HostFile));
+    if path_marks.has(Marks::FOREIGN) {
+        with_trace(|trace| trace.has_foreign_path = true);
+        return Err(ErrorKind::InvalidOperation.into());
+    }
+    match files.map(|files| files.get(&path)) {
+        None => {}
+        Some(Ok(file)) => {
+            add_marks(if file.is_private { Marks::PRIVATE } else { Marks::NONE });
+            return Ok(file.text.into());
+        }
+        Some(Err(why)) if path_marks.has(Marks::HIDDEN) => {
+            set_unavailable(Unavailable::Waiting(format!("a file with a secret name: {why}").into()))
+        }
+        Some(Err(why)) => set_unavailable(Unavailable::Waiting(format!("the file {}: {why}", path.display()).into())),
+    }
+    Ok("".into())
+}

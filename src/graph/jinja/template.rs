@@ -1,0 +1,223 @@
+//! Template files. Each is compiled once. A result records what it was made from, and stays valid until that changes.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use mgmt_resources::system::paths::normalize_path;
+use minijinja::machinery::Token;
+use minijinja::{Environment, Error, ErrorKind, Value};
+
+use super::data::{Datum, fingerprint};
+use super::environment::new_environment;
+use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded};
+use super::rewrite::{self, SourceEdits};
+use super::scope::{ValueScope, is_function};
+use super::trace::{EvaluationTrace, Marks, TemplateInput, add_marks, traced, with_trace};
+use crate::common::diagnostic::{SourceLocation, SourceText};
+use crate::graph::site_files::SiteFiles;
+
+/// The templates of a site, by absolute path.
+pub(crate) struct TemplateSet {
+    environment: OnceLock<Environment<'static>>,
+    sources: Arc<TemplateSources>,
+}
+
+struct TemplateSources {
+    files: Arc<SiteFiles>,
+    /// `None` for a missing file.
+    known: Mutex<HashMap<String, Option<Arc<TemplateFile>>>>,
+}
+
+struct TemplateFile {
+    text: Arc<SourceText>,
+    fingerprint: u64,
+    edits: Result<SourceEdits, JinjaError>,
+}
+
+/// The result of a template.
+#[derive(Debug)]
+pub(crate) struct RenderedTemplate {
+    pub(crate) text: Datum,
+    inputs: Vec<(TemplateInput, Option<u64>)>,
+}
+
+impl TemplateSources {
+    fn get(&self, path: &str) -> Option<Arc<TemplateFile>> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(file) = known.get(path) {
+            return file.clone();
+        }
+        let file = self.files.get(Path::new(path));
+        let template = (!file.is_missing).then(|| {
+            Arc::new(match file.text() {
+                Ok(text) => TemplateFile {
+                    fingerprint: fingerprint(text.as_str()),
+                    edits: prepare(text.as_str()).map_err(|error| *error),
+                    text,
+                },
+                Err(problem) => {
+                    let error = JinjaError::mistake(
+                        0..0,
+                        format!("the template {}", problem.message),
+                        "a template is a text in UTF-8; `source` copies any file",
+                    );
+                    TemplateFile { text: Arc::default(), fingerprint: 1, edits: Err(error) }
+                }
+            })
+        });
+        known.insert(path.to_owned(), template.clone());
+        template
+    }
+
+    /// The path of a template that `parent` includes.
+    fn included_path(&self, name: &str, parent: &str) -> String {
+        let is_written = |parent: Arc<TemplateFile>| {
+            ['"', '\''].iter().any(|quote| parent.text.as_str().contains(&format!("{quote}{name}{quote}")))
+        };
+        if add_marks(Marks::NONE).has(Marks::FOREIGN) && !self.get(parent).is_some_and(is_written) {
+            with_trace(|trace| trace.has_foreign_path = true);
+            return String::new();
+        }
+        let path = normalize_path(&Path::new(parent).with_file_name(name)).to_string_lossy().into_owned();
+        with_trace(|trace| trace.add_input(TemplateInput::Template(path.as_str().into())));
+        path
+    }
+}
+
+/// Checks the syntax of a template.
+fn prepare(source: &str) -> Result<SourceEdits, Box<JinjaError>> {
+    // The text before a comment is a token of its own, also if the comment never ends.
+    for (token, span) in minijinja::machinery::tokenize(source, false, rewrite::SYNTAX.clone()).map_while(Result::ok) {
+        let end = span.end_offset as usize;
+        if matches!(token, Token::TemplateData(_)) && source[..end].ends_with('$') && source[end..].starts_with("{#") {
+            return Err(JinjaError::mistake(
+                end - 1..end + 2,
+                "${# would open a comment",
+                "put this text between {% raw %} and {% endraw %}",
+            )
+            .into());
+        }
+    }
+    SourceEdits::find(source, false).map_err(|error| JinjaError::syntax(&error, source).into())
+}
+
+impl TemplateSet {
+    pub(in crate::graph) fn new(files: Arc<SiteFiles>) -> Self {
+        Self { environment: OnceLock::new(), sources: Arc::new(TemplateSources { files, known: Mutex::default() }) }
+    }
+
+    fn environment(&self) -> &Environment<'static> {
+        self.environment.get_or_init(|| {
+            let mut environment = new_environment();
+            let (for_paths, sources) = (Arc::clone(&self.sources), Arc::clone(&self.sources));
+            environment.set_path_join_callback(move |name, parent| for_paths.included_path(name, parent).into());
+            environment.set_loader(move |path| {
+                let rewritten = |file: Arc<TemplateFile>| match &file.edits {
+                    Ok(edits) => Ok(edits.apply(file.text.as_str())),
+                    Err(_) => Err(Error::from(ErrorKind::SyntaxError)),
+                };
+                if path.is_empty() {
+                    Err(ErrorKind::InvalidOperation.into())
+                } else {
+                    sources.get(path).map(rewritten).transpose()
+                }
+            });
+            environment
+        })
+    }
+
+    pub(crate) fn exists(&self, path: &str) -> bool {
+        self.sources.get(path).is_some()
+    }
+
+    /// Whether rendering the template at `path` in this scope would give this result again.
+    pub(crate) fn is_current(&self, rendered: &RenderedTemplate, path: &Arc<str>, scope: &ValueScope) -> bool {
+        matches!(rendered.inputs.first(), Some((TemplateInput::Template(first), _)) if first == path)
+            && rendered.inputs.iter().all(|(input, then)| then.is_some() && self.fingerprint(input, scope) == *then)
+    }
+
+    /// `None` if the input has to be read again in any case.
+    fn fingerprint(&self, input: &TemplateInput, scope: &ValueScope) -> Option<u64> {
+        match input {
+            TemplateInput::Name(name) => {
+                scope.get(name.as_str()?).map_or(Some(0), |binding| binding.ok().map(|datum| datum.fingerprint()))
+            }
+            TemplateInput::Fact(name) => Some(scope.facts().get(name.as_str()?).map_or(0, Datum::fingerprint)),
+            TemplateInput::Template(path) => Some(self.sources.get(path).map_or(0, |file| file.fingerprint)),
+            TemplateInput::HostFile => None,
+        }
+    }
+
+    pub(crate) fn render(&self, path: &Arc<str>, scope: &Arc<ValueScope>) -> Result<RenderedTemplate, JinjaFailure> {
+        let (result, trace) = traced(scope.marks, || {
+            with_trace(|trace| trace.add_input(TemplateInput::Template(Arc::clone(path))));
+            let text = self.environment().get_template(path)?.render(Value::from_dyn_object(Arc::clone(scope)))?;
+            Datum::from_result(text.into(), SourceLocation::START)
+        });
+        match (result, &trace.unavailable) {
+            (_, Some(reason)) => Err(JinjaFailure::Unavailable(reason.clone())),
+            (Err(error), None) => Err(self.explain(&error, path, &trace, scope).into()),
+            (Ok(text), None) => {
+                let inputs = trace.inputs.into_iter().map(|input| (input.clone(), self.fingerprint(&input, scope)));
+                Ok(RenderedTemplate { text, inputs: inputs.collect() })
+            }
+        }
+    }
+
+    fn explain(&self, mut error: &Error, path: &str, trace: &EvaluationTrace, scope: &ValueScope) -> JinjaError {
+        for input in &trace.inputs {
+            if let TemplateInput::Template(path) = input
+                && let Some(error) = self.syntax_error(path)
+            {
+                return error;
+            }
+        }
+        while let Some(inner) = std::error::Error::source(error).and_then(|inner| inner.downcast_ref()) {
+            error = inner;
+        }
+        let path = error.name().unwrap_or(path);
+        let (file, no_edits) = (self.sources.get(path), SourceEdits::default());
+        let source = file.as_ref().map_or("", |file| file.text.as_str());
+        let edits = file.as_ref().and_then(|file| file.edits.as_ref().ok()).unwrap_or(&no_edits);
+        JinjaError {
+            template: Some(path.to_owned()),
+            ..FailedEvaluation { error, source, is_expression: false, edits, trace, scope }.explain()
+        }
+    }
+
+    pub(crate) fn syntax_error(&self, path: &str) -> Option<JinjaError> {
+        let error = self.sources.get(path)?.edits.as_ref().err()?.clone();
+        Some(JinjaError { template: Some(path.to_owned()), ..error })
+    }
+
+    /// The names in a template that nothing defines. Rendering stops at the first problem, so it does not find all.
+    pub(crate) fn unknown_names(&self, path: &str, scope: &ValueScope) -> Vec<JinjaError> {
+        let (Some(file), Ok(template)) = (self.sources.get(path), self.environment().get_template(path)) else {
+            return Vec::new();
+        };
+        let tokens = rewrite::tokens(file.text.as_str(), false).unwrap_or_default();
+        let unknown = template
+            .undeclared_variables(false)
+            .into_iter()
+            .filter(|name| name != "facts" && !is_function(name) && scope.get(name).is_none());
+        let first_use = |name: String| {
+            let is_use = |index: &usize| {
+                matches!(tokens[*index].0, Token::Ident(word) if word == name)
+                    && !rewrite::is_member_name(&tokens, *index)
+            };
+            let uses: Vec<_> = (0..tokens.len()).filter(is_use).collect();
+            let may_be_defined = |index: &usize| {
+                is_guarded(&tokens[index + 1..])
+                    || matches!(tokens[..*index], [.., (Token::Ident("set" | "macro"), _)])
+                    || matches!(tokens.get(index + 1), Some((Token::Assign | Token::ParenOpen, _)))
+            };
+            let first = uses.first().filter(|_| !uses.iter().any(may_be_defined))?;
+            Some(JinjaError {
+                template: Some(path.to_owned()),
+                ..JinjaError::unknown_name(&name, tokens[*first].1.clone(), scope)
+            })
+        };
+        unknown.take(crate::common::diagnostic::PROBLEMS_SHOWN_MAX).filter_map(first_use).collect()
+    }
+}

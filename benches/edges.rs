@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mgmt::graph::assemble::{self, AssembleOptions, KnownExports};
-use mgmt::graph::document;
 use mgmt::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
@@ -66,7 +65,7 @@ fn floor(paths: &[String]) -> Duration {
 fn main() {
     let host = Arc::new(HostServices::with(FileWatches::start().expect("inotify is available")));
     for count in [1_000, 10_000] {
-        let document = document::parse(graph(count).as_bytes()).expect("a document");
+        let mut site = assemble::GraphSite::from_bytes(graph(count).as_bytes());
         let paths: Vec<String> = (0..count).map(|n| format!("/etc/some-package/{n}.conf")).collect();
         let (mut with, mut without, mut least, mut edges) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for _ in 0..RUNS {
@@ -78,7 +77,7 @@ fn main() {
                     ..AssembleOptions::default()
                 };
                 let began = Instant::now();
-                let assembled = assemble::assemble(&document, &options, &KnownExports::default(), KINDS, &host);
+                let assembled = assemble::assemble(&mut site, &options, &KnownExports::default(), KINDS, &host);
                 let took = began.elapsed();
                 let graph = assembled.graph.unwrap_or_else(|| panic!("{}", assembled.problems));
                 if no_autoedge {

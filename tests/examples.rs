@@ -28,7 +28,12 @@ fn graphs(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("the directory is there");
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("it can be read").path()).collect();
     paths.sort();
-    let inside = |path: PathBuf| if path.is_dir() { graphs(&path) } else { vec![path] };
+    let inside = |path: PathBuf| match path.is_dir() {
+        // The tests of authoring validate these sites for all their hosts.
+        true if path.join("fleet.yaml").exists() => Vec::new(),
+        true => graphs(&path),
+        false => vec![path],
+    };
     paths.into_iter().flat_map(inside).filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect()
 }
 

@@ -130,7 +130,9 @@ fn no_file_contains_a_machine_path() {
         for (number, line) in text.lines().enumerate() {
             let found = mine.iter().any(|prefix| {
                 line.match_indices(prefix).any(|(at, _)| {
-                    !line[..at].ends_with(|c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '}' | '/'))
+                    !line[at..].starts_with("/home/{{")
+                        && !line[..at]
+                            .ends_with(|c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '}' | '/'))
                 })
             });
             assert!(!found, "{}:{}: a path of one machine: {line}", path.display(), number + 1);

@@ -101,7 +101,7 @@ impl GraphProblem {
     }
 
     /// Formats one line: `graph.yaml:12:5: file[motd]: unknown key 'contents' (did you mean 'content'?) ignored`.
-    fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
+    pub fn line<'a>(&'a self, file: &'a str) -> impl fmt::Display + 'a {
         ProblemLine { file, problem: self }
     }
 }

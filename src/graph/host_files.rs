@@ -23,12 +23,14 @@ type HostFileResult = Result<HostFileText, String>;
 pub(super) struct HostFiles {
     read: Mutex<BTreeMap<PathBuf, HostFileResult>>,
     /// The files of another host. With them, nothing on this host is read.
-    pub(super) given: Option<BTreeMap<PathBuf, String>>,
+    given: Option<BTreeMap<PathBuf, String>>,
+    /// The directory of the graph. A directory that hides the graph too does not make a file private.
+    site: PathBuf,
 }
 
 impl HostFiles {
-    pub(super) fn new(given: Option<BTreeMap<PathBuf, String>>) -> Self {
-        Self { given, read: Mutex::default() }
+    pub(super) fn new(given: Option<BTreeMap<PathBuf, String>>, site: PathBuf) -> Self {
+        Self { given, site, read: Mutex::default() }
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, HostFileResult>> {
@@ -40,7 +42,7 @@ impl HostFiles {
             let text = given.get(path).ok_or("it is on another host")?;
             return Ok(HostFileText { text: without_last_newline(text), is_private: false });
         }
-        self.files().entry(path.to_owned()).or_insert_with(|| read(path)).clone()
+        self.files().entry(path.to_owned()).or_insert_with(|| read(path, &self.site)).clone()
     }
 
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
@@ -50,16 +52,18 @@ impl HostFiles {
     /// Whether a file has changed since it was read. Files of the kernel may differ at each read, and do not count.
     pub(super) fn are_outdated(&self) -> bool {
         let is_of_kernel = |path: &Path| path.starts_with("/proc") || path.starts_with("/sys");
-        self.files().iter().any(|(path, text)| !is_of_kernel(path) && read(path) != *text)
+        self.files().iter().any(|(path, text)| !is_of_kernel(path) && read(path, &self.site) != *text)
     }
 }
 
-fn read(path: &Path) -> HostFileResult {
+fn read(path: &Path, site: &Path) -> HostFileResult {
     let bytes = document::read(path).map_err(|problem| problem.message.replace(", not a graph file", ""))?;
     let text = document::decode(&bytes).map_err(|problem| problem.message)?;
     let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);
-    let is_public =
-        |real: PathBuf| allows(&real, 0o004) && real.ancestors().skip(1).all(|directory| allows(directory, 0o001));
+    let is_public = |real: PathBuf| {
+        allows(&real, 0o004)
+            && real.ancestors().skip(1).all(|directory| site.starts_with(directory) || allows(directory, 0o001))
+    };
     Ok(HostFileText { text: without_last_newline(&text), is_private: !path.canonicalize().is_ok_and(is_public) })
 }
 

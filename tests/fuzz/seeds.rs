@@ -278,7 +278,8 @@ fn exports() -> Vec<Seed> {
         r#"{"v":2,"all":"new"}"#,
     ];
     let seed = |(nth, text): (usize, &&str)| ("export", format!("export-{nth}"), text.as_bytes().to_vec());
-    records.iter().enumerate().map(seed).collect()
+    let expression = |(nth, text): (usize, &str)| ("expression", format!("expression-{nth}"), text.into());
+    records.iter().enumerate().map(seed).chain(EXPRESSIONS.into_iter().enumerate().map(expression)).collect()
 }
 
 /// Cache files of collected exports. The target corrects their checksums before it reads them.
@@ -407,3 +408,11 @@ pub(crate) fn dense_inputs() -> Vec<Seed> {
         seed("store_snapshot", "leases", snapshot),
     ]
 }
+
+/// Texts to start from.
+const EXPRESSIONS: [&str; 4] = [
+    "a {{ 1 < n <= 3 and 'c' not in l }} ä {{ {'a': {'b': '}}'}}.a.b }}",
+    "{{ l|select('==', 'a')|join(\"\\n\") if m.k is not none else error('x') }}",
+    "{{ file('/none/' ~ l[0]) == t }}",
+    "{{ [n, m]|json }}{{ t is version('1.9', '>') }}",
+];

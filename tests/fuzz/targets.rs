@@ -7,6 +7,7 @@
 pub mod archives;
 pub mod credentials;
 pub mod exchange;
+pub mod expressions;
 pub mod log_files;
 pub mod messages;
 pub mod store;
@@ -45,5 +46,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tokens", check: credentials::tokens, read: credentials::read_tokens },
     Target { name: "export", check: exchange::export, read: exchange::read_export },
     Target { name: "collected", check: exchange::collected, read: exchange::read_collected },
+    Target { name: "expression", check: expressions::expression, read: expressions::read_expression },
     Target { name: "archive", check: archives::archive, read: archives::read_archive },
 ];

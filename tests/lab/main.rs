@@ -54,5 +54,7 @@ mod rolling_upgrade;
 mod semaphores;
 mod services;
 mod signals;
+mod site_tools;
+mod sites;
 mod systemd_client;
 mod whole_server;

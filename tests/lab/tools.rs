@@ -8,6 +8,7 @@ pub(crate) mod packet_delay;
 pub(crate) mod process;
 pub(crate) mod requirements;
 pub(crate) mod rogue_client;
+pub(crate) mod site_hosts;
 pub(crate) mod systemd_host;
 pub(crate) mod test_mesh;
 pub(crate) mod wait;

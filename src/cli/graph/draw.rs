@@ -95,17 +95,23 @@ fn render(graph: &Graph, format: DrawingFormat) -> Result<String, Failure> {
 mod tests {
     use super::*;
     use crate::common::diagnostic::{GraphProblem, SourceLocation};
-    use crate::graph::assemble::options::AssembleOptions;
 
     fn args(format: DrawingFormat, output: Option<&Path>) -> args::DrawArgs {
         let output = output.map(Path::to_owned);
-        args::DrawArgs { file: "g.yaml".into(), format: Some(format), output, no_autoedges: false, hostname: None }
+        args::DrawArgs {
+            file: "g.yaml".into(),
+            format: Some(format),
+            output,
+            no_autoedges: false,
+            hostname: None,
+            site: args::SiteArgs::default(),
+        }
     }
 
     fn assembled(graph: Option<Graph>, problem: GraphProblem) -> AssembledGraph {
-        let failed =
-            AssembledGraph::failed(&AssembleOptions { file: "g.yaml".into(), ..AssembleOptions::default() }, problem);
-        AssembledGraph { graph, ..failed }
+        let mut problems = crate::common::diagnostic::GraphProblems::for_file("g.yaml");
+        problems.push(problem);
+        AssembledGraph { graph, problems, ..AssembledGraph::default() }
     }
 
     #[test]

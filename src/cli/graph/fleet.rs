@@ -10,7 +10,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use crate::agent::settings::GraphSource;
 use crate::cli::args::FleetArgs;
 use crate::cli::graph::source;
-use crate::common::diagnostic::{GraphProblems, suggest_word};
+use crate::common::diagnostic::suggest_word;
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{HostDir, resolve_hostname};
 use crate::control::connect_to_agent;
@@ -131,9 +131,9 @@ impl OpenedSite {
 /// The file is wrong, or there is no mesh.
 pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
     if let Some(path) = &args.mesh {
-        return document::read(path).and_then(|bytes| Fleet::parse(&bytes)).map_err(|problem| {
-            Failure::new(Exit::Graph, GraphProblems::for_file(path.display().to_string()).headline(&problem))
-        });
+        return document::read(path)
+            .and_then(|bytes| Fleet::parse(&bytes))
+            .map_err(|problem| Failure::new(Exit::Graph, problem.line(&path.display().to_string())));
     }
     let answer = connect_to_agent(&args.host_dir).and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
     let answer = answer.map_err(|failure| {

@@ -95,7 +95,7 @@ mod tests {
     fn facts() -> HostFacts {
         HostFacts {
             hostname: "web1".into(),
-            os: OsFacts { id: Some("debian".into()), name: Some("Debian".into()), version: None },
+            os: OsFacts { id: Some("debian".into()), name: Some("Debian".into()), version: None, ..OsFacts::default() },
             kernel: "6.12.0".into(),
             architecture: "x86_64".into(),
             init: Some("systemd".into()),
@@ -106,6 +106,8 @@ mod tests {
             user: Some("root".into()),
             container: None,
             virtualization: Some("kvm"),
+            fqdn: "web1.example.com".into(),
+            ..HostFacts::default()
         }
     }
 

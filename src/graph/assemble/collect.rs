@@ -7,6 +7,7 @@ use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
 use mgmt_resources::system::paths::normalize_path;
 
+use super::top_level::DELETE_GRAPH_LINE;
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use crate::graph::assemble::kinds::KindTable;
 use crate::graph::assemble::options::AssembleOptions;
@@ -68,6 +69,11 @@ impl CollectItem {
     }
 }
 
+/// Whether an item of `collect` makes a value. The others collect exported resources.
+pub(super) fn makes_value(item: YamlNode<'_>) -> bool {
+    ["kind", "res", "type", "pattern", "name", "allow"].iter().all(|key| item.get(key).is_none())
+}
+
 /// Reads `collect`.
 pub(super) fn read_items(
     node: Option<YamlNode<'_>>,
@@ -81,7 +87,18 @@ pub(super) fn read_items(
         problems.push(GraphProblem::error(node.place(), "", message));
         return Vec::new();
     };
-    items.filter_map(|item| self::item(item, kinds, options, problems)).collect()
+    let read = |item: YamlNode<'_>| {
+        // In the second format, the expansion has taken such items.
+        if makes_value(item) && ["map", "key", "as"].iter().any(|key| item.get(key).is_some()) {
+            problems.push(
+                GraphProblem::error(item.place(), "collect", "`map`, `key` and `as` are unknown here")
+                    .hint(DELETE_GRAPH_LINE.to_owned()),
+            );
+            return None;
+        }
+        self::item(item, kinds, options, problems)
+    };
+    items.filter_map(read).collect()
 }
 
 fn item(

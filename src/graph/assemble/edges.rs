@@ -149,9 +149,12 @@ fn resolve_end(
         None if !placeholders.is_empty() => return Some(EdgeEnd::Collected(placeholders)),
         None => format!("{side}: there is no {id}"),
     };
+    let has_excerpt = problems.source(edge.location).is_some_and(|source| source.text.is_some());
     // A suggestion compares with every vertex, so it is made only for problems that are shown.
     let suggestion = (problems.errors() < PROBLEMS_SHOWN_MAX).then(|| suggest_name(graph, id)).flatten();
-    problems.push(GraphProblem::error(edge.location, &edge.subject, message).hint(suggestion));
+    problems.push(GraphProblem::error(edge.location, &edge.subject, message).hint(suggestion.or_else(|| {
+        has_excerpt.then(|| "declare it, or remove the edge; `mgmt expand FILE` shows all names".to_owned())
+    })));
     None
 }
 

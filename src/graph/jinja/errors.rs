@@ -191,12 +191,20 @@ impl FailedEvaluation<'_> {
                 is_certain: *is_certain,
                 ..general
             },
-            (None, _) if map.is_none() || marks.has(Marks::HIDDEN) => general,
+            (None, _) if map.is_none() || self.is_optional(name) || marks.has(Marks::HIDDEN) => general,
             (None, _) => {
-                let message = format!("{}: there is no key '{}'", general.message, Printable(name));
+                let message = format!("there is no key '{}'", Printable(name));
                 JinjaError { message, hint: suggestion.or(general.hint.clone()), ..general }
             }
         }
+    }
+
+    /// Whether the source allows a name to be undefined somewhere.
+    fn is_optional(&self, name: &str) -> bool {
+        let tokens = rewrite::tokens(self.source, self.is_expression).unwrap_or_default();
+        tokens.iter().enumerate().any(|(index, (token, _))| {
+            matches!(token, Token::Ident(word) if *word == name) && is_guarded(&tokens[index + 1..])
+        })
     }
 
     /// The last use of a name up to the end of `near`, with what it is an attribute of: `site.name`.
@@ -210,6 +218,10 @@ impl FailedEvaluation<'_> {
             })
         };
         let last = last_until(near.end).or_else(|| last_until(line_end))?;
+        // An earlier line may have asked for it, and done without it.
+        if self.is_optional(name) && tokens[last].1.end < near.start {
+            return None;
+        }
         let mut first = last;
         while let [.., (Token::Ident(_), _), (Token::Dot, _)] = tokens[..first] {
             first -= 2;

@@ -90,7 +90,7 @@ impl LabNetwork {
         format!("{}s", self.name)
     }
 
-    fn namespace(&self, host: usize) -> String {
+    pub(crate) fn namespace(&self, host: usize) -> String {
         format!("{}h{host}", self.name)
     }
 

@@ -16,6 +16,8 @@ pub(crate) enum Requirement {
     Strace,
     /// User namespaces with separate limits.
     UserNamespaces,
+    /// The permission to download packages from Debian.
+    Downloads,
 }
 
 /// The needs of tests that mount an ext4 image.
@@ -31,6 +33,9 @@ impl Requirement {
         match self {
             Self::Root => (!rustix::process::geteuid().is_root()).then(|| "root".to_owned()),
             Self::Program(name) => (!in_path(name)).then(|| name.to_owned()),
+            Self::Downloads => {
+                std::env::var_os("MGMT_LAB_DOWNLOAD").is_none().then(|| "MGMT_LAB_DOWNLOAD=1".to_owned())
+            }
             Self::Loop => (!Path::new("/dev/loop-control").exists()).then(|| "loop devices".to_owned()),
             Self::Strace => {
                 (!runs("strace", &["-f", "-o", "/dev/null", "true"])).then(|| "strace that may trace".into())

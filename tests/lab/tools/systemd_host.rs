@@ -30,10 +30,15 @@ pub(crate) struct SystemdHost {
 impl SystemdHost {
     /// Boots a host with the program under test as `/usr/local/bin/mgmt`.
     pub(crate) fn boot() -> Self {
+        Self::boot_with(&[])
+    }
+
+    /// The same, with options for `systemd-host up`.
+    pub(crate) fn boot_with(options: &[&str]) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("m{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let host = Self { name, repository: None };
-        script("systemd-host", &["up", &host.name]);
+        script("systemd-host", &[&["up", &host.name], options].concat());
         script("systemd-host", &["put", &host.name, &MGMT, "/usr/local/bin/mgmt"]);
         host
     }
@@ -125,6 +130,11 @@ impl SystemdHost {
     /// Makes the current repository the host's only source of packages.
     pub(crate) fn attach(&self) {
         let at = self.repository.as_ref().expect("a package was created").path().to_str().unwrap();
+        self.attach_repository(at);
+    }
+
+    /// The same for the repository in this directory.
+    pub(crate) fn attach_repository(&self, at: &str) {
         script("packagekit-repo", &["attach", &self.name, at]);
     }
 }
@@ -171,7 +181,7 @@ fn scripts(name: &str) -> PathBuf {
 }
 
 #[track_caller]
-fn script(name: &str, words: &[&str]) -> String {
+pub(crate) fn script(name: &str, words: &[&str]) -> String {
     // Processes of the host keep inherited files open, so the output goes to a file and not to a pipe.
     let log = tempfile::NamedTempFile::new().unwrap();
     let Output { status, stdout, .. } =

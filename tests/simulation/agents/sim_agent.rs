@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use mgmt::exchange::{ExchangeState, embed_sources};
 use mgmt::graph::assemble::{self, AssembledGraph, KnownExports};
-use mgmt::graph::document;
 use mgmt_engine::dyn_resource::PendingRepair;
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::resource::{
@@ -171,8 +170,7 @@ impl SimAgent {
 
     fn assemble(&self, known_exports: &KnownExports) -> Option<AssembledGraph> {
         let text = self.estate.document(self.edition);
-        let document = document::parse(text.as_bytes()).expect("the generated graph file is valid");
-        let assembled = assemble::assemble(&document, &self.options, known_exports, KINDS, &self.host);
+        let assembled = assemble::parse_and_assemble(text.as_bytes(), &self.options, known_exports, KINDS, &self.host);
         if assembled.graph.is_none() {
             self.broke("exports cannot break a graph", assembled.problems.to_string());
             return None;

@@ -14,7 +14,7 @@ use crate::graph::assemble;
 use crate::kinds::KINDS;
 
 fn explain_topic(topic: Option<&str>, json: bool, width: usize) -> Result<String, Failure> {
-    let args = args::ExplainArgs { topic: topic.map(str::to_owned), json };
+    let args = args::ExplainArgs { topic: topic.map(str::to_owned), output: args::OutputArgs { json, format: None } };
     let mut out = Vec::new();
     explain(&args, &[&noop::INFO], width, &mut out)?;
     Ok(String::from_utf8(out).expect("texts are text"))
@@ -110,7 +110,10 @@ fn texts_are_wrapped_to_the_width() {
     let kinds = KINDS.iter().map(|info| info.name);
     for topic in kinds.chain(TOPICS.map(|(name, _)| name)) {
         for width in [80, 100] {
-            let args = args::ExplainArgs { topic: Some(topic.to_owned()), json: false };
+            let args = args::ExplainArgs {
+                topic: Some(topic.to_owned()),
+                output: args::OutputArgs { json: false, format: None },
+            };
             let mut out = Vec::new();
             explain(&args, KINDS, width, &mut out).expect("the topic exists");
             let text = String::from_utf8(out).expect("texts are text");

@@ -20,11 +20,6 @@ const HOST_BYTES_MAX: usize = 256 << 10;
 /// What each part of a value counts against that.
 const NODE_BYTES: usize = 16;
 
-/// Whether an item of `collect` makes a value. The others collect exported resources.
-pub(super) fn makes_value(item: YamlNode<'_>) -> bool {
-    ["kind", "res", "type", "pattern", "name", "allow"].iter().all(|key| item.get(key).is_none())
-}
-
 impl Expander<'_> {
     /// Checks the form of an item, and returns the name of its value.
     pub(super) fn collected_name<'d>(&mut self, item: YamlNode<'d>) -> Option<&'d str> {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use mgmt_resources::system::paths::normalize_path;
 
-use super::collect::makes_value;
 use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleUse};
 use super::rounds::ItemRound;
 use super::values::{AssignedValue, Assignment};
 use crate::common::diagnostic::{GraphProblem, closest_word};
+use crate::graph::assemble::collect::makes_value;
 use crate::graph::assemble::resources;
 use crate::graph::assemble::top_level::{TopLevelKeys, declares_name};
 use crate::graph::document::{Document, YamlNode};

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::common::diagnostic::{GraphProblems, SourceLocation};
 use crate::graph::assemble::model::{ExpansionGaps, ResourceNote};
-use crate::graph::assemble::options::{AssembleOptions, SiteOptions};
+use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::document::Document;
 use crate::graph::facts::{self, HostFacts};
 use crate::graph::host_files::HostFiles;
@@ -182,14 +182,14 @@ pub struct HostInputs {
 }
 
 impl HostInputs {
-    pub(super) fn new(options: &SiteOptions) -> Self {
+    pub(super) fn new(AssembleOptions { site: options, directory, .. }: &AssembleOptions) -> Self {
         let files: Option<BTreeMap<_, _>> = options.other_host.as_ref().map(|host| host.files.clone());
         let options = options.clone();
         let facts = LazyFacts::new(move || match &options.other_host {
             Some(host) => host.facts.clone(),
             None => HostFacts::collect(&options.facts).to_json(),
         });
-        Self { facts, files: Arc::new(HostFiles::new(files)) }
+        Self { facts, files: Arc::new(HostFiles::new(files, directory.clone())) }
     }
 
     /// The names of the facts that were used.
@@ -205,7 +205,7 @@ impl HostInputs {
 
     /// Whether any of them has changed since.
     pub fn are_outdated(&self, options: &AssembleOptions) -> bool {
-        self.files.are_outdated() || self.facts.differ_from(&Self::new(&options.site).facts)
+        self.files.are_outdated() || self.facts.differ_from(&Self::new(options).facts)
     }
 }
 

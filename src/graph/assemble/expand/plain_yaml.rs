@@ -1,5 +1,7 @@
 //! The expanded graph as data, for `mgmt expand`. The parameters of sensitive resources are hidden.
 
+use std::collections::HashSet;
+
 use serde_yaml::value::{Tag, TaggedValue};
 use serde_yaml::{Mapping, Value};
 
@@ -16,6 +18,8 @@ struct PlainConverter<'e> {
     /// `None` for a file with `graph:`.
     expansion: Option<&'e Expansion>,
     with_tags: bool,
+    /// The resources that are left out, as `kind[name]`. Edges to them are left out too.
+    left_out: HashSet<String>,
 }
 
 impl Expansion {
@@ -25,7 +29,10 @@ impl Expansion {
             .iter()
             .map(|document| {
                 let expansion = Some(self).filter(|_| !declares_name(document));
-                PlainConverter { expansion, with_tags: with_tags && expansion.is_some() }.convert(document.root(), 0)
+                let mut converter =
+                    PlainConverter { expansion, with_tags: with_tags && expansion.is_some(), left_out: HashSet::new() };
+                converter.left_out = &converter.names(document.root(), false) - &converter.names(document.root(), true);
+                converter.convert(document.root(), 0)
             })
             .collect()
     }
@@ -71,6 +78,27 @@ impl PlainConverter<'_> {
     /// Resources for other hosts are left out. So are waiting ones: with some of their parameters they would do harm.
     fn is_shown(&self, item: YamlNode<'_>) -> bool {
         let note = self.expansion.and_then(|expansion| expansion.notes.get(&item.number()));
-        note.is_none_or(|note| !note.is_elsewhere && !note.is_incomplete)
+        let is_left_out = |reference: &str| {
+            let is_unused = |name: &str| {
+                self.expansion.is_some_and(|all| all.gaps.unused_modules.iter().any(|prefix| name.starts_with(prefix)))
+            };
+            self.left_out.contains(reference) || reference.split_once('[').is_some_and(|(_, name)| is_unused(name))
+        };
+        note.is_none_or(|note| !note.is_elsewhere && !note.is_incomplete) && !item.as_text().is_some_and(is_left_out)
+    }
+
+    /// The resources that are shown, or those that are not.
+    fn names(&self, root: YamlNode<'_>, are_shown: bool) -> HashSet<String> {
+        let mut names = HashSet::new();
+        let Some(YamlValue::Map(kinds)) = root.get("resources").map(YamlNode::value) else { return names };
+        for kind in kinds {
+            let YamlValue::List(items) = kind.value.value() else { continue };
+            let named = items
+                .filter(|item| self.is_shown(*item) == are_shown)
+                .flat_map(|item| [item.get("name"), item.get("names")])
+                .flatten();
+            names.extend(named.flat_map(convert::texts).flatten().map(|(name, _)| format!("{}[{name}]", kind.key)));
+        }
+        names
     }
 }

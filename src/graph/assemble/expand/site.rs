@@ -109,7 +109,7 @@ impl GraphSite {
         kinds: KindTable<'_>,
         problems: &mut GraphProblems,
     ) -> Expansion {
-        let host = HostInputs::new(&options.site);
+        let host = HostInputs::new(options);
         let input = ExpansionInput {
             options,
             kinds,
@@ -138,6 +138,7 @@ impl GraphSite {
         }
         expander.report_outside_failures();
         let mut expansion = pass.result;
+        expansion.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
         expansion.documents = first_format.into_iter().map(|(_, document)| document).collect();
         if !expander.is_stopped && (!second_format.is_empty() || self.directory().is_some()) {
             let document = write_document(&pass.items, &mut expansion);

@@ -96,9 +96,9 @@ fn speed_of_many_files() {
     let mut times: Vec<_> = (0..21)
         .map(|_| {
             let start = cpu();
-            let document = crate::graph::document::parse(text.as_bytes()).expect("a document");
-            let parsed = cpu() - start;
-            let assembled = assemble(&document, &options(), &KnownExports::default(), KINDS, &host);
+            drop(crate::graph::document::parse(text.as_bytes()).expect("a document"));
+            let (parsed, start) = (cpu() - start, cpu());
+            let assembled = parse_and_assemble(text.as_bytes(), &options(), &KnownExports::default(), KINDS, &host);
             let total = cpu() - start;
             assert!(assembled.problems.is_empty());
             (total, parsed)
@@ -119,12 +119,12 @@ fn speed_of_automatic_edges() {
         let path: String = n.to_string().chars().map(|c| format!("/{c}")).collect();
         text += &format!("  - {{name: '/{n}', path: '/x{path}'}}\n");
     }
-    let document = crate::graph::document::parse(text.as_bytes()).expect("a document");
+    let mut site = crate::graph::assemble::GraphSite::from_bytes(text.as_bytes());
     let mut times: Vec<_> = [false, true]
         .map(|no_autoedge| {
             let start = cpu();
             let assembled = assemble(
-                &document,
+                &mut site,
                 &AssembleOptions { no_autoedge, ..options() },
                 &KnownExports::default(),
                 KINDS,

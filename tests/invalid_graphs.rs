@@ -94,7 +94,7 @@ fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
     std::os::unix::fs::symlink("loop", bench.path("loop")).unwrap();
     let mut cases = vec![
         ("missing", "there is no such file"),
-        ("directory", "is a directory"),
+        ("directory", "directory/graph.yaml: there is no such file"),
         ("pipe", "is not a regular file"),
         ("sparse", "is larger than 16 MiB"),
         ("sparse/x", "not a directory"),

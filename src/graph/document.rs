@@ -13,7 +13,7 @@ mod write;
 use std::iter::FusedIterator;
 
 pub use crate::common::diagnostic::SourceLocation;
-pub use build::{decode, parse};
+pub use build::{decode, parse, read_text};
 pub use read::read;
 pub(crate) use write::DocumentWriter;
 
@@ -32,14 +32,6 @@ pub const SYNTAX_CHARS_MAX: usize = 2_000_000;
 
 /// The tag that keeps `{{ }}` in a value from being an expression.
 pub const TEXT_TAG: &str = "!text";
-
-/// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
-///
-/// # Errors
-/// It cannot be read, or it is no text.
-pub fn read_text(path: &std::path::Path) -> Result<String, crate::common::diagnostic::GraphProblem> {
-    Ok(decode(&read(path)?)?.replace("\r\n", "\n"))
-}
 
 /// A parsed document. Its nodes are accessed through [`YamlNode`].
 #[derive(Debug, Clone, Default)]

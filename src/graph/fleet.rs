@@ -50,7 +50,10 @@ impl Fleet {
     /// The first problem.
     pub fn parse(bytes: &[u8]) -> Result<Self, GraphProblem> {
         // This parser has the limits of graph files, and knows the positions.
-        let document = document::parse(bytes)?;
+        let document = document::parse(bytes).map_err(|problem| match problem.location {
+            Some(_) => problem,
+            None => problem.hint("`mgmt facts --all-hosts` writes such a file".to_owned()),
+        })?;
         let mut fleet: Self = serde_yaml::from_str(&document::decode(bytes)?).map_err(|error| {
             let location = error.location().map(|at| SourceLocation::new(at.line() as u32, at.column() as u32));
             let message = error.to_string();

@@ -60,7 +60,7 @@ impl MeshValues {
     }
 }
 
-/// A host reports its addresses as texts. Only a real address may stand in a command or a path.
+/// A host reports its addresses as texts. Only a real address is allowed in a command or a path.
 fn address_in(record: &[u8]) -> Option<String> {
     let peer = PeerRecord::from_stored(record)?;
     let addresses = peer.addresses.iter().filter_map(|address| address.parse::<SocketAddr>().ok());

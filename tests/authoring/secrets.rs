@@ -127,3 +127,17 @@ fn a_secret_stays_hidden_in_every_example() {
         assert_hidden(&site, &format!("plan . -vv --no-guards --json --hostname {host} --host-key operators"));
     }
 }
+
+#[test]
+fn excerpts_leave_out_passwords_and_sensitive_resources() {
+    for item in [
+        "user: [{name: a, password: 'MARK}]",
+        "user: [{name: a, password: '$6$MARK', shel: x}]",
+        "file: [{name: /a, content: !$6$MARK }]",
+        "file: [{name: /a, content: MARK, sensitive: true, mode: x}]",
+    ] {
+        let site = site(&format!("resources:\n  {}\n", item.replace("MARK", MARK)));
+        let ended = site.mgmt(["validate", "graph.yaml"]);
+        assert!(ended.code == 65 && ended.err.contains("graph.yaml:") && !ended.err.contains(MARK), "{ended:?}");
+    }
+}

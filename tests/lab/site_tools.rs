@@ -32,8 +32,8 @@ fn a_site_on_a_file_system_without_events_is_polled() {
     needs!(SYSTEMD_NEEDS, &[Requirement::Program("bindfs")]);
     let host = SystemdHost::boot();
     host.write("/srv/site/graph.yaml", "resources: {file: [{path: /tmp/out, template: t}]}");
-    host.sh("echo one >/srv/site/t; bindfs /srv/site /mnt");
-    host.start_agent("/mnt");
+    host.sh("echo one >/srv/site/t; mkdir /srv/fuse; bindfs /srv/site /srv/fuse");
+    host.start_agent("/srv/fuse");
     host.wait_for("cat /tmp/out", "one");
     host.sh("echo two >/srv/site/t");
     host.wait_for("cat /tmp/out", "two");

@@ -8,7 +8,7 @@ use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost, script};
 use crate::tools::wait::wait_until;
 
-/// The hosts cannot reach the release of node_exporter. They get an archive of Debian's build, and its checksum.
+/// The hosts cannot reach the release of `node_exporter`. They get an archive of Debian's build, and its checksum.
 fn provide_node_exporter(hosts: &[&SystemdHost]) {
     hosts[0].sh("cd /tmp; dpkg -x /srv/lab-repo/prometheus-node-exporter_*.deb deb; mkdir release
         cp deb/usr/bin/prometheus-node-exporter release/node_exporter; tar c release | gzip -1 >/srv/site/release
@@ -166,7 +166,8 @@ fn a_migration_runs_once_for_each_environment() {
 
 /// Docker's repository cannot be reached. A signed one on the host has small packages with the same names.
 fn provide_docker(host: &SystemdHost) {
-    let at = host.path("/srv/docker").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path().join("docker").display().to_string();
     let unit = "/lib/systemd/system/docker.service=[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target";
     script("packagekit-repo", &["new", &at]);
     script(
@@ -176,12 +177,14 @@ fn provide_docker(host: &SystemdHost) {
     for name in ["docker-ce-cli", "containerd.io", "docker-buildx-plugin", "docker-compose-plugin"] {
         script("packagekit-repo", &["add", &at, name, "1"]);
     }
+    assert!(std::process::Command::new("cp").args(["-r", &at]).arg(host.path("/srv")).status().unwrap().success());
     host.sh("cd /srv/docker; index=stable/binary-$(dpkg --print-architecture); mkdir -p dists/bookworm/$index
         cp Packages dists/bookworm/$index; export GNUPGHOME=$(mktemp -d)
         gpg --batch --passphrase '' --quick-gen-key lab ed25519; gpg --armor --export >gpg
         sed \"s| Packages| $index/Packages|; s/: lab/: bookworm/\" Release | gpg --clearsign >dists/bookworm/InRelease
         systemd-run python3 -m http.server -d /srv/docker -b 127.0.0.1 8099
         echo 'Acquire::http::Proxy::127.0.0.1 DIRECT;' >/etc/apt/apt.conf.d/99lab
+        sed -i \"s|{name: key,|& sha256: $(sha256sum <gpg | cut -c-64),|\" /srv/site/modules/docker/graph.yaml
         sed -i 's|{users:|{repository: \"http://127.0.0.1:8099\", users:|' /srv/site/graph.yaml");
     host.wait_for("curl -s 127.0.0.1:8099/gpg", "PUBLIC KEY");
 }
@@ -195,7 +198,7 @@ fn the_nine_roles_work_and_change_nothing_in_a_second_run() {
     let (web1, db1) = (&site["web1"], &site["db1"]);
     provide_node_exporter(&[web1, db1]);
     provide_docker(db1);
-    db1.sh("dpkg --purge --force-depends postgresql postgresql-15");
+    db1.sh("dpkg --purge --force-depends postgresql postgresql-contrib postgresql-15");
     for name in ["web1", "db1"] {
         // A test host may not set the clock.
         site[name].write(

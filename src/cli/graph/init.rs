@@ -98,7 +98,8 @@ mod tests {
         assert_eq!(result, Ok(Exit::Done));
         assert!(output.contains(&format!("mgmt run {}", directory.join(FILE).display())), "{output}");
         assert_eq!(fs::read_to_string(directory.join(FILE)).expect("it is there"), GRAPH);
-        assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 1);
+        assert!(directory.join(".mgmt.schema.json").is_file());
+        assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 2);
     }
 
     #[test]

@@ -127,6 +127,13 @@ mod tests {
             user             root (0)
             container        none detected
             virtualization   kvm
+            os codename      unknown
+            fqdn             web1.example.com
+            address          unknown
+            addresses        none
+            mounts           none
+            ssh host keys    none
+            labels           none
         "#]]
         .assert_eq(&text(&facts()));
     }
@@ -144,7 +151,9 @@ mod tests {
                 "os": {
                   "id": "debian",
                   "name": "Debian",
-                  "version": null
+                  "version": null,
+                  "major": null,
+                  "codename": null
                 },
                 "kernel": "6.12.0",
                 "architecture": "x86_64",
@@ -155,7 +164,13 @@ mod tests {
                 "uid": 0,
                 "user": "root",
                 "container": null,
-                "virtualization": "kvm"
+                "virtualization": "kvm",
+                "fqdn": "web1.example.com",
+                "address": null,
+                "addresses": {},
+                "mounts": {},
+                "ssh_host_keys": {},
+                "labels": {}
               }
             }
         "#]]

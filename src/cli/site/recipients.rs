@@ -1,4 +1,4 @@
-//! Finds out whom the secrets of a graph are encrypted for: the hosts whose layers name them, and the operators.
+//! Finds the recipients of the secrets of a graph: the hosts whose layers name them, and the operators.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

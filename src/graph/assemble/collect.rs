@@ -7,7 +7,7 @@ use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
 use mgmt_resources::system::paths::normalize_path;
 
-use super::top_level::DELETE_GRAPH_LINE;
+use super::unknown_keys::DELETE_GRAPH_LINE;
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use crate::graph::assemble::kinds::KindTable;
 use crate::graph::assemble::options::AssembleOptions;

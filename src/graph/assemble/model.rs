@@ -30,7 +30,7 @@ pub(super) struct ResourceNote {
     pub(super) is_elsewhere: bool,
     /// Some of its parameters are unknown, and left empty.
     pub(super) is_incomplete: bool,
-    /// It stands for the unknown items of a declaration.
+    /// It represents the unknown items of a declaration.
     pub(super) is_placeholder: bool,
     /// It is made from values of the mesh or from files of the host.
     pub(super) is_from_outside: bool,

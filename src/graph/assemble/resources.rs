@@ -7,7 +7,7 @@ use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 
 use super::model::ResourceNote;
-use super::top_level::DELETE_GRAPH_LINE;
+use super::unknown_keys::DELETE_GRAPH_LINE;
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
 use crate::graph::assemble::convert::ValueError;
 use crate::graph::assemble::kinds::KindTable;

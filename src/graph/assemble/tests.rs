@@ -174,12 +174,16 @@ fn the_name_of_the_graph_is_mandatory() {
         "- graph",
         expect![[r#"
             g:1:1: a graph file must be a map, but this is a list (write the resources below `resources`, by kind)
+                 1 | - graph
+                   | ^
         "#]],
     );
     check(
         "just text",
         expect![[r#"
             g:1:1: a graph file must be a map, but this is a text (write the resources below `resources`, by kind)
+                 1 | just text
+                   | ^^^^
         "#]],
     );
     check(

@@ -4,6 +4,7 @@ mod tags;
 
 use std::path::Path;
 
+use super::unknown_keys::DELETE_GRAPH_LINE;
 use crate::common::diagnostic::{GraphProblem, GraphProblems, closest_word};
 use crate::graph::assemble::kinds::KindTable;
 use crate::graph::assemble::model::GraphFormat;
@@ -19,9 +20,6 @@ pub(crate) const TOP_KEYS: [&str; 9] =
 /// The keys of the second format, and the one that marks the first.
 const SECOND_FORMAT_KEYS: [&str; 10] =
     ["graph", "comment", "resources", "collect", "edges", "hosts", "values", "entries", "layers", "use"];
-/// The remedy for a key of the second format in a file of the first.
-pub(super) const DELETE_GRAPH_LINE: &str =
-    "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The usual name of a graph file. Its directory says more about the graph.
 const USUAL_FILE_STEM: &str = "graph";

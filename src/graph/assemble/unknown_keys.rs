@@ -6,6 +6,10 @@
 use crate::common::diagnostic::{GraphProblem, GraphProblems, Printable, Severity, SourceLocation, closest_word};
 use crate::graph::assemble::foreign_words;
 
+/// The remedy for a key of the second format in a file of the first.
+pub(super) const DELETE_GRAPH_LINE: &str =
+    "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
+
 /// The keys of `meta`.
 pub(crate) const META_KEYS_SUPPORTED: [&str; 11] =
     ["noop", "retry", "delay", "timeout", "poll", "limit", "burst", "sema", "autoedge", "autogroup", "hidden"];

@@ -11,6 +11,14 @@ use crate::graph::document::{
     read, syntax_help,
 };
 
+/// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
+///
+/// # Errors
+/// It cannot be read, or it is no text.
+pub fn read_text(path: &std::path::Path) -> Result<String, GraphProblem> {
+    Ok(decode(&read::read(path)?)?.replace("\r\n", "\n"))
+}
+
 /// Parses a document.
 ///
 /// # Errors

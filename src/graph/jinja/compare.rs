@@ -78,7 +78,7 @@ fn satisfies(order: Ordering, operator: &str) -> Result<bool, Error> {
     let orders = OPERATORS.iter().find(|(names, _)| names.contains(&operator));
     orders
         .map(|(_, orders)| orders.contains(&order))
-        .ok_or_else(|| Error::new(ErrorKind::InvalidOperation, "the operator is none of == != < <= > >="))
+        .ok_or_else(|| Error::new(ErrorKind::InvalidOperation, "the operator must be one of == != < <= > >="))
 }
 
 /// `left is version(right, operator)`: runs of digits are compared as numbers, so 1.10 comes after 1.9.

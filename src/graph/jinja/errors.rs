@@ -61,6 +61,9 @@ impl JinjaError {
         let range = error.range().map_or(0..0, |range| range.start.min(last)..range.end);
         let hint = match error.kind() {
             ErrorKind::OutOfFuel => "divide it into several values",
+            _ if source.get(range.start..).is_some_and(|rest| rest.starts_with(['\u{a0}', '\u{202f}'])) => {
+                "this is a no-break space: type a normal one"
+            }
             _ if detail.contains("end of input") && source.contains("{%") => {
                 "close each {% if %} with {% endif %}, and each {% for %} with {% endfor %}"
             }

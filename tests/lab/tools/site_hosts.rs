@@ -17,7 +17,7 @@ pub(crate) const SITE_NEEDS: &[Requirement] = &[
 ];
 
 /// The longest wait, which may include installing packages on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(400);
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The hosts, by name. The first one is the only master. The site is `/srv/site` on all of them.
 pub(crate) struct SiteHosts {

@@ -11,7 +11,8 @@ resources:
     line: "{{ key }} {{ value }}", check: sshd -t -f %, after: ["pkg[all]", "file[/run/sshd/]"], notify: ["svc[ssh]"]}
   file:
   - {path: /run/sshd/, state: exists}   # sshd -t needs it, also while the service is stopped
-  - {path: /etc/sudoers.d/admins, content: "{{ admins|join(',') }} ALL=(ALL) NOPASSWD: ALL\n", mode: '0440', check: visudo -cf %}
+  - {path: /etc/sudoers.d/admins, content: "{{ admins|join(',') }} ALL=(ALL) NOPASSWD: ALL\n", mode: '0440', check: visudo -cf %,
+    after: ["pkg[all]"]}
   - {path: /etc/fail2ban/jail.local, content: "[sshd]\nenabled = true\nport = {{ port }}\nbackend = systemd\n", notify: ["svc[fail2ban]"]}
   - {path: /etc/fail2ban/fail2ban.local, content: "[Definition]\nlogtarget = SYSTEMD-JOURNAL\n", notify: ["svc[fail2ban]"]}
   - path: /etc/apt/apt.conf.d/50unattended-upgrades

@@ -89,6 +89,11 @@ impl Expander<'_> {
         }
     }
 
+    fn minimum(&mut self, item: YamlNode<'_>, scope: &Arc<ValueScope>) -> Result<usize, Unavailable> {
+        let Some((text, datum)) = self.text_setting(item, "min", scope)? else { return Ok(0) };
+        text.parse().map_err(|_| self.refuse(&datum, "'min' needs a whole number", "such as `min: 1`"))
+    }
+
     fn collect_list(
         &mut self,
         item: YamlNode<'_>,
@@ -98,12 +103,7 @@ impl Expander<'_> {
     ) -> Binding {
         let (place, hosts, map) =
             (item.place(), self.host_names(item, scope)?, self.text_setting(item, "map", scope)?.map(|(map, _)| map));
-        let minimum: usize = match self.text_setting(item, "min", scope)? {
-            Some((text, datum)) => {
-                text.parse().map_err(|_| self.refuse(&datum, "'min' needs a whole number", "such as `min: 1`"))?
-            }
-            None => 0,
-        };
+        let minimum = self.minimum(item, scope)?;
         let fixed_part = map.as_deref().and_then(|map| map.split(['*', '?']).next());
         // With a pattern, the other host chooses the name of the map.
         let name_marks = if fixed_part == map.as_deref() { Marks::NONE } else { Marks::FOREIGN };

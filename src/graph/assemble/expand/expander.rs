@@ -164,7 +164,8 @@ impl<'a> Expander<'a> {
     pub(super) fn open(&mut self, path: &Path, file: &SiteFile, via: FileOrigin) -> Result<Arc<Document>, Unavailable> {
         let document = file.document();
         // Messages about files with `graph:` have one line. In a broken file, any line may be of a sensitive resource.
-        let forbids_excerpts = |line: &str| line.starts_with("graph:") || line.contains("sensitive:");
+        let forbids_excerpts =
+            |line: &str| line.starts_with("graph:") || line.contains("sensitive:") || line.contains("password:");
         let has_excerpts = match &document {
             Ok(document) => !declares_name(document),
             Err(_) => file.text().is_ok_and(|text| !text.as_str().lines().any(forbids_excerpts)),

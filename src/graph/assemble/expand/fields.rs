@@ -178,7 +178,7 @@ impl Expander<'_> {
         binding.map(drop)
     }
 
-    /// Checks that a value may stand in a field, and gives it the form that the field takes.
+    /// Checks that a value is allowed in a field, and gives it the form that the field takes.
     fn admit(&mut self, item: &ExpandedItem, key: &str, datum: Datum, node: YamlNode<'_>) -> Binding {
         let kind = item.section.name();
         if let (Some(variables), "exec", "env") = (datum.entries(), kind, key) {

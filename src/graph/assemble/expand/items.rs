@@ -118,7 +118,7 @@ impl Expander<'_> {
         Ok(())
     }
 
-    /// Adds a resource that only waits. It stands for the unknown items of a declaration.
+    /// Adds a resource that only waits. It represents the unknown items of a declaration.
     fn add_placeholder(
         &mut self,
         section: ItemSection,

@@ -58,7 +58,7 @@ fn a_resource_with_a_key_that_decides_something_is_not_applied() {
         ("file", "{name: /s, state: exists, hosts: 'web1,web2'}", "as a list"),
         ("file", "{name: /s, state: exists, noop: true}", "meta"),
         ("file", "{name: /s, state: exists, meta: {nop: true}}", "did you mean 'noop'?"),
-        ("exec", "{name: /s, cmd: a, when: b}", "write 'ifcmd'"),
+        ("exec", "{name: /s, cmd: a, onlyif: b}", "write 'ifcmd'"),
         ("exec", "{name: /s, command: a}", "write 'cmd'"),
         ("exec", "{name: /s, cmd: a, unless: b}", "write 'nifcmd'"),
         ("exec", "{name: /s, cmd: a, only_if: b}", "write 'ifcmd'"),
@@ -166,7 +166,9 @@ fn the_second_format_is_strict() {
     check_refused(&format!("resources: {{file: [{item}]}}"), "unknown key 'comment'");
     check_refused("resources: {}\ntypes: {}", "unknown key 'types'");
     check_refused("comment: nothing else", "the key 'resources' is missing");
-    check_refused("resources: {file: [{name: /a, content: '{{ port }}'}]}", "reserved for expressions");
+    check_refused("resources: {file: [{name: /a, content: '{{ port }}'}]}", "'port' is undefined");
+    check_refused("resources: {file: [{name: /a, content: '{{\u{a0}host }}'}]}", "no-break space");
+    check_rejected("resources: {exec: [{name: a, cmd: a, when: b}]}", "!exec[a]", "needs a file without `graph:`");
     let braces = "graph: g\nresources: {file: [{name: /a, state: exists, content: '{{ port }}'}]}";
     assert_eq!(vertices(&assemble(braces, true)), "file[/a]");
 }

@@ -171,6 +171,11 @@ impl<'a> Expander<'a> {
             Err(_) => file.text().is_ok_and(|text| !text.as_str().lines().any(forbids_excerpts)),
         };
         let source = self.source(path, has_excerpts.then_some(file), via);
+        // A locked password hash looks like a tag.
+        let tags = document.iter().flat_map(|document| document.unknown_tags());
+        for (location, _) in tags.filter(|(_, tag)| tag.contains('$')) {
+            self.problems.hide_lines(location.in_source(source), location.line);
+        }
         match document {
             Ok(document) if source == 0 => Ok(document),
             Ok(document) => Ok(Arc::new(document.in_source(source))),

@@ -167,7 +167,7 @@ fn the_second_format_is_strict() {
     check_refused("resources: {}\ntypes: {}", "unknown key 'types'");
     check_refused("comment: nothing else", "the key 'resources' is missing");
     check_refused("resources: {file: [{name: /a, content: '{{ port }}'}]}", "'port' is undefined");
-    check_refused("resources: {file: [{name: /a, content: '{{\u{a0}host }}'}]}", "no-break space");
+    check_refused("resources: {file: [{name: /a, content: '{{ host\u{a0}| upper }}'}]}", "no-break space");
     check_rejected("resources: {exec: [{name: a, cmd: a, when: b}]}", "!exec[a]", "needs a file without `graph:`");
     let braces = "graph: g\nresources: {file: [{name: /a, state: exists, content: '{{ port }}'}]}";
     assert_eq!(vertices(&assemble(braces, true)), "file[/a]");

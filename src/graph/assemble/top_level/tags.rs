@@ -22,9 +22,6 @@ pub(super) fn report_tags(document: &Document, format: GraphFormat, strict: bool
         let is_word = name.trim_start_matches('!').chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
         let known = REPLACING_TAGS.iter().find(|(parts, _)| is_word && parts.iter().any(|part| name.contains(part)));
         // Other tags are not quoted in the message: a locked password hash looks like one.
-        if !is_word {
-            problems.hide_lines(*location, location.line);
-        }
         let message = "YAML reads a word that begins with ! as a tag, and leaves it out of this value";
         let hint = match tag.as_str() {
             "!unsafe" | "!raw" if format == GraphFormat::Second => "write !text",

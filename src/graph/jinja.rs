@@ -6,6 +6,7 @@
 mod compare;
 mod data;
 mod environment;
+mod equivalents;
 mod errors;
 mod expression;
 mod filters;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
 mod agent;
+mod equivalents;
 mod language;
 mod mesh;
 mod mistakes;

@@ -7,6 +7,7 @@ use minijinja::{Error, ErrorKind};
 
 use super::compare::MIXED_TYPES;
 use super::environment::{AUTHOR_ERROR, STEPS_MAX};
+use super::equivalents::{FORMAT, equivalent};
 use super::filters::FILTER_NAMES;
 use super::rewrite::{self, SourceEdits};
 use super::scope::ValueScope;
@@ -79,6 +80,7 @@ impl JinjaError {
         let hint = match closest_word(name, names.iter().map(String::as_str)) {
             Some(word) => format!("did you mean '{word}'?"),
             None if name.starts_with("inventory_hostname") => "write 'host'".to_owned(),
+            None if name == "ansible_managed" => "write the comment itself".to_owned(),
             None if name.starts_with("ansible_") || name == "grains" => {
                 "facts are below 'facts': see `mgmt facts`".to_owned()
             }
@@ -134,7 +136,9 @@ impl FailedEvaluation<'_> {
                 self.undefined(range, marks)
             }
             ErrorKind::UnknownFilter if !marks.has(Marks::HIDDEN) || self.source.contains(second_word(&detail)) => {
-                JinjaError::mistake(range, &detail, suggest_word(second_word(&detail), FILTER_NAMES.split(' ')))
+                let name = second_word(&detail);
+                let hint = equivalent(name).unwrap_or_else(|| suggest_word(name, FILTER_NAMES.split(' ')));
+                JinjaError::mistake(range, &detail, hint)
             }
             ErrorKind::UnknownFunction => JinjaError::mistake(
                 range,
@@ -148,6 +152,13 @@ impl FailedEvaluation<'_> {
             AUTHOR_ERROR => JinjaError { hint: None, ..uncertain(detail, "") },
             ErrorKind::UnknownTest | ErrorKind::TooManyArguments | ErrorKind::MissingArgument => {
                 JinjaError::mistake(range, detail, MANUAL)
+            }
+            ErrorKind::UnknownMethod => {
+                let hint = detail.rsplit(' ').next().and_then(equivalent);
+                uncertain(detail, hint.as_deref().unwrap_or(MANUAL))
+            }
+            _ if detail.contains("% operator on unsupported types string") => {
+                uncertain(detail, &format!("write it like this: {FORMAT}"))
             }
             ErrorKind::TemplateNotFound => uncertain(detail, "the name is relative to the template that includes it"),
             _ => uncertain(detail, "`mgmt values FILE` shows each value; |int and |string convert one"),

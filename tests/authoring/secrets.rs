@@ -112,7 +112,7 @@ fn a_secret_stays_hidden_in_every_example() {
         ("prometheus/modules/prometheus", "web1", "interval: '{{ s|join }}'"),
         ("wireguard", "web1", "network: '{{ s|join }}'"),
         ("application", "prod-app1", "secrets: {A: '{{ s|join }}'}"),
-        ("roles", "db1", "databases: {shop: '{{ s|join }}'}"),
+        ("roles/modules/postgresql", "db1", "databases: {shop: '{{ s|join }}'}"),
     ] {
         let announcement = "resources: {kv: [{name: metrics.a, mapped: true, value: 1}]}";
         site.write("graph.yaml", format!("values: {{s: }}\nlayers: [{{file: s.yaml.age}}]\nuse: [{{module: modules/{example}, with: {{{given}}}}}]\n{announcement}"));

@@ -14,7 +14,7 @@ use super::file_watches::{ChangeSignal, FileSetWatch};
 use super::settings::RunSettings;
 use crate::graph::assemble::GraphSite;
 
-/// What has changed.
+/// The kind of input that has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SiteChange {
     /// A graph file, module, template or value file.

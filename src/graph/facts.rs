@@ -60,7 +60,7 @@ pub struct HostFacts {
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MountFacts {
-    /// What is mounted.
+    /// The mounted device or share.
     pub device: String,
     /// The type of the file system.
     pub fstype: String,

@@ -13,14 +13,14 @@ use crate::graph::document::{self, YamlNode, YamlValue};
 use crate::graph::facts::{FactSettings, HostFacts, major_version};
 use crate::graph::mesh_values::{MeshHostValues, MeshValues};
 
-/// What is assumed of another host.
+/// The assumed facts, files and mesh values of another host.
 #[derive(Debug)]
 pub struct AssumedHost {
     /// Its facts.
     pub facts: Json,
     /// The results of `file(PATH)`.
     pub files: BTreeMap<PathBuf, String>,
-    /// What it knows of the mesh.
+    /// The hosts and keys of its mesh.
     pub mesh: Arc<MeshValues>,
 }
 

@@ -24,7 +24,7 @@ pub struct MeshValues {
 pub struct MeshHostValues {
     /// The IP address at which the mesh reaches it.
     pub address: String,
-    /// What it announces, by the name of the map.
+    /// Its announced values, by the name of the map.
     pub maps: BTreeMap<String, ValueBytes>,
 }
 

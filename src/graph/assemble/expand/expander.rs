@@ -83,7 +83,7 @@ pub(super) struct Expander<'a> {
     pub(super) problems: &'a mut GraphProblems,
     pub(super) pass: ExpansionPass,
     pub(super) expressions: ExpressionCache,
-    /// What is being evaluated, for messages: a section or kind, and a name.
+    /// The current item, for messages: a section or kind, and a name.
     pub(super) subject: (&'static str, Option<Datum>),
     pub(super) error_handling: ErrorHandling,
     /// The templates that were searched for unknown names, by the position of their `template`.

@@ -16,7 +16,7 @@ use crate::graph::facts::{self, HostFacts};
 use crate::graph::host_files::HostFiles;
 use crate::graph::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, RenderedTemplate, Unavailable};
 
-/// What is shown instead of a secret.
+/// The text that replaces a secret in output.
 pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
 
 /// One use of a graph file.

@@ -131,8 +131,8 @@ pub struct PendingRefreshes {
 /// Why a vertex needs attention at a certain moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Alarm {
-    /// Its pause is over.
-    Pause,
+    /// Its delay is over.
+    Delay,
     /// The interval of `meta.poll` is over.
     Poll,
     /// It has failed, and must be checked again.
@@ -442,9 +442,9 @@ impl Schedule {
         self.reports.extend(kinds.into_iter().map(|kind| Report { id: id.clone(), at: now, kind }));
     }
 
-    fn pause(&mut self, slot: u32, until: Moment) {
-        self.set_phase(slot, Phase::Pausing(until));
-        self.alarms.push(Reverse((until, slot, self.vertices[slot as usize].generation, Alarm::Pause)));
+    fn delay(&mut self, slot: u32, until: Moment) {
+        self.set_phase(slot, Phase::Delayed(until));
+        self.alarms.push(Reverse((until, slot, self.vertices[slot as usize].generation, Alarm::Delay)));
     }
 }
 

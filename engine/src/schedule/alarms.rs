@@ -1,4 +1,4 @@
-//! Alarms: the end of a pause, polls, rechecks, and contested vertices that have become quiet.
+//! Alarms: the end of a delay, polls, rechecks, and contested vertices that have become quiet.
 
 use std::cmp::Reverse;
 
@@ -27,8 +27,8 @@ impl Schedule {
         let slot = ticket.slot;
         let vertex = &mut self.vertices[slot as usize];
         match alarm {
-            Alarm::Pause => {
-                if matches!(vertex.phase, Phase::Pausing(until) if until <= now) {
+            Alarm::Delay => {
+                if matches!(vertex.phase, Phase::Delayed(until) if until <= now) {
                     self.set_phase(slot, Phase::Idle);
                     self.update_vertex(slot, now);
                 }
@@ -45,9 +45,9 @@ impl Schedule {
             }
             Alarm::Settle => match vertex.flap_detector.as_mut().and_then(|detector| detector.try_settle(now)) {
                 Some(Ok(())) => {
-                    let is_pausing = matches!(vertex.phase, Phase::Pausing(_));
+                    let is_delayed = matches!(vertex.phase, Phase::Delayed(_));
                     self.push_reports(slot, vec![ReportKind::Settled], now);
-                    if is_pausing {
+                    if is_delayed {
                         self.set_phase(slot, Phase::Idle);
                         self.update_vertex(slot, now);
                     }

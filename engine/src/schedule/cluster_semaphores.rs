@@ -70,8 +70,8 @@ impl Schedule {
             self.alarms.push(Reverse((now.after(pause), slot, ticket.generation, Alarm::Recheck)));
         }
         self.push_reports(slot, reports, now);
-        if let FollowUp::Pause(until) = next {
-            return self.pause(slot, until);
+        if let FollowUp::Delay(until) = next {
+            return self.delay(slot, until);
         }
         self.set_phase(slot, Phase::Idle);
         self.update_vertex(slot, now);

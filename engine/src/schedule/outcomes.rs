@@ -52,7 +52,7 @@ impl Schedule {
             CheckSummary::Drifted(..) if !is_noop => match self.judge_drift(ticket, now) {
                 DriftDecision::Repair => {}
                 DriftDecision::Suspend(until) => {
-                    return self.carry_out_next_step(ticket.slot, FollowUp::Pause(until), reports, now);
+                    return self.carry_out_next_step(ticket.slot, FollowUp::Delay(until), reports, now);
                 }
                 DriftDecision::Contradiction(rival) => {
                     let message = format!("contradicts {rival}: each undoes what the other does; remove one of them");
@@ -158,12 +158,12 @@ impl Schedule {
         self.push_reports(ticket.slot, reports, now);
         // Another check arms the watch again: after the delay, when the running action has ended, or at a later
         // recheck.
-        if !is_idle || matches!(next, FollowUp::Pause(_)) {
+        if !is_idle || matches!(next, FollowUp::Delay(_)) {
             let revision = self.next_revision();
             self.vertices[ticket.slot as usize].raise(revision, Cause::Poll, now);
         }
         match (next, recheck) {
-            (FollowUp::Pause(until), _) if is_idle => self.pause(ticket.slot, until),
+            (FollowUp::Delay(until), _) if is_idle => self.delay(ticket.slot, until),
             (_, Some(pause)) if self.options.recheck => {
                 self.alarms.push(Reverse((now.after(pause), ticket.slot, ticket.generation, Alarm::Recheck)));
             }
@@ -289,9 +289,9 @@ impl Schedule {
                 self.set_phase(slot, Phase::Queued(kind));
                 self.ready.push_front(slot);
             }
-            FollowUp::Pause(until) if !self.draining => {
+            FollowUp::Delay(until) if !self.draining => {
                 self.release_semaphores(slot);
-                self.pause(slot, until);
+                self.delay(slot, until);
             }
             FollowUp::AwaitWatch if !self.draining => {
                 self.set_phase(slot, Phase::AwaitingWatch);

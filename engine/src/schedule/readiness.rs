@@ -67,7 +67,7 @@ impl Schedule {
             return;
         }
         if let Err(until) = vertex.take_event_token(now) {
-            return self.pause(slot, until);
+            return self.delay(slot, until);
         }
         if !vertex.cluster_semaphores.is_empty() {
             return self.request_cluster_semaphores(slot);

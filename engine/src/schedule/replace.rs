@@ -103,7 +103,7 @@ impl Schedule {
                 }
                 Phase::Queued(_) => queued.push(slot),
                 Phase::AwaitingLocalSemaphores => self.local_semaphores.remove_waiter(slot),
-                Phase::Idle | Phase::Pausing(_) | Phase::AwaitingWatch | Phase::AwaitingPackages => {}
+                Phase::Idle | Phase::Delayed(_) | Phase::AwaitingWatch | Phase::AwaitingPackages => {}
                 Phase::AwaitingClusterSemaphores => {}
             }
             self.release_cluster_semaphores(slot);

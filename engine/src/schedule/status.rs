@@ -61,7 +61,7 @@ impl Schedule {
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }
-            (Phase::Pausing(_), _) => VertexState::Retrying,
+            (Phase::Delayed(_), _) => VertexState::Retrying,
             (Phase::AwaitingWatch | Phase::AwaitingPackages | Phase::AwaitingClusterSemaphores, _) => {
                 VertexState::Waiting
             }

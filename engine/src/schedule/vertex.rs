@@ -323,7 +323,7 @@ impl ScheduledVertex {
             match self.flap_detector.get_or_insert_default().decide_repair(now) {
                 RepairDecision::Repair => {}
                 RepairDecision::RepairContested => report(ReportKind::Contested),
-                RepairDecision::Delay(until) => return FollowUp::Pause(until),
+                RepairDecision::Delay(until) => return FollowUp::Delay(until),
             }
         }
         self.drift = drift;
@@ -427,7 +427,7 @@ impl ScheduledVertex {
             if self.reported_fault != self.fault {
                 report(ReportKind::Failed { fault: fault.to_string(), again: Some(self.meta.delay) });
             }
-            return (FollowUp::Pause(now.after(self.meta.delay)), None);
+            return (FollowUp::Delay(now.after(self.meta.delay)), None);
         }
         (FollowUp::Idle, self.give_up(fault, report))
     }

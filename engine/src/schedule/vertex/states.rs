@@ -19,7 +19,7 @@ pub enum ActionKind {
 pub(crate) enum Phase {
     Idle,
     /// Waits until this moment.
-    Pausing(Moment),
+    Delayed(Moment),
     /// Waits for cluster semaphores.
     AwaitingClusterSemaphores,
     /// Waits for semaphores of this host.
@@ -35,7 +35,7 @@ pub(crate) enum Phase {
 impl Phase {
     /// Whether the vertex is at work, or will be without an event from outside.
     pub(crate) const fn makes_progress(self) -> bool {
-        !matches!(self, Self::Idle | Self::Pausing(_) | Self::AwaitingWatch | Self::AwaitingPackages)
+        !matches!(self, Self::Idle | Self::Delayed(_) | Self::AwaitingWatch | Self::AwaitingPackages)
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum FollowUp {
     /// Run this action at once.
     Run(ActionKind),
     /// Check again, but not before this moment.
-    Pause(Moment),
+    Delay(Moment),
     /// Check again when its watch raises the signal.
     AwaitWatch,
     /// Check again when the packages are settled.

@@ -42,6 +42,10 @@ pub trait DynResource: Any + Debug + Send + Sync {
     fn uses_shipped_things(&self) -> bool;
     /// See [`Resource::waits_for_new_graph`].
     fn waits_for_new_graph(&self) -> bool;
+    /// See [`Resource::runs_last`].
+    fn runs_last(&self) -> bool;
+    /// See [`Resource::validate_present`].
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>>;
     /// Whether both are of the same kind and equal in every parameter.
     fn equals(&self, other: &dyn DynResource) -> bool;
 }
@@ -142,6 +146,14 @@ impl<R: Resource> DynResource for R {
 
     fn waits_for_new_graph(&self) -> bool {
         Resource::waits_for_new_graph(self)
+    }
+
+    fn runs_last(&self) -> bool {
+        Resource::runs_last(self)
+    }
+
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        Resource::validate_present(self)
     }
 
     fn equals(&self, other: &dyn DynResource) -> bool {

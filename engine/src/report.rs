@@ -1,5 +1,6 @@
 //! What the engine reports: what happened to a vertex, and the state of each vertex.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::Moment;
@@ -45,6 +46,18 @@ pub enum ReportKind {
         /// What is wrong.
         drift: String,
     },
+    /// It will be repaired when its pause ends.
+    Deferred {
+        /// Why it was checked.
+        cause: Cause,
+        /// The difference.
+        drift: String,
+    },
+    /// Its repair needs the consent of an operator.
+    Held {
+        /// The effect of the repair, and how to allow it.
+        reason: String,
+    },
     /// A watch, check, apply or refresh failed.
     Failed {
         /// Why it failed.
@@ -81,21 +94,32 @@ pub enum VertexState {
     Failed,
     /// It waits for a predecessor that failed, directly or not.
     HeldBack,
+    /// Its repair needs the consent of an operator.
+    Held,
+    /// It is checked, but not changed.
+    Paused,
 }
 
 impl VertexState {
     /// All states, in the order of display.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Failed,
+        Self::Held,
         Self::HeldBack,
         Self::Contested,
         Self::Retrying,
         Self::Busy,
         Self::Waiting,
+        Self::Paused,
         Self::WouldChange,
         Self::Changed,
         Self::Clean,
     ];
+
+    /// Whether the resource is in its desired state.
+    pub const fn is_right(self) -> bool {
+        matches!(self, Self::Clean | Self::Changed)
+    }
 
     /// The word for this state in texts for users.
     pub const fn word(self) -> &'static str {
@@ -109,6 +133,8 @@ impl VertexState {
             Self::Contested => "contested",
             Self::Failed => "failed",
             Self::HeldBack => "held back",
+            Self::Held => "held",
+            Self::Paused => "paused",
         }
     }
 }
@@ -128,6 +154,34 @@ pub struct VertexDetails {
     pub waiting_for: Option<String>,
     /// The last failure, while the vertex is failed or will be retried.
     pub fault: Option<String>,
+    /// The difference that a pause keeps from being repaired.
+    pub deferred_drift: Option<String>,
+    /// Whether a refresh waits for the end of a pause.
+    pub deferred_refresh: bool,
     /// Number of repairs and refreshes since it entered the graph.
     pub changes: u64,
+}
+
+/// How one check ended, together with the repair that followed from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CheckOutcome {
+    /// Whether a repair was allowed.
+    pub may_apply: bool,
+    /// Whether the resource differed.
+    pub differed: bool,
+    /// Whether the check or the repair failed.
+    pub failed: bool,
+}
+
+/// Counts for one kind of resource.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KindCounts {
+    /// Present vertices, by state.
+    pub states: BTreeMap<VertexState, u64>,
+    /// Checks since the engine started.
+    pub checks: BTreeMap<CheckOutcome, u64>,
+    /// Failures since then that were retried.
+    pub retried_failures: u64,
+    /// Failures since then that had no retry left.
+    pub final_failures: u64,
 }

@@ -71,6 +71,16 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether its repair waits until no other vertex is at work.
+    fn runs_last(&self) -> bool {
+        false
+    }
+
+    /// Runs its `check` command, if it has one, on a version that was made by hand.
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        None
+    }
+
     /// Does what a notify edge asks for, unless `apply` already did it. The default does nothing.
     fn refresh(&self, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send {
         let _unused = context;

@@ -12,6 +12,7 @@
 mod action_future;
 pub mod core;
 pub mod job;
+mod operator;
 mod semaphore_task;
 mod worker;
 

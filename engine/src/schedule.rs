@@ -23,6 +23,7 @@ mod local_semaphores;
 mod outcomes;
 mod package_waits;
 mod packages;
+mod pause;
 mod readiness;
 mod repair_chain;
 mod replace;
@@ -32,12 +33,14 @@ mod unrepaired;
 pub mod vertex;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::graph::id::Id;
+use crate::graph::id::Kind;
 use crate::graph::meta::Semaphore;
+use crate::report::KindCounts;
 use crate::report::{Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
 use crate::schedule::vertex::SemaphoreRequestId;
@@ -60,6 +63,15 @@ pub struct ScheduleOptions {
     pub recheck: bool,
     /// How long all vertices must be quiet before the engine is converged.
     pub converged: Duration,
+}
+
+/// The vertices that are checked, but not changed. Those of a later graph may be among them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PausedVertices {
+    /// Whether all are paused.
+    pub everything: bool,
+    /// Single ones.
+    pub ids: BTreeSet<Id>,
 }
 
 /// An input of the schedule.
@@ -159,6 +171,11 @@ pub struct Schedule {
     alarms: BinaryHeap<Reverse<(Moment, u32, u32, Alarm)>>,
     local_semaphores: LocalSemaphores,
     packages: PackageProgress,
+    paused: PausedVertices,
+    /// Vertices whose repair waits until no other vertex is at work.
+    last_waiters: Vec<VertexTicket>,
+    /// The states in it are empty.
+    counts: BTreeMap<Kind, KindCounts>,
     semaphore_requests: Vec<SemaphoreRequest>,
     request_count: u64,
     convergence: Convergence,
@@ -191,6 +208,9 @@ impl Schedule {
             alarms: BinaryHeap::new(),
             local_semaphores: LocalSemaphores::default(),
             packages: PackageProgress::default(),
+            paused: PausedVertices::default(),
+            last_waiters: Vec::new(),
+            counts: BTreeMap::new(),
             semaphore_requests: Vec::new(),
             request_count: 0,
             convergence: Convergence::new(options.converged),
@@ -235,6 +255,10 @@ impl Schedule {
             let slot = self.ready.pop_front()?;
             let vertex = &self.vertices[slot as usize];
             let Phase::Queued(kind) = vertex.phase else { unreachable!("only queued vertices are in the queue") };
+            if kind != ActionKind::Check && vertex.pause.is_some() {
+                self.withdraw_repair(slot, now);
+                continue;
+            }
             if kind != ActionKind::Check || vertex.blockers == 0 {
                 if kind == ActionKind::Check && self.awaits_packages(slot) {
                     self.await_packages(slot);
@@ -428,6 +452,10 @@ impl Schedule {
 
     fn tick(&mut self, ticket: VertexTicket, now: Moment) {
         if !self.is_current(ticket) || self.vertices[ticket.slot as usize].removed {
+            return;
+        }
+        if let Some(pause) = &mut self.vertices[ticket.slot as usize].pause {
+            pause.tick_due = true;
             return;
         }
         for edge in self.successors.edges_of(ticket.slot) {

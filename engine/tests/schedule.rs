@@ -14,6 +14,7 @@
 //! - `acquired a`, `refused a ! TEXT`, `lost a ! TEXT`: the last request of `a` for cluster semaphores
 //! - `raised a`, `ticked a`, `not-armed a ! TEXT`, `watch a ! TEXT`; `wait MILLIS`, `wake` (to the next deadline);
 //!   `drain`
+//! - `pause a b`: exactly these are paused; `checked a !! TEXT` (held). A vertex called `last` runs last
 //! - `hold`: no action is pulled until `pull`; `put-back a`: puts back the last action that was pulled for `a`
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, Resource, VertexTicket,
 };
+use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
     ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction, SemaphoreRequest,
@@ -49,6 +51,10 @@ impl Resource for Version {
     fn installs_package(&self) -> bool {
         self.1.starts_with("pkg")
     }
+    fn runs_last(&self) -> bool {
+        self.1 == "last"
+    }
+
     fn uses_shipped_things(&self) -> bool {
         self.1.starts_with("svc")
     }
@@ -141,10 +147,19 @@ impl ScriptRun {
         }
     }
 
+    fn pause(&mut self, names: &str) {
+        let ids = names.split(' ').map(|name| Id::new("v", name)).collect();
+        self.schedule.set_paused(PausedVertices { everything: false, ids }, self.now);
+    }
+
     fn apply_line(&mut self, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let (name, what) = rest.split_once(' ').unwrap_or((rest, ""));
-        let fault = what.strip_prefix("! ").map(Fault::new).or(what.strip_prefix("!? ").map(Fault::missing));
+        let fault = what
+            .strip_prefix("! ")
+            .map(Fault::new)
+            .or(what.strip_prefix("!? ").map(Fault::missing))
+            .or(what.strip_prefix("!! ").map(Fault::held));
         let ticket = || *self.tickets.get(name).unwrap_or_else(|| panic!("there was no action for {name} yet: {line}"));
         let applied = || match (&fault, what) {
             (Some(fault), _) => Err(fault.clone()),
@@ -155,6 +170,7 @@ impl ScriptRun {
             "graph" => return self.graph(rest, true),
             "update" => return self.graph(rest, false),
             "meta" => return self.meta(rest),
+            "pause" => return self.pause(rest),
             "hold" => return self.holding = true,
             "pull" => return self.holding = false,
             "drain" => return self.schedule.drain(self.now),

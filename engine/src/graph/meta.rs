@@ -26,6 +26,8 @@ pub struct Meta {
     pub autogroup: bool,
     /// Hides contents, commands and diffs in all output.
     pub sensitive: bool,
+    /// Most unnamed files or packages that a repair removes without consent; `None`: the limit of the host.
+    pub removals: Option<u32>,
 }
 
 impl Default for Meta {
@@ -41,6 +43,7 @@ impl Default for Meta {
             autoedge: true,
             autogroup: true,
             sensitive: false,
+            removals: None,
         }
     }
 }

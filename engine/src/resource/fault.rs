@@ -9,6 +9,7 @@ use std::path::Path;
 pub struct Fault {
     message: String,
     missing: bool,
+    held: bool,
     directory: Option<Box<Path>>,
 }
 
@@ -18,7 +19,7 @@ const NOT_FOUND_ENDING: &str = "(os error 2)";
 impl Fault {
     /// Creates a fault from its message.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), missing: false, directory: None }
+        Self { message: message.into(), missing: false, held: false, directory: None }
     }
 
     /// Creates a fault for something that does not exist, and that a package may bring: a file, a directory, a unit, an
@@ -31,6 +32,16 @@ impl Fault {
     pub fn missing_directory(path: &Path, directory: &Path) -> Self {
         let message = format!("cannot create {}: its directory {} does not exist", path.display(), directory.display());
         Self { directory: Some(directory.into()), ..Self::missing(message) }
+    }
+
+    /// Creates a fault for a repair that needs the consent of an operator. It is not retried, and blocks no successor.
+    pub fn held(message: impl Into<String>) -> Self {
+        Self { held: true, ..Self::new(message) }
+    }
+
+    /// Whether the repair needs the consent of an operator.
+    pub const fn is_held(&self) -> bool {
+        self.held
     }
 
     /// The directory that does not exist, if that is the reason.

@@ -166,7 +166,11 @@ impl EngineCore {
             return;
         }
         let hide_if_sensitive = |fault: Fault| {
-            if slot.sensitive { fault.with_message("failed; the reason is hidden: sensitive resource") } else { fault }
+            if slot.sensitive && !fault.is_held() {
+                fault.with_message("failed; the reason is hidden: sensitive resource")
+            } else {
+                fault
+            }
         };
         if !matches!(result, ActionResult::WatchFailed(_)) {
             slot.stop = None;

@@ -1,6 +1,7 @@
 //! Counts how many vertices are busy, and with what. Convergence follows from these numbers.
 
 use crate::clock::Moment;
+use crate::resource::VertexTicket;
 use crate::schedule::Schedule;
 use crate::schedule::convergence::Activity;
 use crate::schedule::vertex::Phase;
@@ -29,6 +30,7 @@ impl Schedule {
     /// Call it after every change of the schedule.
     pub(super) fn update_convergence(&mut self, now: Moment) {
         self.release_package_waiters(now);
+        self.release_last_waiter(now);
         let mut convergence = self.convergence;
         let awaits_check = || {
             self.activities.rechecking > 0 || (self.activities.polling > 0 && self.holds_back_work(Activity::Polling))
@@ -36,6 +38,28 @@ impl Schedule {
         let change = convergence.update(self.activities.working > 0, awaits_check, now);
         self.convergence = convergence;
         self.convergence_changes.extend(change);
+    }
+
+    /// Whether a vertex that runs last has to wait after its check. If so, it is noted as waiting.
+    pub(super) fn awaits_all_others(&mut self, ticket: VertexTicket) -> bool {
+        let vertex = &mut self.vertices[ticket.slot as usize];
+        let waits =
+            vertex.runs_last && (self.running > 1 || !self.ready.is_empty() || !self.packages.waiters.is_empty());
+        if waits {
+            vertex.waiting_for = Some("all other resources".into());
+            self.last_waiters.retain(|waiter| waiter.slot != ticket.slot);
+            self.last_waiters.push(ticket);
+        }
+        waits
+    }
+
+    fn release_last_waiter(&mut self, now: Moment) {
+        while self.running == 0
+            && self.ready.is_empty()
+            && let Some(ticket) = self.last_waiters.pop()
+        {
+            self.raise(ticket, self.vertices[ticket.slot as usize].cause, now);
+        }
     }
 
     /// Whether a vertex with this activity holds back one that has work to do.

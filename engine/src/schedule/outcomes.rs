@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::clock::Moment;
+use crate::report::CheckOutcome;
 use crate::report::ReportKind;
 use crate::resource::{Applied, Cause, Fault, PackageOverlap, VertexTicket};
 use crate::schedule::backoff::FLAPPING_QUIET_TIME;
@@ -31,9 +32,16 @@ impl Schedule {
             return self.carry_out_next_step(ticket.slot, FollowUp::Idle, Vec::new(), now);
         }
         let mut reports = Vec::new();
-        let is_noop = noop || vertex.meta.noop;
+        let is_noop = noop || vertex.meta.noop || vertex.pause.is_some();
+        // Work by hand may leave a state that no repair could handle. That must not hold back the successors.
+        let result = result.or_else(|fault| match vertex.pause.is_some() || (is_noop && fault.is_held()) {
+            true => Ok(CheckSummary::Drifted(fault.to_string(), PackageOverlap::None)),
+            false => Err(fault),
+        });
         let watch_fault = vertex.watch_fault.take();
-        let summary = match watch_fault.map_or(result, Err) {
+        let result = watch_fault.map_or(result, Err);
+        self.count_check(ticket.slot, &result, !is_noop);
+        let summary = match result {
             Ok(summary) => summary,
             Err(fault) => return self.action_failed(ticket, &fault, now),
         };
@@ -49,6 +57,9 @@ impl Schedule {
             Some(MissingOutcome::Fail(_)) | None => summary,
         };
         match &summary {
+            CheckSummary::Drifted(..) if !is_noop && self.awaits_all_others(ticket) => {
+                return self.carry_out_next_step(ticket.slot, FollowUp::AwaitWatch, reports, now);
+            }
             CheckSummary::Drifted(..) if !is_noop => match self.judge_drift(ticket, now) {
                 DriftDecision::Repair => {}
                 DriftDecision::Suspend(until) => {
@@ -76,6 +87,10 @@ impl Schedule {
             return;
         }
         self.mark_possible_refreshes(ticket.slot, false);
+        self.count(
+            ticket.slot,
+            CheckOutcome { may_apply: true, differed: result != Ok(Applied::Unchanged), failed: result.is_err() },
+        );
         self.recent_repairs.end(ticket, now);
         self.record_clean(ticket.slot, now);
         let vertex = &mut self.vertices[ticket.slot as usize];
@@ -175,6 +190,10 @@ impl Schedule {
     fn action_failed(&mut self, ticket: VertexTicket, fault: &Fault, now: Moment) {
         let slot = ticket.slot;
         let mut reports = Vec::new();
+        if fault.is_held() {
+            let next = self.vertices[slot as usize].hold(fault, &mut |report| reports.push(report));
+            return self.carry_out_next_step(slot, next, reports, now);
+        }
         let outcome =
             if fault.is_missing() { self.judge_missing(slot, fault) } else { MissingOutcome::Fail(fault.clone()) };
         let vertex = &mut self.vertices[slot as usize];
@@ -191,6 +210,7 @@ impl Schedule {
             self.convergence.restart();
         }
         let (next, recheck) = vertex.action_failed(&fault, now, &mut |report| reports.push(report));
+        self.count_failure(slot, next != FollowUp::Idle);
         if let (Some(pause), true) = (recheck, self.options.recheck) {
             self.alarms.push(Reverse((now.after(pause), slot, ticket.generation, Alarm::Recheck)));
         }
@@ -259,7 +279,7 @@ impl Schedule {
             // The set contains ids, and the id now belongs to the replacement of this vertex.
             return;
         }
-        let is_pending = vertex.running_notifiers > 0 || vertex.has_pending_refresh();
+        let is_pending = vertex.running_notifiers > 0 || vertex.owes_refresh();
         let changed = if is_pending {
             self.pending_refreshes.insert(vertex.id.clone())
         } else {

@@ -46,7 +46,7 @@ impl Schedule {
                 VertexDiff::Replaced(number) => {
                     let replaced = old_slots[*number];
                     let refresh_pending =
-                        self.vertices[replaced as usize].has_pending_refresh() || stored_refreshes.contains(&vertex.id);
+                        self.vertices[replaced as usize].owes_refresh() || stored_refreshes.contains(&vertex.id);
                     self.add_vertex(vertex, cause, refresh_pending, now)
                 }
             })
@@ -65,7 +65,7 @@ impl Schedule {
     }
 
     fn recheck_if_failed(&mut self, slot: u32, now: Moment) {
-        if self.vertices[slot as usize].last_check == LastCheck::Failed {
+        if matches!(self.vertices[slot as usize].last_check, LastCheck::Failed | LastCheck::Held) {
             let revision = self.next_revision();
             self.vertices[slot as usize].raise(revision, Cause::Reload, now);
         }
@@ -76,6 +76,8 @@ impl Schedule {
         let mut new = ScheduledVertex::new(vertex.id.clone(), vertex.meta.clone(), self.generation_count, cause, now);
         new.uses_shipped_things = vertex.resource.uses_shipped_things();
         new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
+        new.runs_last = vertex.resource.runs_last();
+        new.pause = self.paused.contains(&vertex.id).then(Default::default);
         if refresh_pending {
             new.inherit_refresh(self.next_revision());
         }
@@ -180,7 +182,7 @@ impl Schedule {
             }
         }
         for number in 0..self.slots.len() {
-            if self.vertices[self.slots[number] as usize].has_pending_refresh() {
+            if self.vertices[self.slots[number] as usize].owes_refresh() {
                 self.update_pending_refresh(self.slots[number]);
             }
         }

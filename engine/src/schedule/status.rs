@@ -1,9 +1,14 @@
 //! The state of each vertex as seen from outside, and what it waits for.
 
+use std::collections::BTreeMap;
 use std::collections::HashMap;
 
+use super::vertex::{ActionKind, CheckSummary};
 use crate::graph::id::Id;
+use crate::graph::id::Kind;
+use crate::report::{CheckOutcome, KindCounts};
 use crate::report::{VertexDetails, VertexState};
+use crate::resource::Fault;
 use crate::resource::VertexTicket;
 use crate::schedule::Schedule;
 use crate::schedule::vertex::{LastCheck, Phase, ScheduledVertex};
@@ -22,6 +27,48 @@ impl Schedule {
         let held_back = self.held_back_slots();
         let waits_for = self.waits_for();
         self.slots.iter().map(|slot| self.details_of_slot(*slot, held_back[*slot as usize], &waits_for)).collect()
+    }
+
+    /// The vertices whose action runs or is queued, including removed ones.
+    pub fn working(&self) -> impl Iterator<Item = (&Id, ActionKind)> {
+        self.vertices.iter().filter_map(|vertex| match vertex.phase {
+            Phase::Running(kind, _) | Phase::Queued(kind) => Some((&vertex.id, kind)),
+            _ => None,
+        })
+    }
+
+    /// The counts of each kind.
+    pub fn counts(&self) -> BTreeMap<Kind, KindCounts> {
+        let (mut counts, held_back) = (self.counts.clone(), self.held_back_slots());
+        let kind = |slot: &u32| &self.vertices[*slot as usize].id.kind;
+        for slots in self.slots.chunk_by(|one, other| kind(one) == kind(other)) {
+            let states = &mut counts.entry(kind(&slots[0]).clone()).or_default().states;
+            for slot in slots {
+                *states.entry(self.state_of(*slot, held_back[*slot as usize])).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Counts a check, unless a repair follows. That is counted when it ends.
+    pub(super) fn count_check(&mut self, slot: u32, result: &Result<CheckSummary, Fault>, may_apply: bool) {
+        let differed = matches!(result, Ok(CheckSummary::Drifted(..)));
+        if !(differed && may_apply) {
+            self.count(slot, CheckOutcome { may_apply, differed, failed: result.is_err() });
+        }
+    }
+
+    pub(super) fn count(&mut self, slot: u32, outcome: CheckOutcome) {
+        *self.counts_of(slot).checks.entry(outcome).or_default() += 1;
+    }
+
+    pub(super) fn count_failure(&mut self, slot: u32, is_retried: bool) {
+        let counts = self.counts_of(slot);
+        if is_retried { counts.retried_failures += 1 } else { counts.final_failures += 1 }
+    }
+
+    fn counts_of(&mut self, slot: u32) -> &mut KindCounts {
+        self.counts.entry(self.vertices[slot as usize].id.kind.clone()).or_default()
     }
 
     /// The first few predecessors that block each vertex, by the slot of the waiting vertex.
@@ -55,9 +102,11 @@ impl Schedule {
         held_back
     }
 
-    fn details_of_slot(&self, slot: u32, is_held_back: bool, waits_for: &HashMap<u32, Vec<Id>>) -> VertexDetails {
+    pub(super) fn state_of(&self, slot: u32, is_held_back: bool) -> VertexState {
         let vertex = &self.vertices[slot as usize];
-        let state = match (vertex.phase, vertex.last_check) {
+        match (vertex.phase, vertex.last_check) {
+            (Phase::Idle, _) if vertex.pause.is_some() => VertexState::Paused,
+            (Phase::Idle, LastCheck::Held) => VertexState::Held,
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }
@@ -80,7 +129,12 @@ impl Schedule {
             (Phase::Idle, LastCheck::WouldChange) => VertexState::WouldChange,
             (Phase::Idle, LastCheck::Clean) if vertex.changes > 0 => VertexState::Changed,
             (Phase::Idle, LastCheck::Clean) => VertexState::Clean,
-        };
+        }
+    }
+
+    fn details_of_slot(&self, slot: u32, is_held_back: bool, waits_for: &HashMap<u32, Vec<Id>>) -> VertexDetails {
+        let vertex = &self.vertices[slot as usize];
+        let state = self.state_of(slot, is_held_back);
         let is_blocked = matches!(state, VertexState::Waiting | VertexState::HeldBack);
         VertexDetails {
             id: vertex.id.clone(),
@@ -89,6 +143,8 @@ impl Schedule {
             waits_for: waits_for.get(&slot).filter(|_| is_blocked).cloned().unwrap_or_default(),
             waiting_for: vertex.waiting_for.as_deref().map(Into::into),
             fault: vertex.fault.clone(),
+            deferred_drift: vertex.deferred_drift().cloned(),
+            deferred_refresh: vertex.pause.is_some_and(|pause| pause.refresh_due),
             changes: vertex.changes,
         }
     }

@@ -4,6 +4,7 @@
 //! which it was checked. Only when both are equal is there nothing left to check. So an event that arrives while the
 //! vertex is busy is not lost, and ten events at once cost one check. Pending refreshes are counted in the same way.
 
+mod brakes;
 mod states;
 
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::schedule::convergence::Activity;
 use crate::schedule::repair_chain::RepairChain;
 
 pub use states::{ActionKind, CheckSummary};
-pub(crate) use states::{FollowUp, LastCheck, Phase};
+pub(crate) use states::{FollowUp, LastCheck, Phase, VertexPause};
 
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +72,9 @@ pub(crate) struct ScheduledVertex {
     pub(crate) uses_shipped_things: bool,
     /// See [`Resource::waits_for_new_graph`](crate::resource::Resource::waits_for_new_graph).
     pub(crate) waits_for_new_graph: bool,
+    /// See [`Resource::runs_last`](crate::resource::Resource::runs_last).
+    pub(crate) runs_last: bool,
+    pub(crate) pause: Option<VertexPause>,
     /// Something did not exist at its last action.
     pub(crate) lacks_something: bool,
     /// Without repairs: the slot of an earlier vertex that would have changed something.
@@ -145,6 +149,8 @@ impl ScheduledVertex {
             leads_to_package: false,
             uses_shipped_things: false,
             waits_for_new_graph: false,
+            runs_last: false,
+            pause: None,
             lacks_something: false,
             unrepaired_predecessor: None,
             only_polled: false,
@@ -200,9 +206,9 @@ impl ScheduledVertex {
         self.refresh_requested != self.refresh_done
     }
 
-    /// Whether its last check has ended with nothing left to repair.
+    /// Whether its last check has ended with nothing left that may be repaired.
     pub(crate) fn was_right(&self) -> bool {
-        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange)
+        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Held)
     }
 
     /// Whether successors may run.
@@ -218,7 +224,7 @@ impl ScheduledVertex {
         let was_settled = match self.last_check {
             LastCheck::Unchecked => false,
             LastCheck::Clean | LastCheck::WouldChange => self.fault.is_none(),
-            LastCheck::Failed => true,
+            LastCheck::Failed | LastCheck::Held => true,
         };
         let is_disputed = self.flap_detector.as_ref().is_some_and(|detector| detector.is_contested())
             || self.repair_chain.as_ref().is_some_and(|chain| chain.is_suspended());
@@ -267,7 +273,7 @@ impl ScheduledVertex {
 
     /// Sets the cause, unless there is one since the vertex was last clean: the first cause counts.
     fn set_cause(&mut self, cause: Cause) {
-        if self.is_clean() {
+        if self.is_clean() && self.deferred_drift().is_none() {
             self.cause = cause;
         }
     }
@@ -319,6 +325,9 @@ impl ScheduledVertex {
             self.refresh_done = self.refresh_started;
             return self.finish_check(LastCheck::WouldChange);
         }
+        if self.pause.is_some() {
+            return self.defer(drift, report);
+        }
         if self.meta.limit.is_none() {
             match self.flap_detector.get_or_insert_default().decide_repair(now) {
                 RepairDecision::Repair => {}
@@ -332,12 +341,14 @@ impl ScheduledVertex {
 
     fn converged(&mut self, noop: bool, report: &mut impl FnMut(ReportKind)) -> FollowUp {
         if self.refresh_started != self.refresh_done {
-            if !(noop || self.meta.noop) {
-                return FollowUp::Run(ActionKind::Refresh);
+            match &mut self.pause {
+                _ if noop || self.meta.noop => {}
+                Some(pause) => pause.refresh_due = true,
+                None => return FollowUp::Run(ActionKind::Refresh),
             }
             self.refresh_done = self.refresh_started;
         }
-        if self.last_check == LastCheck::Failed {
+        if matches!(self.last_check, LastCheck::Failed | LastCheck::Held) {
             report(ReportKind::Recovered);
         }
         self.finish_check(LastCheck::Clean)

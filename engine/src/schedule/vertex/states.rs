@@ -45,6 +45,7 @@ pub(crate) enum LastCheck {
     Unchecked,
     Clean,
     WouldChange,
+    Held,
     Failed,
 }
 
@@ -72,4 +73,11 @@ pub(crate) enum FollowUp {
     AwaitWatch,
     /// Check again when the packages are settled.
     AwaitPackages,
+}
+
+/// The pause of a vertex, with the work that has become due during it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct VertexPause {
+    pub(crate) refresh_due: bool,
+    pub(crate) tick_due: bool,
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::safety::Safeguards;
 use crate::system::accounts::Accounts;
 use crate::system::bus::{Bus, BusAddress};
 use crate::system::fsync::FsyncBatcher;
@@ -44,6 +45,10 @@ pub struct HostServices {
     /// Paths that are never removed, purged or replaced, nor are the directories above them: the state directory and
     /// the graph file.
     pub protected_paths: Vec<PathBuf>,
+    /// The safeguards against harmful repairs.
+    pub safety: Safeguards,
+    /// Whether this process is `mgmt agent`, the service.
+    pub is_service: bool,
     /// Values for kinds that are defined outside of this crate.
     pub extensions: Extensions,
 }
@@ -85,6 +90,8 @@ impl HostServices {
             noop: false,
             single_run: false,
             protected_paths: Vec::new(),
+            safety: Safeguards::default(),
+            is_service: false,
             extensions: Extensions::default(),
         }
     }

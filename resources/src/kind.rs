@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use mgmt_engine::dyn_resource::AnyResource;
 
 use crate::host::HostServices;
+use crate::safety::removals::RemovalOwner;
 
 pub use crate::relations::*;
 
@@ -193,6 +194,8 @@ pub struct BuildContext<'a> {
     pub sensitive: bool,
     /// Whether the resource may be changed together with others of its kind, where that saves work (`meta.autogroup`).
     pub autogroup: bool,
+    /// The limit of `meta.removals`.
+    pub removals: Option<u32>,
     /// The paths of all resources of the graph. Empty in the first build; a resource that sets
     /// [`ResourceRelations::purges`] or [`ResourceRelations::manages_members`] is built a second time with them.
     pub graph_paths: &'a Arc<GraphPaths>,
@@ -205,6 +208,11 @@ pub struct BuildContext<'a> {
 static NO_PATHS: LazyLock<Arc<GraphPaths>> = LazyLock::new(Arc::default);
 
 impl<'a> BuildContext<'a> {
+    /// This resource of the given kind, as the limit on removals knows it.
+    pub(crate) fn removal_owner(&self, kind: &str) -> RemovalOwner {
+        RemovalOwner { resource: format!("{kind}[{}]", self.name), limit: self.removals }
+    }
+
     /// A context for a resource of this name, with defaults for everything else.
     #[must_use]
     pub fn new(host: &'a Arc<HostServices>, name: &'a str) -> Self {
@@ -215,6 +223,7 @@ impl<'a> BuildContext<'a> {
             original_format: false,
             sensitive: false,
             autogroup: true,
+            removals: None,
             graph_paths: &NO_PATHS,
             confined_to: None,
         }

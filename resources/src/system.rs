@@ -4,7 +4,7 @@ pub mod accounts;
 pub mod blocking;
 pub mod bus;
 pub(crate) mod cgroup;
-pub(crate) mod checksum;
+pub mod checksum;
 pub mod files;
 pub mod fsync;
 pub(crate) mod getent;

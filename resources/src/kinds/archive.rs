@@ -394,15 +394,15 @@ impl Resource for Archive {
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
         let this = self.with_real_path()?;
-        match this.compare(false, will_be_missing) {
-            Ok(result) => return Ok(result),
-            Err(ArchiveCheckError::Fault(fault)) => return Err(fault),
-            Err(ArchiveCheckError::NeedsRead) => {}
-        }
-        run_blocking(move || this.compare(true, will_be_missing)).await?.map_err(|error| match error {
+        let result = match this.compare(false, will_be_missing) {
+            Err(ArchiveCheckError::NeedsRead) => run_blocking(move || this.compare(true, will_be_missing)).await?,
+            result => result,
+        };
+        let result = result.map_err(|error| match error {
             ArchiveCheckError::Fault(fault) => fault,
             ArchiveCheckError::NeedsRead => unreachable!("the archive is read if the thread may block"),
-        })
+        });
+        self.host.safety.mounts.guard(&self.path, result)
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

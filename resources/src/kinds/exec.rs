@@ -197,6 +197,9 @@ impl Resource for Exec {
         if decision == ExecDecision::Converged {
             return Ok(CheckResult::Converged);
         }
+        if let Some(event) = self.settings.host.safety.commands_wait_for() {
+            return Ok(CheckResult::NotReady(event.into()));
+        }
         // A missing user, directory or program is reported by the check, and so also by a plan.
         let checked_settings = self.settings.check_settings().await?;
         checked_settings.locate(&self.command)?;

@@ -15,6 +15,7 @@ mod modes;
 mod other_resources;
 mod remove;
 mod repair;
+mod safeguards;
 mod steps;
 
 mod check;
@@ -34,12 +35,14 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Purpose, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_engine::resource::{BoxedFuture, StopSignal};
 
 use crate::host::{HostRef, HostServices};
 use crate::kind::{
     BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
     WholeContents, WrittenContents, field,
 };
+use crate::safety::removals::RemovalOwner;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
 use crate::system::watches::FileWatchGuard;
@@ -201,6 +204,8 @@ pub(crate) struct FileResource {
     desired: Arc<FileSpec>,
     host: HostRef,
     sync_pending: SyncPending,
+    /// Only for a purge.
+    removal_owner: Option<Arc<RemovalOwner>>,
 }
 
 /// Set while a repair is visible to readers but not known to be on stable storage. The path looks right then, but must
@@ -262,7 +267,8 @@ impl FileResource {
 
     fn new(desired: FileSpec, context: &BuildContext<'_>) -> Self {
         let host = HostRef(Arc::clone(context.host));
-        Self { desired: Arc::new(desired), host, sync_pending: SyncPending::default() }
+        let removal_owner = desired.purge.then(|| Arc::new(context.removal_owner("file")));
+        Self { removal_owner, desired: Arc::new(desired), host, sync_pending: SyncPending::default() }
     }
 }
 
@@ -303,12 +309,17 @@ impl Resource for FileResource {
         Ok(ResourceWatch::Held(Box::new(guards)))
     }
 
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        let (check, path) = (self.desired.check.clone()?, self.desired.path.clone());
+        Some(Box::pin(async move { check.run(Some((&path, &path)), &StopSignal::never()).await }))
+    }
+
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<FileDrift>, Fault> {
         let forecast = match self.path_forecast(&context.planned_effects) {
             Ok(forecast) => forecast,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
-        let result = self.check_path(context, forecast).await?;
+        let result = self.guard(self.check_path(context, forecast).await, context).await?;
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
             && self.sync_pending.0.load(Ordering::Relaxed)
@@ -324,6 +335,9 @@ impl Resource for FileResource {
         self.sync_pending.0.store(self.desired.durable, Ordering::Relaxed);
         let applied = self.repair(drift, context).await?;
         self.sync_pending.0.store(false, Ordering::Relaxed);
+        if let (Some(guard), Some(owner)) = (&self.host.safety.removals, &self.removal_owner) {
+            guard.release(&owner.resource);
+        }
         Ok(applied)
     }
 }

@@ -164,7 +164,7 @@ impl Hostname {
         let file = PartlyManagedFile::new(
             Path::new(path),
             HostnameFile { kind, wanted: wanted.to_owned() },
-            self.host.clone(),
+            &BuildContext::new(&self.host.0, wanted),
         );
         match file.check(&CheckContext::for_cause(context.cause)).await? {
             CheckResult::Drifted(drift) => file.apply(drift, context).await.map(drop),

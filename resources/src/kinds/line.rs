@@ -9,9 +9,9 @@ mod text;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_engine::resource::BoxedFuture;
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -127,6 +127,10 @@ impl Resource for LineResource {
         true
     }
 
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.0.validate_present()
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.0.watch(signal)
     }
@@ -155,10 +159,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         DependencyKey::NearestParent(path.clone()),
         DependencyKey::PackageOf(path.clone()),
     ];
-    let line = LineResource(
-        PartlyManagedFile::new(&path, edit, HostRef(Arc::clone(context.host)))
-            .with_check(CheckCommand::parse(params, true)?),
-    );
+    let line =
+        LineResource(PartlyManagedFile::new(&path, edit, context).with_check(CheckCommand::parse(params, true)?));
     let edited_file = Some(line.0.edited_file());
     Ok(BuiltResource {
         resource: Arc::new(line),

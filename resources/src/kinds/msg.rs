@@ -22,6 +22,8 @@ const BODY_BYTES_MAX: usize = 48 * 1024;
 /// The names of the syslog priorities; their positions are the numbers.
 const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
 
+pub use journal::push_field as push_journal_field;
+
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "msg",

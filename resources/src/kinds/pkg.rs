@@ -16,7 +16,9 @@ use crate::host::{HostRef, HostServices};
 use crate::kind::{
     BuildContext, BuiltResource, KindInfo, PackageFiles, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
+use crate::safety::removals::{HeldRemoval, RemovalOwner};
 use crate::system::machine::SystemInfo;
+use crate::system::packages::change::RemovalAllowance;
 use crate::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
 use crate::system::packages::wanted::WantedPackage;
 
@@ -101,6 +103,7 @@ struct Pkg {
     /// Why PackageKit is used without being asked for: the reason, for error messages.
     unknown_tool: Option<String>,
     grouped: bool,
+    removal_owner: RemovalOwner,
     host: HostRef,
     /// Keeps transactions of other packages from removing this one.
     _registration: WantedPackage,
@@ -130,6 +133,10 @@ impl Resource for Pkg {
         self.wanted != DesiredPackageState::Uninstalled
     }
 
+    fn runs_last(&self) -> bool {
+        is_own_package(&self.package)
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let HostServices { packages, watches, .. } = &*self.host;
         Ok(ResourceWatch::Held(packages.watch(watches, self.provider, &self.package, &self.wanted, signal)?))
@@ -141,27 +148,61 @@ impl Resource for Pkg {
             Some(tool) => Fault::new(format!("{tool}, and {fault}")),
             None => fault,
         })?;
-        let Some(difference) = difference else { return Ok(CheckResult::Converged) };
+        let Some(difference) = difference else {
+            if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| !self.host.noop) {
+                guard.release(&self.removal_owner.resource);
+            }
+            return Ok(CheckResult::Converged);
+        };
         if context.purpose == Purpose::Converge {
+            if let Some(event) = self.host.safety.commands_wait_for() {
+                return Ok(CheckResult::NotReady(event.into()));
+            }
             return Ok(CheckResult::Drifted(PkgDrift { difference, removed: Vec::new() }));
         }
         self.forecast(difference, context).await
     }
 
     async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let packages = &self.host.packages;
         let summary = tokio::select! {
             biased;
-            summary = packages.change(self.provider, &self.package, &self.wanted, !self.grouped) => summary?,
+            summary = self.change() => summary?,
             () = context.stop.wait_for(Urgency::Cancel) => {
                 return Err(Fault::new("stopped waiting for the package; a running transaction continues to its end"));
             }
         };
-        Ok(summary.map_or(Applied::Unchanged, |summary| Applied::changed(summary.to_string())))
+        Ok(summary.map_or(Applied::Unchanged, Applied::changed))
     }
 }
 
 impl Pkg {
+    /// Changes the package, unless that would remove too many others. Returns the summary.
+    async fn change(&self) -> Result<Option<String>, Fault> {
+        let (guard, owner) = (self.host.safety.removals.as_ref(), &self.removal_owner);
+        let mut allowance = RemovalAllowance::default();
+        if let Some(guard) = guard {
+            (allowance.limit, allowance.accepted) = (guard.limit_for(owner), guard.accepted(&owner.resource));
+        }
+        let allowance = Arc::new(allowance);
+        let result = self
+            .host
+            .packages
+            .change(self.provider, &self.package, &self.wanted, !self.grouped, Arc::clone(&allowance))
+            .await;
+        match (guard, &result, allowance.held.get()) {
+            (Some(guard), Err(fault), Some(items)) => {
+                return Err(guard.hold(&HeldRemoval {
+                    resource: owner.resource.clone(),
+                    reason: fault.to_string(),
+                    items: items.clone(),
+                }));
+            }
+            (Some(guard), Ok(_), _) => guard.release(&owner.resource),
+            _ => {}
+        }
+        Ok(result?.map(|summary| summary.to_string()))
+    }
+
     /// Whether the change would succeed, for a plan.
     async fn forecast(&self, difference: PackageDrift, context: &CheckContext) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
@@ -216,6 +257,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             return Err(problems);
         }
     };
+    if context.host.is_service && is_own_package(&package) && wanted == DesiredPackageState::Uninstalled {
+        return Err(vec![ParamProblem::new("state", "the agent cannot uninstall itself: remove the package by hand")]);
+    }
     let unknown_tool = auto.then(|| unknown_tool(&context.host.system_info)).flatten();
     let package_files = (wanted != DesiredPackageState::Uninstalled).then(|| {
         let (name, paths) = (package.clone(), context.host.packages.files(provider, &package).into());
@@ -224,14 +268,26 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let exclusive_name = Some(format!("the package {package}"));
     let host = HostRef(Arc::clone(context.host));
     let registration = context.host.packages.register(provider, &package, &wanted);
-    let grouped = context.autogroup;
-    let resource =
-        Arc::new(Pkg { package, wanted, provider, unknown_tool, grouped, host, _registration: registration });
+    let grouped = context.autogroup && !is_own_package(&package);
+    let resource = Arc::new(Pkg {
+        package,
+        wanted,
+        provider,
+        unknown_tool,
+        grouped,
+        removal_owner: context.removal_owner("pkg"),
+        host,
+        _registration: registration,
+    });
     Ok(BuiltResource {
         resource,
         relations: ResourceRelations { package: package_files, exclusive_name, ..ResourceRelations::default() },
         warnings: Vec::new(),
     })
+}
+
+fn is_own_package(name: &str) -> bool {
+    name.split(':').next() == Some("mgmt")
 }
 
 /// Describes the package tool of a machine if it is not supported.

@@ -363,6 +363,14 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     });
     let session = params.bool("session").unwrap_or(false);
     let unit = name::unit_name(context.original_name).map_err(|message| vec![ParamProblem::new("", message)])?;
+    let is_own_unit = context.host.is_service && unit == "mgmt.service" && !session;
+    if is_own_unit && (state == Some(RunState::Stopped) || startup == Some(StartupState::Disabled)) {
+        return Err(vec![ParamProblem::new(
+            "",
+            "the agent cannot stop or disable itself: use `systemctl disable --now mgmt`",
+        )]);
+    }
+    let on_refresh = if is_own_unit { Some(RefreshAction::Reload) } else { on_refresh };
     let files = UnitFiles::of(&unit, session);
     let desired = DesiredUnitState { state, startup };
     let relations = relations(&unit, session, &files, &desired);

@@ -292,7 +292,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let path = Path::new(SYSCTL_DIR).join(key.file_name());
     let file = SysctlFile { text: format!("# kept by mgmt\n{key} = {value}\n") };
     let host = HostRef(Arc::clone(context.host));
-    let boot_file = persist.then(|| PartlyManagedFile::new(&path, file, host.clone()));
+    let boot_file = persist.then(|| PartlyManagedFile::new(&path, file, context));
     let exclusive_name = Some(format!("the parameter {key}"));
     let relations = match persist {
         false => ResourceRelations { exclusive_name, ..ResourceRelations::default() },

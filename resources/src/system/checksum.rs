@@ -148,6 +148,11 @@ impl ChecksumCache {
     }
 }
 
+/// 32 hexadecimal digits of the SHA-256 of some bytes: a file name for a text of any length.
+pub fn short_digest(bytes: impl AsRef<[u8]>) -> String {
+    crate::system::hex::hex(&Sha256::digest(bytes)[..16])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

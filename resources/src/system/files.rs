@@ -105,10 +105,37 @@ pub fn create_private_directory(path: PathBuf) -> io::Result<PathBuf> {
 /// # Errors
 /// Any other error of the removal.
 pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    if_present(result).map(drop)
+}
+
+/// Turns the error for something that does not exist into `None`.
+///
+/// # Errors
+/// Any other error.
+pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
+}
+
+/// The paths in a directory, sorted. A missing directory has none.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn paths_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = if_present(fs::read_dir(directory))?.into_iter().flatten();
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort_unstable_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
+    Ok(paths)
+}
+
+/// Creates a directory and its missing parents, for this user only.
+///
+/// # Errors
+/// One of them cannot be created.
+pub fn create_private_directories(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 #[cfg(test)]

@@ -155,6 +155,15 @@ fn unquote(text: &str) -> String {
     out
 }
 
+/// Identifies this boot of the machine. Without /proc it identifies this process, so nothing counts as the same boot.
+pub fn boot_id() -> &'static str {
+    static BOOT_ID: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+        let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        text.map_or_else(|_| format!("process-{}", std::process::id()), |text| text.trim().to_owned())
+    });
+    &BOOT_ID
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

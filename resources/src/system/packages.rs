@@ -141,9 +141,10 @@ impl Packages {
         name: &str,
         wanted: &DesiredPackageState,
         alone: bool,
+        allowance: Arc<change::RemovalAllowance>,
     ) -> Result<Option<PackageResult>, Fault> {
         let member = change::PackageChange { name: name.to_owned(), wanted: wanted.clone() };
-        self.queue.request(self.active_provider(provider), provider, member, alone).await
+        self.queue.request(self.active_provider(provider), provider, member, alone, allowance).await
     }
 
     /// Raises the signal when this package may have changed, or when another version may be available. The watch is

@@ -6,6 +6,8 @@
 //! parts of mgmt may also wait for children that are not registered here, so only processes that have been zombies for
 //! a second are reaped.
 
+pub mod running;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
@@ -68,6 +70,7 @@ pub fn kill_all_commands() {
 pub(crate) struct LeaderRegistration {
     pid: RawPid,
     generation: u64,
+    _record: Option<running::RunningRecord>,
 }
 
 impl Drop for LeaderRegistration {
@@ -90,7 +93,7 @@ pub(crate) fn spawn_registered<T>(
     let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
     let raw_pid = pid.as_raw_nonzero().get();
     GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner).insert(raw_pid, generation);
-    Ok((child, pid, LeaderRegistration { pid: raw_pid, generation }))
+    Ok((child, pid, LeaderRegistration { pid: raw_pid, generation, _record: running::RunningRecord::create(pid) }))
 }
 
 /// Stops a process group in a task, because the caller's future is already dropped. `work` stops it.

@@ -15,6 +15,7 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal};
 
 use crate::kinds::file;
+use crate::safety::undo::UndoChange;
 use crate::system::checksum::{Checksum, ChecksumHasher};
 
 /// The file in an unpacked directory that records which archive it came from.
@@ -179,7 +180,7 @@ fn remove(path: &Path, stop: &StopSignal) -> Result<(), Fault> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let parent = open(parent, flags, Mode::empty()).map_err(|error| Fault::path("open", parent, error))?;
-    file::remove_tree(parent, name, path, stop)
+    file::remove_tree(parent, name, path, &UndoChange::begin(None), stop)
 }
 
 #[cfg(test)]

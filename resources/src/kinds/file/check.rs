@@ -91,8 +91,7 @@ impl FileCheck<'_> {
 
     fn drifted(&self, differences: Vec<FileDifference>, repair: FileRepair, present: Option<Stat>) -> FileCheckResult {
         self.check_unprotected()?;
-        let desired = Arc::clone(self.desired);
-        Ok(CheckResult::Drifted(FileDrift { desired, ids: self.ids, differences, repair, present, steps: Vec::new() }))
+        Ok(CheckResult::Drifted(FileDrift::new(self.desired, self.ids, differences, repair, present)))
     }
 
     fn check_length(&self, length: u64) -> Result<(), FileCheckError> {
@@ -301,7 +300,7 @@ impl FileCheck<'_> {
             mode: self.desired.mode.as_ref(),
             force: self.desired.force,
             scope: TreeScope { purge, attributes: self.desired.has_attributes() },
-            others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, &self.host.accounts),
+            others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, self.host),
             protected: &protected_paths,
             warn: self.warn,
             steps: Vec::new(),

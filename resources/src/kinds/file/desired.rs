@@ -41,6 +41,8 @@ pub(super) struct FileSpec {
     pub(super) force: bool,
     pub(super) purge: bool,
     pub(super) durable: bool,
+    /// Whether old versions must stay out of the undo store.
+    pub(super) sensitive: bool,
     /// Whether the contents are an edit of the present version, whose other parts exist nowhere else.
     pub(super) is_edit: bool,
     /// Must accept each new version.
@@ -125,6 +127,7 @@ pub(super) fn parse_spec(
         slow: remote_mounts::any_remote(std::iter::once(path.as_path()).chain(entry_type.sources())),
         parent,
         is_edit: false,
+        sensitive: context.sensitive,
         check: parse_check(params, &entry_type)?,
         behind_link: (is_directory && context.confined_to.is_none()).then(|| path.join(".")),
         create: !is_absent && (file_params.state.is_some() || context.original_format),

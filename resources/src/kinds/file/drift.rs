@@ -80,6 +80,8 @@ pub(crate) struct FileDrift {
     pub(super) present: Option<Stat>,
     /// What has to be done below a directory.
     pub(super) steps: Vec<TreeStep>,
+    /// In a plan: an addition to the text, if the repair cannot be undone.
+    pub(super) remark: String,
 }
 
 /// One difference.
@@ -147,8 +149,8 @@ impl fmt::Display for FileDrift {
             separator = ", ";
         }
         match self.steps.len().saturating_sub(MEMBERS_SHOWN_MAX) {
-            0 => Ok(()),
-            more => write!(f, " and {more} more"),
+            0 => f.write_str(&self.remark),
+            more => write!(f, " and {more} more{}", self.remark),
         }
     }
 }
@@ -156,13 +158,24 @@ impl fmt::Display for FileDrift {
 impl FileDrift {
     /// The path is as desired, but an earlier repair may not survive a power loss.
     pub(super) fn sync_pending(desired: &Arc<FileSpec>) -> Self {
+        Self::new(desired, OwnerIds::default(), vec![FileDifference::Unsynced], FileRepair::Sync, None)
+    }
+
+    pub(super) fn new(
+        desired: &Arc<FileSpec>,
+        ids: OwnerIds,
+        differences: Vec<FileDifference>,
+        repair: FileRepair,
+        present: Option<Stat>,
+    ) -> Self {
         Self {
             desired: Arc::clone(desired),
-            ids: OwnerIds::default(),
-            differences: vec![FileDifference::Unsynced],
-            repair: FileRepair::Sync,
-            present: None,
+            ids,
+            differences,
+            repair,
+            present,
             steps: Vec::new(),
+            remark: String::new(),
         }
     }
 

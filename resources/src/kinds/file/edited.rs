@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use mgmt_engine::resource::BoxedFuture;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
 use tokio::sync::Mutex;
@@ -22,7 +23,7 @@ use mgmt_engine::resource::{
     Purpose, Resource as _, ResourceWatch, Signal,
 };
 
-use crate::host::HostRef;
+use crate::kind::BuildContext;
 use crate::kind::{EditedFile, FilePart};
 use crate::kinds::check_command::CheckCommand;
 use crate::kinds::file::attributes::file_type;
@@ -31,7 +32,7 @@ use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::{FileResource, SyncPending, protected};
+use crate::kinds::file::{FileResource, protected};
 use crate::system::blocking::run_blocking;
 use crate::system::paths::normalize_path;
 use crate::system::paths::remote_mounts;
@@ -93,7 +94,7 @@ pub(crate) struct PartDrift {
 impl fmt::Display for PartDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.difference {
-            Some(difference) => f.write_str(difference),
+            Some(difference) => write!(f, "{difference}{}", self.file_drift.remark),
             None => self.file_drift.fmt(f),
         }
     }
@@ -121,7 +122,7 @@ enum PresentText {
 }
 
 impl<E: FileEdit> PartlyManagedFile<E> {
-    pub(crate) fn new(path: &Path, edit: E, host: HostRef) -> Self {
+    pub(crate) fn new(path: &Path, edit: E, context: &BuildContext<'_>) -> Self {
         let path = normalize_path(path);
         let desired = FileSpec {
             parent: path.parent().unwrap_or(&path).to_path_buf(),
@@ -139,10 +140,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             purge: false,
             durable: true,
             is_edit: true,
+            sensitive: context.sensitive,
             check: None,
             graph_paths: Arc::default(),
         };
-        let file = FileResource { desired: Arc::new(desired), host, sync_pending: SyncPending::default() };
+        let file = FileResource::new(desired, context);
         Self { file, edit: Arc::new(edit) }
     }
 
@@ -155,6 +157,10 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     /// The file and the managed part of it, for comparison with other resources of the graph.
     pub(crate) fn edited_file(&self) -> EditedFile {
         EditedFile { path: self.file.desired.path.clone(), part: Arc::new(ManagedEdit(Arc::clone(&self.edit))) }
+    }
+
+    pub(crate) fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.file.validate_present()
     }
 
     pub(crate) fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

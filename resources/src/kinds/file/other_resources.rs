@@ -9,8 +9,8 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::host::HostServices;
 use crate::kind::GraphPaths;
-use crate::system::accounts::Accounts;
 use crate::system::paths::RealPaths;
 
 /// How much of a unit file is read to find the units that are enabled together with it.
@@ -41,7 +41,7 @@ pub(super) struct MembersOfOthers {
 
 impl MembersOfOthers {
     /// Finds the members of `root`, a normalised path, among the paths of the graph.
-    pub(super) fn find(root: &Path, graph: &GraphPaths, accounts: &Accounts) -> Self {
+    pub(super) fn find(root: &Path, graph: &GraphPaths, host: &HostServices) -> Self {
         let mut real = RealPaths::with_planned_links(graph.links.clone());
         let real_root = real.of_target(root);
         let below = |real: PathBuf| {
@@ -68,7 +68,12 @@ impl MembersOfOthers {
             members.add_unit(path, &target);
             members.kept_trees.extend([real.of_entry(path), target].into_iter().filter_map(below));
         }
-        let present_homes = graph.users.iter().filter_map(|user| Some(accounts.local_user(user).ok()??.home));
+        for member in host.safety.paused_paths().iter().filter_map(|path| below(real.of_entry(path))) {
+            members.owned.insert(member.clone());
+            members.attributed.insert(member.clone());
+            members.filled.insert(member);
+        }
+        let present_homes = graph.users.iter().filter_map(|user| Some(host.accounts.local_user(user).ok()??.home));
         let homes = graph.homes.iter().cloned().chain(present_homes);
         members.homes = homes.filter_map(|path| below(real.of_target(&path))).collect();
         members.attributed.extend(members.homes.iter().cloned());

@@ -13,8 +13,10 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 
+use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::protected::is_mount_point;
+use crate::safety::undo::UndoChange;
 
 /// The greatest depth of a tree. Each level holds a descriptor and a stack frame.
 pub(super) const DEPTH_MAX: usize = 200;
@@ -71,9 +73,15 @@ pub(super) fn contains_mount(parent: impl AsFd, name: &OsStr, depth: usize) -> R
 }
 
 /// Removes an entry and everything below it. `path` is for messages.
-pub(crate) fn remove(parent: impl AsFd, name: &OsStr, path: &Path, stop: &StopSignal) -> Result<(), Fault> {
+pub(crate) fn remove(
+    parent: impl AsFd,
+    name: &OsStr,
+    path: &Path,
+    undo: &UndoChange<'_>,
+    stop: &StopSignal,
+) -> Result<(), Fault> {
     match contains_mount(&parent, name, 0) {
-        Ok(false) => remove_recursively(&parent, name, path, stop, 0),
+        Ok(false) => remove_recursively(&parent, name, path, undo, stop, 0),
         Ok(true) => Err(Fault::path("remove", path, "something is mounted there or below")),
         Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(Fault::path("remove", path, error)),
@@ -84,6 +92,7 @@ fn remove_recursively(
     parent: &impl AsFd,
     name: &OsStr,
     path: &Path,
+    undo: &UndoChange<'_>,
     stop: &StopSignal,
     depth: usize,
 ) -> Result<(), Fault> {
@@ -95,7 +104,8 @@ fn remove_recursively(
         return Err(Fault::path("remove", path, format!("it is deeper than {DEPTH_MAX} directories")));
     }
     let fault = |error| Fault::path("remove", path, error);
-    match unlinkat(parent, name, AtFlags::empty()) {
+    let entry = EntryRef { dir: parent.as_fd(), name: Path::new(name), path, confined: false };
+    match unlink(entry, AtFlags::empty(), undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         // For a directory, Linux returns EISDIR and POSIX specifies EPERM.
         Err(Errno::ISDIR | Errno::PERM) => {}
@@ -108,12 +118,20 @@ fn remove_recursively(
         Err(error) => return Err(fault(error)),
     };
     for member in entry_names(&directory).map_err(fault)? {
-        remove_recursively(&directory, &member, &path.join(&member), stop, depth + 1)?;
+        remove_recursively(&directory, &member, &path.join(&member), undo, stop, depth + 1)?;
     }
-    match unlinkat(parent, name, AtFlags::REMOVEDIR) {
+    match unlink(entry, AtFlags::REMOVEDIR, undo) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(fault(error)),
     }
+}
+
+/// Like `unlinkat`, but keeps the entry in the undo store.
+pub(super) fn unlink(entry: EntryRef<'_>, flags: AtFlags, undo: &UndoChange<'_>) -> Result<(), Errno> {
+    if flags.is_empty() && file_type(&entry.stat()?) == FileType::Directory {
+        return Err(Errno::ISDIR);
+    }
+    undo.replacing(entry.dir, entry.name, entry.path, || unlinkat(entry.dir, entry.name, flags))
 }
 
 #[cfg(test)]
@@ -126,7 +144,8 @@ mod tests {
         let path = directory.path().join("d");
         std::fs::create_dir_all((0..DEPTH_MAX + 50).fold(path.clone(), |path, _| path.join("d"))).unwrap();
         let at: OwnedFd = std::fs::File::open(directory.path()).unwrap().into();
-        let removed = remove_recursively(&at, OsStr::new("d"), &path, &StopSignal::never(), 0);
+        let removed =
+            remove_recursively(&at, OsStr::new("d"), &path, &UndoChange::begin(None), &StopSignal::never(), 0);
         assert!(removed.unwrap_err().to_string().contains("deeper than"));
     }
 }

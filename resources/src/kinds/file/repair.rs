@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::fs::File;
 
-use rustix::fs::{AtFlags, Mode, Stat, mkdirat, unlinkat};
+use rustix::fs::{AtFlags, Mode, Stat, mkdirat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
@@ -23,6 +23,7 @@ use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::write::{NewFileVersion, TempFile};
 use crate::kinds::file::{remove, stale_temp, steps};
+use crate::safety::undo::UndoChange;
 use crate::system::fsync::SyncDirectory;
 
 /// Whether a repair may block a worker thread for too long.
@@ -43,6 +44,22 @@ pub(super) async fn apply_repair(
     drift: &FileDrift,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
+    loop {
+        let result = try_repair(host, drift, context).await;
+        let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
+        let store = host.safety.undo.as_ref().filter(|_| is_full);
+        // If no room can be made, the full disk is the failure to report.
+        if !matches!(store.map(|store| store.make_room(&drift.desired.parent)), Some(Ok(true))) {
+            return result;
+        }
+    }
+}
+
+pub(super) fn begin_undo<'h>(host: &'h HostServices, desired: &FileSpec) -> UndoChange<'h> {
+    UndoChange::begin(host.safety.undo.as_ref().filter(|_| !desired.sensitive))
+}
+
+async fn try_repair(host: &HostServices, drift: &FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
     let parent_dir = match drift.repair {
         FileRepair::Directory { missing_parents, .. } if missing_parents > 0 => {
@@ -108,7 +125,7 @@ async fn write_file(
         remove_present(host, desired, &parent_dir, &context.stop)?;
     }
     let length = temporary.length;
-    let file = temporary.persist(entry)?;
+    let file = temporary.persist(entry, &begin_undo(host, desired))?;
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
@@ -139,7 +156,7 @@ async fn write_link(
     if remove_first {
         remove_present(host, desired, &parent_dir, &context.stop)?;
     }
-    temporary.persist(entry)?;
+    temporary.persist(entry, &begin_undo(host, desired))?;
     sync(host, desired, parent_dir, None).await?;
     Ok(Applied::changed(format!("linked to {}", target.display())))
 }
@@ -245,12 +262,13 @@ fn remove_present(
 ) -> Result<(), Fault> {
     let (path, entry) = (&desired.path, parent_dir.entry_or_fault(desired)?);
     ProtectedPaths::new(&host.protected_paths).check_removable(entry, &ParentDir::resolved_path(desired))?;
-    match unlinkat(entry.dir, entry.name, AtFlags::empty()) {
+    let undo = begin_undo(host, desired);
+    match remove::unlink(entry, AtFlags::empty(), &undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::ISDIR | Errno::PERM) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    match unlinkat(entry.dir, entry.name, AtFlags::REMOVEDIR) {
+    match remove::unlink(entry, AtFlags::REMOVEDIR, &undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::NOTDIR) => return Err(Fault::path("remove", path, Errno::PERM)),
         // Making room for another entry takes only `force`, as in the check.
@@ -258,7 +276,7 @@ fn remove_present(
             if desired.force && (desired.recurse || !matches!(desired.entry_type, DesiredType::Absent { .. })) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, stop)
+    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, &undo, stop)
 }
 
 /// Creates a parent directory. If another program has just created it, it is left as it is.
@@ -296,6 +314,7 @@ fn repair_members(
         parent_dir.entry_or_fault(&drift.desired)?,
         &ProtectedPaths::new(&host.protected_paths),
         keep_good,
+        &begin_undo(host, &drift.desired),
         &context.stop,
     )?;
     Ok(drift.steps.len())

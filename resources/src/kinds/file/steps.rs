@@ -23,6 +23,7 @@ use crate::kinds::file::remove::{open_subdirectory, remove};
 use crate::kinds::file::stale_temp;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
+use crate::safety::undo::UndoChange;
 
 /// The directory in which the present step works. All steps of one directory follow each other.
 struct StepDirectory {
@@ -36,6 +37,7 @@ pub(super) fn apply_steps(
     entry: EntryRef<'_>,
     protected: &ProtectedPaths,
     keep_good: bool,
+    undo: &UndoChange<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let root = &drift.desired.path;
@@ -62,7 +64,7 @@ pub(super) fn apply_steps(
         if removes && protected.relation(&resolved.join(&step.path)) != PathRelation::Unrelated {
             return Err(Fault::path("remove", &path, "mgmt needs it"));
         }
-        apply_step(drift, step, directory, &path, keep_good, stop)?;
+        apply_step(drift, step, directory, &path, keep_good, undo, stop)?;
     }
     Ok(())
 }
@@ -73,14 +75,15 @@ fn apply_step(
     directory: &OwnedFd,
     path: &Path,
     keep_good: bool,
+    undo: &UndoChange<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let Some(name) = step.path.file_name() else { unreachable!("a step names an entry") };
     let entry =
         EntryRef { dir: directory.as_fd(), name: Path::new(name), path, confined: drift.desired.confined_to.is_some() };
-    let remove_old = || if step.remove_first { remove(directory, name, path, stop) } else { Ok(()) };
+    let remove_old = || if step.remove_first { remove(directory, name, path, undo, stop) } else { Ok(()) };
     match &step.action {
-        TreeAction::Remove => remove(directory, name, path, stop),
+        TreeAction::Remove => remove(directory, name, path, undo, stop),
         TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, |_| *mode).map(drop),
         TreeAction::Directory(mode) => {
             remove_old()?;
@@ -93,14 +96,14 @@ fn apply_step(
         TreeAction::Link(target) => {
             let temporary = TempFile::link(entry, target, drift.ids)?;
             remove_old()?;
-            temporary.persist(entry).map(drop)
+            temporary.persist(entry, undo).map(drop)
         }
         TreeAction::Copy { mode, replaces } => {
             let source = open_source(drift, &step.path)?;
             let stream = ContentStream::Open(&source);
             let ids = replaces.as_ref().map_or(drift.ids, |stat: &Stat| drift.ids.or_present(stat));
             let version = NewFileVersion { stream: Some(&stream), mode: *mode, ids, replaces: replaces.as_ref() };
-            copy_file(entry, &version, keep_good, remove_old, stop)
+            copy_file(entry, &version, keep_good, remove_old, undo, stop)
         }
     }
 }
@@ -110,6 +113,7 @@ fn copy_file(
     version: &NewFileVersion<'_>,
     keep_good: bool,
     remove_old: impl Fn() -> Result<(), Fault>,
+    undo: &UndoChange<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let temporary = TempFile::create_with_contents(entry, version, stop)?;
@@ -118,7 +122,7 @@ fn copy_file(
         fdatasync(file).map_err(|error| Fault::path("sync", entry.path, error))?;
     }
     remove_old()?;
-    temporary.persist(entry).map(drop)
+    temporary.persist(entry, undo).map(drop)
 }
 
 /// Opens a member of the source tree, without following symbolic links.

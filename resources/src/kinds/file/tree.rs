@@ -3,6 +3,8 @@
 //! The comparison writes nothing, follows no symbolic link below the two roots, and leaves other file systems below the
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
+pub(super) mod purge_limit;
+
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::fs::File;

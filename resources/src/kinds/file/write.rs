@@ -19,6 +19,7 @@ use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::stale_temp;
+use crate::safety::undo::UndoChange;
 
 /// A new version of a file.
 pub(super) struct NewFileVersion<'a> {
@@ -117,8 +118,9 @@ impl<'a> TempFile<'a> {
     }
 
     /// Renames it over the target, and returns the file, if it is one.
-    pub(super) fn persist(mut self, entry: EntryRef<'_>) -> Result<Option<File>, Fault> {
-        renameat(self.parent, &self.name, entry.dir, entry.name).map_err(|error| rename_fault(entry.path, error))?;
+    pub(super) fn persist(mut self, entry: EntryRef<'_>, undo: &UndoChange<'_>) -> Result<Option<File>, Fault> {
+        undo.replacing(entry.dir, entry.name, entry.path, || renameat(self.parent, &self.name, entry.dir, entry.name))
+            .map_err(|error| rename_fault(entry.path, error))?;
         self.renamed = true;
         let file = self.file.take();
         if let Some(file) = &file {

@@ -11,9 +11,8 @@ use crate::kind::{
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
+use crate::safety::mounts::FSTAB;
 use crate::system::paths::{normalize_path, paths_in_text};
-
-const FSTAB: &str = "/etc/fstab";
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -88,7 +87,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         return Err(problems);
     }
     let host = HostRef(Arc::clone(context.host));
-    let entry = |spec| PartlyManagedFile::new(Path::new(FSTAB), FstabEntry { path: path.clone(), spec }, host.clone());
+    let entry = |spec| PartlyManagedFile::new(Path::new(FSTAB), FstabEntry { path: path.clone(), spec }, context);
     let (wanted, fstab_entry) = match (state.as_str(), spec) {
         ("absent", _) => (WantedMount::Unmounted, Some(entry(None))),
         ("mounted", Some(spec)) => (WantedMount::Mounted(spec.clone()), persist.then(|| entry(Some(spec)))),

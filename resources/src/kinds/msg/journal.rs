@@ -65,7 +65,7 @@ fn encode_journald(message: &LogMessage<'_>, body: &str) -> Vec<u8> {
 }
 
 /// Encodes a field as `KEY=value`. If the value has several lines: `KEY`, the length of the value, and the value.
-fn push_field(out: &mut Vec<u8>, key: &str, value: &str) {
+pub fn push_field(out: &mut Vec<u8>, key: &str, value: &str) {
     out.extend_from_slice(key.as_bytes());
     if value.contains('\n') {
         out.push(b'\n');

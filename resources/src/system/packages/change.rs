@@ -1,7 +1,9 @@
 //! The changes of a package transaction, and their results.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, PackageDrift, VersionsByPackage};
 
@@ -58,3 +60,23 @@ impl fmt::Display for PackageAction {
         })
     }
 }
+
+/// How many other packages a change may remove, among those that no resource names.
+#[derive(Debug, Default)]
+pub struct RemovalAllowance {
+    /// `None`: there is no limit.
+    pub limit: Option<u32>,
+    /// The packages whose removal an operator has accepted.
+    pub accepted: BTreeSet<String>,
+    /// Receives the packages if the change is held.
+    pub held: OnceLock<BTreeSet<String>>,
+}
+
+impl RemovalAllowance {
+    pub(super) fn covers(&self, removed: &BTreeSet<String>) -> bool {
+        self.limit.is_none_or(|limit| removed.len() <= limit as usize) || removed.is_subset(&self.accepted)
+    }
+}
+
+/// The allowances of a transaction, by package.
+pub(super) type RemovalAllowances = BTreeMap<String, Arc<RemovalAllowance>>;

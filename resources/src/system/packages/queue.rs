@@ -13,6 +13,7 @@ use tokio::time::{Instant, interval_at, timeout, timeout_at};
 
 use mgmt_engine::resource::Fault;
 
+use super::change::RemovalAllowance;
 use crate::system::packages::change::PackageChange;
 use crate::system::packages::model::{PackageResult, Provider};
 use crate::system::packages::transaction::run_transaction;
@@ -50,6 +51,7 @@ struct ChangeRequest {
     provider: Provider,
     member: PackageChange,
     alone: bool,
+    allowance: Arc<RemovalAllowance>,
     reply: oneshot::Sender<ChangeReply>,
 }
 
@@ -109,9 +111,11 @@ impl TransactionQueue {
         provider: Provider,
         member: PackageChange,
         alone: bool,
+        allowance: Arc<RemovalAllowance>,
     ) -> ChangeReply {
         let (reply, result) = oneshot::channel();
-        let request = ChangeRequest { active_provider: active_provider.clone(), provider, member, alone, reply };
+        let request =
+            ChangeRequest { active_provider: active_provider.clone(), provider, member, alone, allowance, reply };
         let first = {
             let mut state = self.state();
             state.requests.push_back(request);
@@ -171,11 +175,15 @@ async fn run_worker(mut guard: WorkerGuard) {
         queue.gather().await;
         let Some(batch) = queue.next_batch() else { break };
         let active_provider = batch[0].active_provider.clone();
+        let allowances =
+            batch.iter().map(|request| (request.member.name.clone(), Arc::clone(&request.allowance))).collect();
         let (members, replies): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|request| (request.member, request.reply)).unzip();
-        let (results, states) =
-            warn_while_long(&members, run_transaction(&active_provider.backend, &members, &active_provider.wanted))
-                .await;
+        let (results, states) = warn_while_long(
+            &members,
+            run_transaction(&active_provider.backend, &members, &active_provider.wanted, &allowances),
+        )
+        .await;
         active_provider.watchers.record_results(states);
         queue.running.send_replace(None);
         for (reply, result) in replies.into_iter().zip(results) {

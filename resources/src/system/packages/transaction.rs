@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use mgmt_engine::resource::Fault;
 
+use super::change::RemovalAllowances;
 use crate::system::packages::backend::PackageBackend;
 use crate::system::packages::change::{KnownPackageState, PackageAction, PackageChange, StatesByPackage};
 use crate::system::packages::error::TransactionError;
@@ -62,12 +63,13 @@ pub(super) async fn run_transaction(
     backend: &PackageBackend,
     members: &[PackageChange],
     wanted: &WantedPackages,
+    allowances: &RemovalAllowances,
 ) -> (Vec<PackageOutcome>, Vec<(String, KnownPackageState)>) {
     let begun = PackageTransaction::begin(backend, members, wanted, ListRefresh::Allowed).await;
     let mut transaction = match begun {
         Err(fault) => return (members.iter().map(|_| Err(fault.clone())).collect(), Vec::new()),
         Ok((mut transaction, possible)) => {
-            transaction.run(possible).await;
+            transaction.run(possible, allowances).await;
             transaction
         }
     };
@@ -189,11 +191,26 @@ impl<'t> PackageTransaction<'t> {
     }
 
     /// Asks the tool what the transaction would do, and judges it.
-    async fn impact(&self, group: &[PackageChange]) -> TransactionImpact {
+    async fn impact(&self, group: &[PackageChange], allowances: &RemovalAllowances) -> TransactionImpact {
         let impact = judge(self.action, group, self.backend.preview(self.action, group).await, self.wanted);
         if let TransactionImpact::Run(removed) = &impact
             && !removed.is_empty()
         {
+            let unnamed = removed.iter().filter(|name| !self.wanted.is_named(name)).cloned().collect();
+            match group
+                .iter()
+                .filter_map(|member| allowances.get(&member.name))
+                .find(|allowance| !allowance.covers(&unnamed))
+            {
+                Some(_) if group.len() > 1 => return TransactionImpact::Split,
+                Some(allowance) => {
+                    let count = allowance.held.get_or_init(|| unnamed).len();
+                    return TransactionImpact::Refuse(format!(
+                        "would remove {count} packages that no resource names, which cannot be undone"
+                    ));
+                }
+                None => {}
+            }
             let members: Vec<_> = group.iter().map(|member| member.name.clone()).collect();
             let (action, members, removed) = (self.action, list_packages(&members), list_packages(removed));
             tracing::warn!("to {action} {members}, these packages are removed too: {removed}");
@@ -202,14 +219,14 @@ impl<'t> PackageTransaction<'t> {
     }
 
     /// Runs the tool until each package has a result.
-    async fn run(&mut self, members: Vec<PackageChange>) {
+    async fn run(&mut self, members: Vec<PackageChange>, allowances: &RemovalAllowances) {
         let mut groups = vec![members];
         while let Some(group) = groups.pop() {
             if group.is_empty() {
                 continue;
             }
             self.runs += 1;
-            let removed = match self.impact(&group).await {
+            let removed = match self.impact(&group, allowances).await {
                 TransactionImpact::Run(removed) => removed,
                 TransactionImpact::Split if self.runs < RUNS_MAX => {
                     groups.extend(halves(&group));

@@ -62,6 +62,11 @@ impl WantedPackages {
         self.lock().keys().any(|(_, wanted, state)| *state != DesiredPackageState::Uninstalled && is_same(wanted))
     }
 
+    /// Whether a resource names this package, whatever the architecture.
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.lock().keys().any(|(_, wanted, _)| wanted.split(':').next() == name.split(':').next())
+    }
+
     /// All changes that resources want of one provider.
     pub(super) fn of_provider(&self, provider: Provider) -> Vec<PackageChange> {
         let wanted = self.lock();

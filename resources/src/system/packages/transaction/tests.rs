@@ -124,7 +124,7 @@ async fn run(wanted: &[(&str, DesiredPackageState)], script: Script) -> (Vec<Str
     let wanted = Arc::<WantedPackages>::default();
     let _registered: Vec<_> =
         members.iter().map(|member| wanted.register(Provider::Apt, &member.name, &member.wanted)).collect();
-    let (results, _) = run_transaction(&backend, &members, &wanted).await;
+    let (results, _) = run_transaction(&backend, &members, &wanted, &BTreeMap::new()).await;
     let PackageBackend::Scripted(scripted) = backend else { unreachable!() };
     let shown = results.iter().map(|result| match result {
         Ok(Some(summary)) => summary.to_string(),

@@ -1,0 +1,110 @@
+//! Holds a purge that would remove many files, or whose source has become empty.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use mgmt_engine::resource::Fault;
+
+use crate::kinds::file::remove::DEPTH_MAX;
+use crate::safety::Safeguards;
+use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
+use crate::system::files::{if_present, paths_in};
+
+use super::{TreeAction, TreeStep};
+
+/// A purge, as a check has found it.
+pub(in crate::kinds::file) struct PlannedPurge<'a> {
+    pub(in crate::kinds::file) owner: &'a RemovalOwner,
+    pub(in crate::kinds::file) root: &'a Path,
+    pub(in crate::kinds::file) source: Option<&'a Path>,
+    pub(in crate::kinds::file) steps: &'a [TreeStep],
+    pub(in crate::kinds::file) sensitive: bool,
+}
+
+impl PlannedPurge<'_> {
+    /// Fails if the purge needs consent. Otherwise returns a remark for a plan. A plan stores nothing.
+    pub(in crate::kinds::file) fn judge(&self, safety: &Safeguards, is_plan: bool) -> Result<Option<String>, Fault> {
+        let Some(guard) = &safety.removals else { return Ok(None) };
+        let (items, unkept) =
+            self.removed_files(safety).map_err(|error| Fault::path("look below", self.root, error))?;
+        let has_files = match self.source {
+            Some(source) => visit_files(source, 0, &mut |_, _| ControlFlow::Break(()))
+                .map_err(|error| Fault::path("read source", source, error))?
+                .is_break(),
+            None => false,
+        };
+        let is_new = |step: &&TreeStep| {
+            matches!(step.action, TreeAction::Copy { .. } | TreeAction::Link(_))
+                && self.root.join(&step.path).symlink_metadata().is_err()
+        };
+        let resource = self.owner.resource.clone();
+        let accepted = guard.accepted(&resource);
+        let is_accepted = items.is_subset(&accepted);
+        let loss = if is_accepted { 0 } else { items.len().saturating_sub(self.steps.iter().filter(is_new).count()) };
+        let why = match (self.source, guard.limit_for(self.owner)) {
+            (Some(source), _) if !is_accepted && !has_files && guard.had_files(self.root) => {
+                let source = if self.sensitive { "(hidden)".into() } else { source.to_string_lossy() };
+                Some(format!("its source {source} is empty (not mounted?)"))
+            }
+            (_, Some(limit)) if loss > limit as usize => Some(format!("the limit of `removals` is {limit}")),
+            (_, None) if loss > DEFAULT_REMOVALS_MAX as usize => {
+                tracing::warn!(id = resource, "the purge removes {} files; `mgmt agent` would hold it", items.len());
+                None
+            }
+            _ => None,
+        };
+        let remark = (unkept > 0).then(|| format!("{unkept} of the removals cannot be undone"));
+        if let Some(why) = why {
+            let (plural, remark) =
+                (if items.len() == 1 { "" } else { "s" }, remark.map_or(String::new(), |remark| format!("; {remark}")));
+            let reason = format!("would remove {} file{plural}: {why}{remark}", items.len());
+            return Err(if is_plan {
+                Fault::held(format!("held: {reason}"))
+            } else {
+                guard.hold(&HeldRemoval { resource, reason, items })
+            });
+        }
+        if !is_plan {
+            guard.set_had_files(self.root, has_files);
+            if items.is_empty() || !is_accepted {
+                guard.release(&resource);
+            }
+        }
+        Ok(remark)
+    }
+
+    /// The files that would be removed, and how many of them the undo store would not keep.
+    fn removed_files(&self, safety: &Safeguards) -> io::Result<(BTreeSet<String>, usize)> {
+        let (mut items, mut unkept) = (BTreeSet::new(), 0);
+        let change = crate::safety::undo::UndoChange::begin(safety.undo.as_ref().filter(|_| !self.sensitive));
+        for step in self.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)) {
+            _ = visit_files(&self.root.join(&step.path), 1, &mut |path, file| {
+                items.insert(path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned));
+                unkept += usize::from(!change.reserve(file.len()));
+                ControlFlow::Continue(())
+            })?;
+        }
+        Ok((items, unkept))
+    }
+}
+
+/// Visits all but directories at and below a path. A symbolic link is followed only at depth 0.
+fn visit_files(
+    path: &Path,
+    depth: usize,
+    visit: &mut dyn FnMut(&Path, &Metadata) -> ControlFlow<()>,
+) -> io::Result<ControlFlow<()>> {
+    match if_present(if depth == 0 { path.metadata() } else { path.symlink_metadata() })? {
+        Some(entry) if !entry.is_dir() || depth > DEPTH_MAX => return Ok(visit(path, &entry)),
+        _ => {}
+    }
+    for member in paths_in(path)? {
+        if visit_files(&member, depth + 1, visit)?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}

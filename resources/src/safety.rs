@@ -1,0 +1,55 @@
+//! Safeguards against harmful repairs: the limit on removals, waits for mounts, and copies of replaced files.
+//!
+//! They know no kind.
+
+pub mod mounts;
+pub mod removals;
+pub mod undo;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// The safeguards of a host. The default has no state directory, and so neither holds nor keeps anything.
+#[derive(Debug, Default)]
+pub struct Safeguards {
+    /// The limit on removals.
+    pub removals: Option<removals::RemovalGuard>,
+    /// The copies of replaced files.
+    pub undo: Option<undo::UndoStore>,
+    /// The mount points that should have a file system.
+    pub mounts: mounts::ExpectedMounts,
+    paused_paths: Mutex<Vec<PathBuf>>,
+    withholds_commands: AtomicBool,
+}
+
+impl Safeguards {
+    /// The safeguards with their state in this directory.
+    pub fn in_directory(directory: &Path) -> Self {
+        Self {
+            removals: Some(removals::RemovalGuard::in_directory(directory)),
+            undo: Some(undo::UndoStore::in_directory(directory)),
+            ..Self::default()
+        }
+    }
+
+    /// Sets the paths that directory resources above them leave alone. Returns whether they have changed.
+    pub fn set_paused_paths(&self, paths: Vec<PathBuf>) -> bool {
+        let mut present = self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *present, paths) != *present
+    }
+
+    pub(crate) fn paused_paths(&self) -> Vec<PathBuf> {
+        self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Lets this process start no further commands or package tools, so that another program can take its place.
+    pub fn withhold_commands(&self) {
+        self.withholds_commands.store(true, Ordering::Relaxed);
+    }
+
+    /// The event that commands wait for, if they are withheld.
+    pub fn commands_wait_for(&self) -> Option<&'static str> {
+        self.withholds_commands.load(Ordering::Relaxed).then_some("the restart of the agent")
+    }
+}

@@ -1,0 +1,75 @@
+//! Copies a file, a symbolic link or an empty directory with its owner, mode, times and extended attributes. The ACL
+//! and the SELinux label are such attributes.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::BorrowedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid, XattrFlags};
+use rustix::io::Errno;
+
+/// The kernel's limit for the list of attributes, and for each value.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+
+/// A name in an open directory.
+type NamedEntry<'a> = (BorrowedFd<'a>, &'a Path);
+
+/// Creates `to`, and returns it open unless it is a link. Follows no link at either name.
+pub(super) fn copy_entry(from: NamedEntry<'_>, to: NamedEntry<'_>, bytes_max: u64) -> io::Result<Option<File>> {
+    let stat = fs::statat(from.0, from.1, AtFlags::SYMLINK_NOFOLLOW)?;
+    if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
+        fs::symlinkat(fs::readlinkat(from.0, from.1, Vec::new())?, to.0, to.1)?;
+        let (user, group) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+        fs::chownat(to.0, to.1, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+        return Ok(None);
+    }
+    let open = |(directory, name): NamedEntry<'_>, flags: OFlags| {
+        fs::openat(
+            directory,
+            name,
+            flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
+            Mode::RUSR | Mode::WUSR,
+        )
+        .map(File::from)
+    };
+    let original = open(from, OFlags::RDONLY)?;
+    let metadata = original.metadata()?;
+    if metadata.is_dir() {
+        fs::mkdirat(to.0, to.1, Mode::RWXU)?;
+        let copy = open(to, OFlags::DIRECTORY)?;
+        return copy_attributes(&original, &metadata, &copy).map(|()| Some(copy));
+    }
+    let mut copy = open(to, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+    let result = io::copy(&mut (&original).take(bytes_max), &mut copy)
+        .and_then(|_| copy_attributes(&original, &metadata, &copy));
+    if result.is_err() {
+        fs::unlinkat(to.0, to.1, AtFlags::empty())?;
+    }
+    result.map(|()| Some(copy))
+}
+
+fn copy_attributes(original: &File, metadata: &std::fs::Metadata, copy: &File) -> io::Result<()> {
+    // The owner comes first, because changing it clears the set-uid bit and capabilities.
+    std::os::unix::fs::fchown(copy, Some(metadata.uid()), Some(metadata.gid()))?;
+    // The copy may have inherited an ACL from its directory.
+    if_supported(fs::fremovexattr(copy, "system.posix_acl_access"))?;
+    if if_supported(fs::flistxattr(original, &mut [0_u8; 0]))? > 0 {
+        let (mut names, mut value) = (vec![0_u8; ATTRIBUTE_BYTES_MAX], vec![0; ATTRIBUTE_BYTES_MAX]);
+        let length = fs::flistxattr(original, &mut names[..])?;
+        for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+            let length = fs::fgetxattr(original, name, &mut value[..])?;
+            if_supported(fs::fsetxattr(copy, name, &value[..length], XattrFlags::empty()))?;
+        }
+    }
+    copy.set_permissions(metadata.permissions())?;
+    copy.set_times(std::fs::FileTimes::new().set_accessed(metadata.accessed()?).set_modified(metadata.modified()?))
+}
+
+fn if_supported<T: Default>(result: Result<T, Errno>) -> io::Result<T> {
+    match result {
+        Err(Errno::NOTSUP | Errno::NODATA) => Ok(T::default()),
+        result => Ok(result?),
+    }
+}

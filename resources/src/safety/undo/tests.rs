@@ -1,0 +1,56 @@
+//! Tests of the undo store on a real file system.
+
+use std::fs;
+
+use super::*;
+
+fn write_and_remove(store: &UndoStore, path: &Path, text: &str) {
+    fs::write(path, text).unwrap();
+    UndoChange::begin(Some(store)).replacing(CWD, path, path, || fs::remove_file(path)).unwrap();
+}
+
+fn texts(store: &UndoStore) -> Vec<String> {
+    store.versions().unwrap().iter().map(|version| fs::read_to_string(&version.stored).unwrap()).collect()
+}
+
+#[test]
+fn each_limit_removes_the_oldest() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = UndoStore::in_directory(folder.path());
+    store.set_limits(UndoLimits { versions: 2, file_size: 4, ..UndoLimits::default() });
+    for text in ["b1", "a1", "a2", "a3", "a-too-large"] {
+        write_and_remove(&store, &folder.path().join(&text[..1]), text);
+    }
+    store.prune(Clock::wall()).unwrap();
+    assert_eq!(texts(&store), ["b1", "a2", "a3"]);
+    store.set_limits(UndoLimits { size: 2 * VERSION_BYTES_MIN, ..store.limits() });
+    store.prune(Clock::wall()).unwrap();
+    assert_eq!(texts(&store), ["a2", "a3"]);
+    store.prune(Clock::wall() + Duration::from_secs(7 * 86_400)).unwrap();
+    assert!(paths_in(&store.directory).unwrap().is_empty());
+}
+
+#[test]
+fn any_name_comes_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = UndoStore::in_directory(folder.path());
+    for name in [&b"path"[..], b"a~1", b"~", b"line\nbreak", b"\xff", &[b'x'; 255]] {
+        let path = folder.path().join(OsStr::from_bytes(name));
+        write_and_remove(&store, &path, "old");
+        store.versions().unwrap().pop().unwrap().restore(&UndoChange::begin(None)).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+    }
+}
+
+#[test]
+fn no_version_follows_later_edits() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, path, other) =
+        (UndoStore::in_directory(folder.path()), folder.path().join("a"), folder.path().join("b"));
+    fs::write(&path, "stays").unwrap();
+    UndoChange::begin(Some(&store)).replacing(CWD, &path, &path, || Err("refused")).unwrap_err();
+    fs::hard_link(&path, &other).unwrap();
+    write_and_remove(&store, &path, "old");
+    fs::write(other, "later").unwrap();
+    assert_eq!(texts(&store), ["old"]);
+}

@@ -2,6 +2,7 @@
 
 pub mod kv;
 mod once;
+pub mod per_boot;
 
 use mgmt_resources::KindInfo;
 

@@ -1,5 +1,7 @@
 //! Answers requests on the control socket of a running agent.
 
+mod host_requests;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -11,6 +13,8 @@ use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_resources::HostServices;
 
+use super::brakes::AgentBrakes;
+use super::records::HostRecords;
 use crate::agent::event_reporter::RunCounters;
 use crate::common::event_log::EventHistory;
 use crate::common::time::rfc3339;
@@ -20,6 +24,7 @@ use crate::graph::facts::{FactSettings, HostFacts};
 use crate::mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
 use crate::mesh::messages::printable;
 use crate::mesh::queries::server::{HostConvergence, StatusProvider};
+use crate::service::pauses::HostPause;
 
 /// Number of failed or contested resources that are reported to other hosts.
 const REPORTED_RESOURCES_MAX: usize = 10;
@@ -37,6 +42,11 @@ pub(super) struct AgentControlHandler {
     pub(super) started: SystemTime,
     pub(super) graph_error: Mutex<Option<String>>,
     pub(super) exchange_report: Arc<ExchangeReport>,
+    pub(super) records: Arc<HostRecords>,
+    pub(super) brakes: AgentBrakes,
+    pub(super) graph_started: Mutex<SystemTime>,
+    /// Problems that stop no repair, by topic.
+    pub(super) warnings: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl AgentControlHandler {
@@ -64,8 +74,27 @@ impl AgentControlHandler {
                     None => connection.send_host_events(&self.events, &self.hostname, last, follow).await,
                 }
             }
+            ControlRequest::Host { question } => connection.reply(self.answer_host(question).await).await,
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }
+    }
+
+    /// Sets or removes the warning about a topic. A new one is logged.
+    pub(super) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = warnings.remove(topic);
+        if let Some(text) = warning {
+            if before.as_ref() != Some(&text) {
+                tracing::warn!("{}", crate::common::diagnostic::Escaped(&text));
+            }
+            warnings.insert(topic, text);
+        }
+    }
+
+    /// Why the settings, the pauses or the graph are refused.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let problem = self.brakes.state().problem();
+        problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     /// The full status of this host.
@@ -73,17 +102,19 @@ impl AgentControlHandler {
         let snapshot = self.engine.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
         let waiting = &self.exchange_report.graph_exchange().waiting;
-        let is_in_desired_state = |state: VertexState| matches!(state, VertexState::Clean | VertexState::Changed);
+        let index = self.records.index();
         let resources: Vec<_> = snapshot
             .vertices
             .iter()
-            .filter(|vertex| all || !is_in_desired_state(vertex.state))
+            .filter(|vertex| all || !vertex.state.is_right())
             .map(|vertex| {
                 json!({
                     "resource": vertex.id.to_string(),
                     "standing": vertex.state.word(),
                     "changes": vertex.changes,
                     "fault": vertex.fault,
+                    "drift": vertex.deferred_drift,
+                    "at": index.get(&vertex.id).map(|resource| &resource.at),
                     "awaits": waiting.get(&vertex.id).map(|reason| &**reason).or(vertex.waiting_for.as_deref()),
                     "waits_for": vertex.waits_for.iter().map(ToString::to_string).collect::<Vec<_>>(),
                     "running_ms": vertex.running_since.map(|moment| snapshot.now.since(moment).as_millis()),
@@ -91,6 +122,9 @@ impl AgentControlHandler {
             })
             .collect();
         let watches = self.host.watches.counts();
+        let mut warnings = self.records.hooks.warnings();
+        warnings.extend(self.warnings.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
+        let brakes = self.brakes.state();
         json!({
             "format_version": 1,
             "hostname": self.hostname,
@@ -108,12 +142,15 @@ impl AgentControlHandler {
             "exchange": self.exchange_report.status(),
             "converged": snapshot.converged,
             "waiting_for_values": waiting.len(),
-            "in_desired_state": snapshot.vertices.iter().all(|vertex| is_in_desired_state(vertex.state)),
+            "in_desired_state": snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
             "quiet_since": snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
             "changes": self.counters.changes(),
             "failures": self.counters.failures(),
             "counts": count_states(&snapshot),
             "resources": resources,
+            "pauses": brakes.pauses.iter().map(HostPause::to_json).collect::<Value>(),
+            "checks_only": brakes.problem(),
+            "warnings": warnings,
             "watches": {
                 "watches": watches.watches,
                 "subscriptions": watches.subscriptions,
@@ -144,7 +181,8 @@ impl StatusProvider for AgentControlHandler {
         let converged_since = snapshot.quiet_since.filter(|_| snapshot.converged);
         let waiting = &self.exchange_report.graph_exchange().waiting;
         let has_problem = |vertex: &&VertexDetails| {
-            matches!(vertex.state, VertexState::Failed | VertexState::Contested) || waiting.contains_key(&vertex.id)
+            matches!(vertex.state, VertexState::Failed | VertexState::Held | VertexState::Contested)
+                || waiting.contains_key(&vertex.id)
         };
         let mut problems: Vec<_> = snapshot.vertices.iter().filter(has_problem).collect();
         problems.sort_by_key(|vertex| &vertex.id);

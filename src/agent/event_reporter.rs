@@ -10,8 +10,10 @@ use mgmt_engine::Clock;
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::runner::Observer;
 
+use super::records::HostRecords;
 use crate::common::diagnostic::Escaped;
 use crate::common::event_log::{EventHistory, EventRecord};
+use crate::common::journal::{Priority, send_to_journal};
 use crate::exchange::ExchangeReport;
 
 /// Counters for the whole run.
@@ -43,17 +45,20 @@ impl RunCounters {
 pub type EventListener = Box<dyn Fn(&EventRecord) + Send + Sync>;
 
 /// The observer of the engine.
-pub struct EventReporter {
+pub(super) struct EventReporter {
     /// The event history.
-    pub events: Arc<EventHistory>,
+    pub(super) events: Arc<EventHistory>,
     /// The counters.
-    pub counters: Arc<RunCounters>,
+    pub(super) counters: Arc<RunCounters>,
     /// A file to which `true` or `false` is appended when convergence changes.
-    pub status_file: Option<PathBuf>,
+    pub(super) status_file: Option<PathBuf>,
     /// Prints events for `apply`. Without it, events are logged.
-    pub listener: Option<EventListener>,
+    pub(super) listener: Option<EventListener>,
     /// Knows which vertices were collected from other hosts.
-    pub exchange_report: Arc<ExchangeReport>,
+    pub(super) exchange_report: Arc<ExchangeReport>,
+    pub(super) records: Arc<HostRecords>,
+    /// Whether events go to the journal with fields of their own.
+    pub(super) uses_journal: bool,
 }
 
 impl Observer for EventReporter {
@@ -61,8 +66,8 @@ impl Observer for EventReporter {
         match &report.kind {
             ReportKind::Changed { .. } | ReportKind::Refreshed { .. } => &self.counters.changes,
             ReportKind::WouldChange { .. } => &self.counters.would_change,
-            ReportKind::Failed { .. } => &self.counters.failures,
-            ReportKind::Recovered | ReportKind::Contested | ReportKind::Settled => {
+            ReportKind::Failed { .. } | ReportKind::Held { .. } => &self.counters.failures,
+            ReportKind::Deferred { .. } | ReportKind::Recovered | ReportKind::Contested | ReportKind::Settled => {
                 self.record(report);
                 return;
             }
@@ -97,19 +102,39 @@ impl EventReporter {
         }
         match &self.listener {
             Some(listen) => listen(&event),
-            None => log_event(&event),
+            None => self.log_event(report, &event),
         }
+        self.records.record(report, &event);
         self.events.push(event);
     }
-}
 
-/// Logs an event on one line. The text contains everything; the fields are for JSON logs.
-fn log_event(event: &EventRecord) {
-    let text = event.to_string();
-    let text = Escaped(&text);
-    match event.event.as_str() {
-        "failed" => tracing::error!("{text}"),
-        "retrying" | "contested" => tracing::warn!("{text}"),
-        _ => tracing::info!("{text}"),
+    /// Logs an event on one line.
+    fn log_event(&self, report: &Report, event: &EventRecord) {
+        let text = Escaped(&event.to_string()).to_string();
+        let priority = match event.event.as_str() {
+            "failed" | "held" => Priority::Error,
+            "retrying" | "contested" => Priority::Warning,
+            _ => Priority::Info,
+        };
+        if self.uses_journal && (priority == Priority::Error || tracing::enabled!(tracing::Level::INFO)) {
+            let index = self.records.index();
+            let (at, cause) =
+                (index.get(&report.id).map_or("", |resource| &resource.at), event.cause.as_deref().unwrap_or(""));
+            let fields = [
+                ("MESSAGE", &*text),
+                ("MGMT_RESOURCE", &event.resource),
+                ("MGMT_EVENT", &event.event),
+                ("MGMT_CAUSE", cause),
+                ("MGMT_AT", at),
+            ];
+            if send_to_journal(priority, &fields).is_ok() {
+                return;
+            }
+        }
+        match priority {
+            Priority::Error => tracing::error!("{text}"),
+            Priority::Warning => tracing::warn!("{text}"),
+            Priority::Info | Priority::Debug => tracing::info!("{text}"),
+        }
     }
 }

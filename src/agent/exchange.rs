@@ -29,6 +29,8 @@ pub(super) struct AgentExchange {
     pub(super) mesh_exchange: Option<Exchange>,
     /// The last version of the state's status that the agent has handled.
     pub(super) handled_status: u64,
+    /// While everything is paused, the published exports stay as they are.
+    pub(super) is_paused: bool,
     source_watch: FileSetWatch,
     log_limit: ExchangeLogLimit,
     problems: BTreeSet<String>,
@@ -41,6 +43,7 @@ impl AgentExchange {
             report,
             mesh_exchange: None,
             handled_status: 0,
+            is_paused: false,
             source_watch: FileSetWatch::default(),
             log_limit: ExchangeLogLimit::default(),
             problems: BTreeSet::new(),
@@ -53,7 +56,7 @@ impl AgentExchange {
             return false;
         }
         let graph_exchange = self.report.graph_exchange();
-        let exports = if settings.options.noop || settings.source == GraphSource::Empty {
+        let exports = if self.is_paused || settings.options.noop || settings.source == GraphSource::Empty {
             self.source_watch.set_paths(host, [].into());
             Ok(None)
         } else {

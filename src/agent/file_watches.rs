@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mgmt_resources::system::watches::FileWatches;
 use tokio::sync::Notify;
 
 use mgmt_engine::resource::{Signal, SignalReceiver, VertexTicket};
@@ -79,9 +80,17 @@ pub(super) struct FileSetWatch {
     pub(super) changes: Arc<ChangeSignal>,
     paths: BTreeSet<PathBuf>,
     watches: Vec<FileWatchGuard>,
+    with_members: bool,
 }
 
 impl FileSetWatch {
+    /// Watches these files, and the members of those that are directories.
+    pub(super) fn of_paths(host: &HostServices, paths: impl IntoIterator<Item = PathBuf>) -> Self {
+        let mut watch = Self { with_members: true, ..Self::default() };
+        watch.set_paths(host, paths.into_iter().collect());
+        watch
+    }
+
     /// Watches exactly these files from now on.
     pub(super) fn set_paths(&mut self, host: &HostServices, paths: BTreeSet<PathBuf>) {
         if paths == self.paths {
@@ -90,7 +99,8 @@ impl FileSetWatch {
         self.watches.clear();
         for path in &paths {
             let receiver: Arc<dyn SignalReceiver> = Arc::<ChangeSignal>::clone(&self.changes);
-            match host.watches.watch_target(path, &Signal::without_vertex(receiver, 0)) {
+            let watch = if self.with_members { FileWatches::watch_parts } else { FileWatches::watch_target };
+            match watch(&host.watches, path, &Signal::without_vertex(receiver, 0)) {
                 Ok(guard) => self.watches.push(guard),
                 Err(fault) => tracing::warn!("cannot watch {}: {fault}; send HUP after an edit", path.display()),
             }

@@ -27,6 +27,9 @@ impl Agent {
             }
             return Ok(());
         };
+        // Settings that cannot be read may name the mesh to join, so this host must not found another one.
+        let graph_needs_mesh =
+            graph_needs_mesh && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
         settings.graph = match self.settings.source {
             GraphSource::Empty => GraphMeshUse::NoGraph,
             GraphSource::File(_) if graph_needs_mesh => GraphMeshUse::UsesMesh,
@@ -59,7 +62,8 @@ impl Agent {
             StartDecision::JoinSeeds { seeds, token },
             MeshHandle::from_host_extensions(&self.host),
         )?;
-        self.exchange.update_requests(&self.settings, &self.host);
+        self.control.set_warning("mesh", None);
+        self.update_requests();
         Ok(())
     }
 

@@ -161,3 +161,14 @@ fn combine_changes<'a>(
     }
     Some(Arc::new(all))
 }
+
+/// Predicts the result for one vertex on the host as it is now. No guard runs.
+pub(super) async fn plan_vertex(graph: &Graph, number: usize) -> PlannedResult {
+    predict(
+        graph,
+        number,
+        CheckContext { purpose: Purpose::PlanWithoutGuards, ..CheckContext::for_cause(Cause::Drift) },
+    )
+    .await
+    .result
+}

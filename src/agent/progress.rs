@@ -131,6 +131,8 @@ mod tests {
             waits_for: waits.iter().map(|w| Id::new("exec", w)).collect(),
             waiting_for: None,
             fault: None,
+            deferred_drift: None,
+            deferred_refresh: false,
             changes: 0,
         };
         let mut snapshot = EngineSnapshot {

@@ -12,8 +12,11 @@ use crate::agent::loading::{GraphCause, LoadedGraph};
 use crate::agent::loading::{invalid_graph, load_graph};
 use crate::agent::site_watch::SiteChange;
 use crate::common::diagnostic::GraphProblems;
+use crate::common::diagnostic::Severity;
+use crate::common::failure::Failure;
 use crate::exchange::state::VersionedExports;
 use crate::graph::assemble::GraphExchange;
+use crate::graph::assemble::GraphSite;
 
 /// Longest wait for the exchange in a run that exits once converged.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,26 +56,59 @@ impl Agent {
             return false;
         }
         let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);
-        match tokio::task::block_in_place(|| {
+        let result = tokio::task::block_in_place(|| {
             load_graph(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
-        }) {
+        });
+        let is_empty = site.directory().is_some() && site.paths().is_empty();
+        match result {
+            Ok(_) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
+                self.reject(
+                    site,
+                    format!(
+                        "{} has become empty: to manage nothing, put a file without resources there",
+                        self.settings.options.file
+                    ),
+                );
+            }
             Ok(loaded) => {
                 (self.site, self.site_watch.rejected_site) = (site, None);
                 self.accept(&loaded);
-                self.apply_graph(loaded);
+                // Without a graph, the exports and pending refreshes of an earlier run stay.
+                if self.has_graph || !is_empty {
+                    self.apply_graph(loaded);
+                }
             }
-            Err(problems) => {
-                self.site_watch.rejected_site = Some(site);
-                tracing::error!("{}; the previous graph keeps running", invalid_graph(&problems).message);
-                self.set_graph_error(Some(&problems));
-            }
+            Err(problems) => self.reject(site, self.describe(&problems)),
         }
         self.follow_site(true);
         self.site_watch.rejected_site.is_none()
     }
 
+    fn reject(&mut self, site: GraphSite, why: String) {
+        self.site_watch.distrust = super::loading::untrusted_part(&site);
+        self.site_watch.rejected_site = Some(site);
+        tracing::error!(
+            "{why}; {}",
+            if self.has_graph { "the previous graph keeps running" } else { "waiting for a valid graph" }
+        );
+        self.set_graph_error(Some(why));
+    }
+
+    /// The log of a service is not at hand, so its status also has the first error.
+    fn describe(&self, problems: &GraphProblems) -> String {
+        let summary = invalid_graph(problems).message;
+        match problems.shown().iter().find(|problem| self.host.is_service && problem.severity == Severity::Error) {
+            Some(first) => format!("{summary}: {}", problems.headline(first)),
+            None => summary,
+        }
+    }
+
     /// Assembles the graph from the same files. Returns whether it has changed.
     fn assemble_again(&mut self, exports: &VersionedExports) -> bool {
+        if !self.has_graph {
+            self.exchange.state.set_applied(exports.version);
+            return false;
+        }
         let result = tokio::task::block_in_place(|| {
             load_graph(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
         });
@@ -90,7 +126,7 @@ impl Agent {
             }
             Err(problems) => {
                 self.exchange.log_new_problems(&problems);
-                self.set_graph_error(Some(&problems));
+                self.set_graph_error(Some(self.describe(&problems)));
             }
         }
         self.exchange.state.set_applied(exports.version);
@@ -103,21 +139,36 @@ impl Agent {
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }
-        if let Err(failure) = self.start_mesh_if_needed(loaded.needs_mesh) {
-            tracing::error!("{}; continuing without a mesh", failure.message);
-        }
+        drop(self.try_mesh(loaded.needs_mesh));
     }
 
-    fn set_graph_error(&self, problems: Option<&GraphProblems>) {
-        *self.control.graph_error.lock().unwrap_or_else(PoisonError::into_inner) =
-            problems.map(|problems| invalid_graph(problems).message);
+    /// Starts the mesh if it is needed. A failure is also logged, and shown in the status.
+    pub(super) fn try_mesh(&mut self, graph_needs_mesh: bool) -> Result<(), Failure> {
+        let result = self.start_mesh_if_needed(graph_needs_mesh);
+        let problem = result.as_ref().err().map(|failure| format!("{}; continuing without a mesh", failure.message));
+        self.control.set_warning("mesh", problem);
+        result
+    }
+
+    fn set_graph_error(&self, error: Option<String>) {
+        let mut known = self.control.graph_error.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(why) = error.as_ref().filter(|_| error != *known) {
+            self.control.records.note_refusal("graph", why);
+        }
+        *known = error;
+    }
+
+    /// Passes the requests of the graph to the exchange. Returns whether they have changed.
+    pub(super) fn update_requests(&mut self) -> bool {
+        self.exchange.is_paused = self.control.brakes.state().paused.everything;
+        self.has_graph && self.exchange.update_requests(&self.settings, &self.host)
     }
 
     /// Passes on what a graph exports and collects. Without expressions, only an edit can change what it asks for.
     pub(super) fn share(&mut self, exchange: GraphExchange, cause: GraphCause) {
         self.exchange.report_graph(exchange, cause);
         if cause == GraphCause::FileRead || self.site.host_inputs().is_some() {
-            self.exchange.update_requests(&self.settings, &self.host);
+            self.update_requests();
         }
     }
 

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use crate::agent::event_reporter::EventListener;
 use crate::agent::progress::ProgressLine;
+use crate::common::host_dir::HostDir;
 use crate::common::host_dir::LockedHostDir;
 use crate::graph::assemble::{AssembleOptions, KnownExports};
 use crate::mesh::MeshSettings;
+use crate::service::program::InstalledProgram;
+use crate::service::settings::{AgentSettings, SettingsSource};
 
 /// The source of the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,4 +70,54 @@ pub struct RunSettings {
     /// How this host would take part in a mesh; `None` if the run never uses one. Taken when the mesh starts. A run
     /// that does not need a mesh opens no network socket.
     pub mesh: Option<MeshSettings>,
+    /// The address for metrics.
+    pub metrics: Option<std::net::SocketAddr>,
+    /// Asks the operator whether a held removal may go ahead.
+    pub consent: Option<ConsentPrompt>,
+    /// Only for `mgmt agent`.
+    pub(crate) service: Option<ServiceStart>,
+}
+
+impl RunSettings {
+    /// The settings of an agent that runs until it is stopped, without a mesh.
+    pub fn new(
+        host_dir: &HostDir,
+        state: LockedHostDir,
+        source: GraphSource,
+        options: AssembleOptions,
+        progress: ProgressLine,
+    ) -> Self {
+        Self {
+            state,
+            host_directory: host_dir.path(),
+            hostname: host_dir.hostname.clone(),
+            source,
+            options,
+            known_exports: Arc::default(),
+            idle_time: Duration::ZERO,
+            exit_when_converged: false,
+            max_runtime: None,
+            watch_file: true,
+            serve_control: true,
+            status_file: None,
+            mesh_converged: false,
+            listener: None,
+            progress,
+            mesh: None,
+            metrics: None,
+            consent: None,
+            service: None,
+        }
+    }
+}
+
+/// Shows a held removal, and stores the consent if the operator gives it.
+pub type ConsentPrompt = Arc<dyn Fn(&mgmt_engine::Id) -> Result<bool, crate::common::failure::Failure> + Send + Sync>;
+
+/// The program and the settings that the service has started with.
+pub(crate) struct ServiceStart {
+    pub(crate) program: InstalledProgram,
+    pub(crate) source: SettingsSource,
+    /// `None` if they had problems.
+    pub(crate) settings: Option<AgentSettings>,
 }

@@ -15,6 +15,9 @@ use crate::common::diagnostic::{Escaped, PROBLEMS_SHOWN_MAX};
 
 /// Longest wait for child processes after the engine is drained.
 const CHILD_EXIT_TIMEOUT: Duration = Duration::from_secs(11);
+/// After this time the service cancels its commands, well before systemd would kill it and leave them running.
+const SERVICE_STOP_TIME: Duration = Duration::from_secs(60);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Agent {
     /// Ends the run in an orderly way, unless further signals demand more haste, and returns the result.
@@ -37,17 +40,27 @@ impl Agent {
         let converged = converged && exchange.waiting.is_empty();
         let snapshot = merge_snapshots(snapshot, self.engine.snapshot(), converged);
         let counters = Arc::clone(&self.control.counters);
-        let Self { engine, control, socket, settings, mut signals, .. } = self;
-        drop((socket, control));
+        let (records, checked_only) =
+            (Arc::clone(&self.control.records), self.control.brakes.state().problem().is_some());
+        let restarts = self.operator.restart.is_certain && !self.outdated;
+        let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
+        drop((socket, control, operator, upkeep));
         match Arc::try_unwrap(engine) {
             Ok(engine) => tokio::task::block_in_place(|| engine.stop()),
             // A control connection still holds a reference for a moment. Dropping the last one stops the engine too.
-            Err(engine) => drop(engine),
+            Err(engine) => engine.flush(),
         }
         wait_for_children(&mut signals).await;
+        records.close();
+        let restart = match &settings.service {
+            Some(start) if restarts => Some(start.program.other_version().await.is_ok()),
+            _ => None,
+        };
         // Another run may use the state directory from now on.
         drop(settings.state);
         RunOutcome {
+            checked_only,
+            restart: restart.filter(|_| !signals.is_stopping()),
             graph,
             exchange,
             snapshot,
@@ -64,6 +77,9 @@ impl Agent {
     async fn drain_engine(&mut self) {
         self.engine.drain(if self.timed_out { Urgency::Cancel } else { Urgency::None });
         let mut engine_state = self.engine.subscribe_state();
+        let cancel_at = tokio::time::Instant::now() + SERVICE_STOP_TIME;
+        // Under systemd a package tool has a scope of its own, and one of its scripts may be waiting for this agent.
+        let leaves_packages = !self.settings.exit_when_converged && matches!(sd_notify::booted(), Ok(true));
         loop {
             tokio::select! {
                 biased;
@@ -72,6 +88,13 @@ impl Agent {
                     result.expect("the agent still owns the engine");
                     return;
                 }
+                () = tokio::time::sleep(DRAIN_POLL_INTERVAL) => {}
+            }
+            let working = self.engine.working();
+            if leaves_packages && !working.is_empty() && working.iter().all(|(id, _)| id.kind.as_str() == "pkg") {
+                return tracing::info!("a running package transaction continues without the agent");
+            } else if self.host.is_service && tokio::time::Instant::now() >= cancel_at {
+                self.engine.drain(Urgency::Cancel);
             }
         }
     }
@@ -94,6 +117,12 @@ impl Agent {
         let Some(mesh) = self.mesh.take() else { return };
         if let Some(exchange) = self.exchange.mesh_exchange.take() {
             exchange.stop().await;
+        }
+        let leaves =
+            self.settings.service.iter().flat_map(|start| &start.settings).any(|settings| settings.mesh.leave_on_exit);
+        if leaves && self.operator.restart.is_certain && !self.signals.is_stopping() {
+            // An orderly stop would end the membership. To the others, the restart is then like a short crash.
+            return std::mem::forget(mesh);
         }
         let shutdown = mesh.stop();
         tokio::pin!(shutdown);

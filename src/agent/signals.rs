@@ -39,6 +39,12 @@ impl ProcessSignals {
         })
     }
 
+    /// Whether a stop was requested, including a signal that has not been taken yet.
+    pub fn is_stopping(&mut self) -> bool {
+        while futures_util::FutureExt::now_or_never(self.next()).is_some() {}
+        self.stop_count > 0
+    }
+
     /// Waits for the next signal. Cancel safe.
     pub async fn next(&mut self) -> SignalRequest {
         let signal = tokio::select! {

@@ -33,6 +33,8 @@ pub(super) struct SiteWatch {
     fact_events: FactEvents,
     /// The last edit, while it has errors. The remedy may be in a file that only it names.
     pub(super) rejected_site: Option<GraphSite>,
+    /// Why another user could change that edit. No event tells of the permissions of all directories.
+    pub(super) distrust: Option<String>,
 }
 
 impl SiteWatch {

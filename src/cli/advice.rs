@@ -11,21 +11,22 @@ use crate::cli::args::topics::TopicParser;
 use crate::common::diagnostic::closest_word;
 
 /// What to do for commands of other tools.
-const COMMANDS: [(&[&str], &str); 12] = [
+const COMMANDS: [(&[&str], &str); 13] = [
     (
-        &["undo", "rollback", "revert"],
-        "mgmt keeps no earlier state: change the graph file back, and a running agent follows",
+        &["restore", "rollback", "revert"],
+        "`mgmt undo PATH` brings back a file; for the rest, change the graph file back",
     ),
-    (&["start", "agent", "daemon", "watch", "serve"], "start the agent with `mgmt run FILE`"),
+    (&["start", "daemon", "watch", "serve"], "start the agent with `mgmt run FILE`"),
     (&["stop", "restart", "kill"], "stop the agent with ^C, or with `systemctl` if it runs as a service"),
     (&["reload"], "the agent reads its graph file again after each edit, and after a HUP signal"),
-    (&["log", "logs", "history", "journal"], "`mgmt events` shows what agents have changed"),
+    (&["log", "history", "journal"], "`mgmt events` shows what agents have changed"),
     (&["diff", "preview", "check", "dry-run", "test", "noop"], "`mgmt plan FILE` shows what would change"),
     (&["lint", "fmt", "syntax", "verify"], "`mgmt validate FILE` reports all problems of a graph file"),
     (&["list", "show", "ps", "info"], "`mgmt status --all` lists the resources of a running agent"),
     (&["docs", "doc", "kinds", "resources"], "`mgmt explain` lists the kinds of resources"),
     (&["deploy", "push", "lang", "yaml"], "graph files are applied on each host: `mgmt run FILE`"),
-    (&["setup", "firstboot", "install"], "`mgmt init DIR` creates a first graph file, `mgmt run FILE` applies it"),
+    (&["firstboot", "install"], "`mgmt setup` installs the service, `mgmt init DIR` creates a first graph file"),
+    (&["disable", "enable", "unpause"], "`mgmt pause` leaves resources alone, `mgmt resume` ends that"),
     (&["version"], "use `mgmt --version`"),
 ];
 

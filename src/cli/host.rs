@@ -3,4 +3,6 @@
 pub mod doctor;
 pub mod events;
 pub mod facts;
+pub(super) mod monitoring;
+pub(super) mod page;
 pub mod status;

@@ -28,6 +28,8 @@ const fn state_colour(state: VertexState) -> &'static str {
         VertexState::Retrying => "#ffe08a",
         VertexState::Waiting => "#f7f7f7",
         VertexState::WouldChange => "#a8cdf5",
+        VertexState::Paused => "#b8e6e2",
+        VertexState::Held => "#f2a0c8",
         VertexState::Contested => "#ffbe76",
     }
 }

@@ -33,8 +33,8 @@ pub struct EventRecord {
     pub time: String,
     /// The resource, as `kind[name]`; for an event of the mesh, `host[name]`.
     pub resource: String,
-    /// The type: `changed`, `refreshed`, `would-change`, `failed`, `retrying`, `recovered`, `contested`, `settled`.
-    /// Of the mesh: `down`, `up`, `joined`, `removed`, `leader`, `clock`.
+    /// The type: `changed`, `refreshed`, `would-change`, `failed`, `retrying`, `recovered`, `contested`, `settled`,
+    /// `deferred`, `held`. Of the mesh: `down`, `up`, `joined`, `removed`, `leader`, `clock`.
     pub event: String,
     /// Why the resource was checked.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -95,6 +95,14 @@ impl EventRecord {
                 event.took_ms = again.map(as_millis_f64);
                 if again.is_some() { "retrying" } else { "failed" }
             }
+            ReportKind::Deferred { cause, drift } => {
+                (event.cause, event.drift) = (Some(cause.to_string()), Some(drift.clone()));
+                "deferred"
+            }
+            ReportKind::Held { reason } => {
+                event.text = Some(reason.clone());
+                "held"
+            }
             ReportKind::Recovered => "recovered",
             ReportKind::Contested => "contested",
             ReportKind::Settled => "settled",
@@ -125,6 +133,7 @@ impl fmt::Display for EventRecord {
                 self.drift.as_deref().unwrap_or_default(),
                 self.cause.as_deref().unwrap_or_default()
             ),
+"deferred" => write!(f, "left alone while it is paused: {}", self.drift.as_deref().unwrap_or(text)),
             "failed" => write!(f, "failed: {text}"),
             "retrying" => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
             "recovered" => f.write_str("recovered"),

@@ -169,6 +169,13 @@ impl Failure {
         Self { exit, message: message.to_string() }
     }
 
+    /// The failure of an operation on a path: `cannot OPERATION PATH: REASON`.
+    pub fn path(operation: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
+        let is_denied = error.kind() == std::io::ErrorKind::PermissionDenied;
+        let message = format!("cannot {operation} {}: {error}", path.to_string_lossy().escape_debug());
+        Self::new(if is_denied { Exit::NotAllowed } else { Exit::Disk }, message)
+    }
+
     /// A failure to write output. A closed pipe, as in `| head`, has no message and is not reported.
     pub fn output(error: &std::io::Error) -> Self {
         let message = if error.kind() == std::io::ErrorKind::BrokenPipe {

@@ -38,3 +38,18 @@ pub fn is_journal(output: impl AsFd) -> bool {
     rustix::fs::fstat(output)
         .is_ok_and(|file| stream.to_str() == Some(format!("{}:{}", file.st_dev, file.st_ino).as_str()))
 }
+
+/// Sends an entry with these fields to the journal.
+///
+/// # Errors
+/// The journal does not run, or takes nothing for a second.
+pub fn send_to_journal(priority: Priority, fields: &[(&str, &str)]) -> std::io::Result<()> {
+    let mut entry = Vec::new();
+    let common = [("PRIORITY", priority.prefix().trim_matches(['<', '>'])), ("SYSLOG_IDENTIFIER", "mgmt")];
+    for (key, value) in common.iter().chain(fields).filter(|(_, value)| !value.is_empty()) {
+        mgmt_resources::kinds::msg::push_journal_field(&mut entry, key, value);
+    }
+    let socket = std::os::unix::net::UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(std::time::Duration::from_secs(1)))?;
+    socket.send_to(&entry, "/run/systemd/journal/socket").map(drop)
+}

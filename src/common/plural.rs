@@ -9,6 +9,17 @@ pub fn counted(count: u64, noun: &str) -> String {
     }
 }
 
+/// The first few names, and the number of the others.
+pub fn some_of(names: impl IntoIterator<Item = impl ToString>) -> String {
+    const NAMED_MAX: usize = 8;
+    let mut names = names.into_iter().fuse();
+    let named: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
+    match names.count() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -34,3 +34,49 @@ pub fn unix_ms() -> u64 {
     let since_epoch = Clock::wall().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
+
+/// The longest time that an option accepts: a year.
+const TIMEOUT_SECONDS_MAX: f64 = 366.0 * 86_400.0;
+
+/// Parses a time such as `5`, `0.5`, `5s`, `10m`, `1h` or `200ms`. A bare number is in seconds.
+pub(crate) fn parse_seconds(text: &str) -> Result<Duration, String> {
+    let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(split);
+    let factor = match unit {
+        "" | "s" => 1.0,
+        "ms" => 0.001,
+        "m" | "min" => 60.0,
+        "h" => 3600.0,
+        "d" => 86_400.0,
+        other => return Err(format!("unknown unit '{other}': use ms, s, m, h or d")),
+    };
+    let number: f64 =
+        number.trim().parse().map_err(|_| "expected a number of seconds, such as 5 or 0.5 or 10m".to_owned())?;
+    let time = number * factor;
+    if (0.0..=TIMEOUT_SECONDS_MAX).contains(&time) {
+        Ok(Duration::from_secs_f64(time))
+    } else {
+        Err("expected a time from 0 to one year".to_owned())
+    }
+}
+
+/// Parses a moment of the past: an age such as `7d`, or a date with an optional time. Without an offset it is UTC.
+pub(crate) fn parse_past(text: &str) -> Result<SystemTime, String> {
+    if let Ok(age) = parse_seconds(text) {
+        return Ok(Clock::wall() - age);
+    }
+    let in_utc = |_| jiff::tz::Offset::UTC.to_timestamp(text.trim_end_matches(" UTC").parse()?);
+    let time = text.parse::<jiff::Timestamp>().or_else(in_utc);
+    time.map(Into::into).map_err(|_| "expected an age such as 2h or 7d, or a time such as 2026-12-24T18:00Z".to_owned())
+}
+
+/// A moment of the future for people, such as `2026-12-24 18:00 UTC (in 2 h)`.
+pub fn time_after(left: Duration) -> String {
+    let rest = match (left + Duration::from_millis(500)).as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7170 => format!("{} min", (seconds + 30) / 60),
+        seconds @ ..172_800 => format!("{} h", (seconds + 1800) / 3600),
+        seconds => format!("{} days", (seconds + 43_200) / 86_400),
+    };
+    format!("{:.16} UTC (in {rest})", rfc3339(Clock::wall() + left).replace('T', " "))
+}

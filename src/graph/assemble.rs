@@ -8,12 +8,12 @@ mod automatic;
 pub mod builder;
 mod collect;
 mod collect_exports;
-mod convert;
+pub(crate) mod convert;
 mod edges;
 mod edited_lines;
 pub(crate) mod expand;
 mod foreign_words;
-mod glob;
+pub(crate) mod glob;
 mod kinds;
 mod meta;
 pub mod model;
@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use mgmt_engine::graph::meta::Semaphore;
 use mgmt_engine::graph::{Graph, Vertex};
+use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::{HostServices, KindInfo};
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
@@ -66,6 +67,8 @@ pub struct AssembledGraph {
     pub problems: GraphProblems,
     /// The position of each vertex in the file, by vertex number.
     pub locations: Vec<SourceLocation>,
+    /// The paths and names that each vertex manages, by vertex number.
+    pub relations: Vec<ResourceRelations>,
     /// Number of resources that are only for other hosts.
     pub for_other_hosts: usize,
     /// Number of resources that fail because of a key that must not be ignored.
@@ -181,6 +184,7 @@ fn assemble_plain(
         graph: (problems.errors() == 0).then_some(graph),
         problems,
         locations: vertices.locations,
+        relations: vertices.relations,
         for_other_hosts: vertices.for_other_hosts,
         rejected: vertices.rejected,
         exchange: vertices.exchange,

@@ -98,6 +98,11 @@ pub struct YamlScalar<'d> {
     pub plain: bool,
 }
 
+/// Whether a text has only comments and empty lines.
+pub fn is_blank(text: &str) -> bool {
+    text.lines().map(str::trim).all(|line| matches!(line, "" | "---") || line.starts_with('#'))
+}
+
 impl Document {
     /// The top-level node.
     pub fn root(&self) -> YamlNode<'_> {

@@ -56,8 +56,7 @@ impl SiteFile {
 
     /// Whether it has only comments and empty lines.
     pub(super) fn is_blank(&self) -> bool {
-        let is_blank = |line: &str| matches!(line, "" | "---") || line.starts_with('#');
-        self.text().is_ok_and(|text| text.as_str().lines().map(str::trim).all(is_blank))
+        self.text().is_ok_and(|text| document::is_blank(text.as_str()))
     }
 }
 

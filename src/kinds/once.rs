@@ -49,7 +49,7 @@ impl PartialEq for OnceExec {
 }
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
-    let Some(text) = params.text("once") else { return (INFO.build)(params, context) };
+    let Some(text) = params.text("once") else { return super::per_boot::build(params, context) };
     if let Some(other) = ["watchcmd", "watchfiles", "mtimes"].into_iter().find(|field| params.has(field)) {
         return Err(vec![ParamProblem::new(
             "once",

@@ -14,6 +14,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
             (&["mesh"], ImportOnly(&["common", "control"])),
             (&["exchange"], ImportOnly(&["common", "graph", "mesh"])),
             (&["kinds"], ImportOnly(&["mesh"])),
+            (&["service"], ImportOnly(&["common", "graph", "mesh"])),
             (&["agent"], ImportAbove),
             (&["cli"], ImportAbove),
         ],
@@ -35,6 +36,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
         "resources/src",
         &[
             (&["system"], ImportAbove),
+            (&["safety"], ImportAbove),
             (&["host"], ImportAbove),
             (&["relations"], ImportAbove),
             (&["kind"], ImportAbove),

@@ -39,10 +39,6 @@ pub struct ObsoleteArgs {
     no_deploy_watch: bool,
     #[arg(long, hide = true, value_name = "FILE")]
     pprof: Option<String>,
-    #[arg(long, hide = true)]
-    prometheus: bool,
-    #[arg(long, hide = true, value_name = "ADDRESS")]
-    prometheus_listen: Option<String>,
 }
 
 /// Variables of the original mgmt that have no effect here.
@@ -72,8 +68,6 @@ impl ObsoleteArgs {
             (self.no_raise_limits, "--no-raise-limits"),
             (self.no_deploy_watch, "--no-deploy-watch"),
             (self.pprof.is_some(), "--pprof"),
-            (self.prometheus, "--prometheus"),
-            (self.prometheus_listen.is_some(), "--prometheus-listen"),
         ];
         let variables = OBSOLETE_VARIABLES.map(|name| (variable(name).is_some(), name));
         options.into_iter().chain(variables).filter_map(|(given, name)| given.then_some(name)).collect()

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -17,6 +16,7 @@ use crate::agent::{self, RunOutcome};
 use crate::cli::args;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, KnownExportsAge};
+use crate::cli::operate::accept::consent_prompt;
 use crate::cli::print::{Colour, ResultStyle};
 use crate::common::diagnostic::Escaped;
 use crate::common::event_log::EventRecord;
@@ -41,22 +41,16 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     let events = Arc::new(Mutex::new(Vec::new()));
     let listener = if args.output.is_data() { record_events(&events) } else { print_events(progress.clone(), style) };
     let settings = RunSettings {
-        host_directory: host_dir.path(),
-        state,
-        hostname: host_dir.hostname,
-        source,
-        options,
         known_exports: Arc::new(known_exports),
-        idle_time: Duration::ZERO,
+
         exit_when_converged: true,
         max_runtime: args.common.max_runtime,
         watch_file: false,
         serve_control: false,
-        status_file: None,
-        mesh_converged: false,
+
         listener: Some(listener),
-        progress,
-        mesh: None,
+        consent: consent_prompt(&host_dir).filter(|_| !args.output.is_data()),
+        ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = agent::run(settings, &host, start)?;
     batch::write_drawing(&outcome, args.common.graphviz.as_deref())?;
@@ -85,8 +79,8 @@ fn print_events(progress: ProgressLine, style: ResultStyle) -> EventListener {
         let (sign, colour, priority) = match event.event.as_str() {
             "changed" => ('+', Colour::Green, Priority::Info),
             "refreshed" => ('>', Colour::Green, Priority::Info),
-            "would-change" => ('~', Colour::Yellow, Priority::Info),
-            "failed" => ('!', Colour::Red, Priority::Error),
+            "would-change" | "deferred" => ('~', Colour::Yellow, Priority::Info),
+            "failed" | "held" => ('!', Colour::Red, Priority::Error),
             "retrying" | "contested" => ('!', Colour::Red, Priority::Warning),
             _ => (' ', Colour::Green, Priority::Info),
         };
@@ -169,7 +163,7 @@ impl ApplyReport<'_> {
     }
 
     fn record(&self) -> Value {
-        let failed = self.count(&[VertexState::Failed]);
+        let failed = self.count(&[VertexState::Failed, VertexState::Held]);
         let mut value = json!({
             "format_version": 1,
             "graph": self.outcome.graph.name(),
@@ -189,6 +183,9 @@ impl ApplyReport<'_> {
                 "resource": vertex.id.to_string(), "standing": vertex.state.word(), "fault": vertex.fault,
             })).collect::<Vec<_>>(),
         });
+        if let paused @ 1.. = self.count(&[VertexState::Paused]) {
+            value["counts"]["paused"] = paused.into();
+        }
         if let Some((_, age)) = &self.age {
             value["collected_as_of"] = age.clone();
         }
@@ -211,7 +208,7 @@ impl ApplyReport<'_> {
         }
         let (failed, held_back) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::HeldBack]));
         let contested = self.count(&[VertexState::Contested]);
-        let has_failed = failed + held_back + contested > 0;
+        let has_failed = self.outcome.failed() || contested > 0;
         let (ending, colour) = match (self.outcome.timed_out, self.outcome.converged) {
             (true, _) => ("timed out after", Colour::Red),
             _ if !self.outcome.exchange.waiting.is_empty() => ("not converged after", Colour::Red),
@@ -224,6 +221,8 @@ impl ApplyReport<'_> {
             (self.count(&[VertexState::Changed]), "changed"),
             (self.count(&[VertexState::WouldChange]), "would change"),
             (failed, "failed"),
+            (self.count(&[VertexState::Held]), "held"),
+            (self.count(&[VertexState::Paused]), "paused"),
             (held_back, "held back"),
             (contested, "contested"),
             (self.unfinished(), "not finished"),

@@ -3,10 +3,8 @@
 use std::io::Write;
 
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use mgmt_engine::Graph;
-use mgmt_engine::resource::ContentChange;
 
 use crate::agent;
 use crate::agent::pending_refreshes::{PendingRefreshFile, RefreshOwner};
@@ -17,14 +15,13 @@ use crate::cli::graph::source::{self, KnownExportsAge};
 use crate::cli::graph::validate;
 use crate::cli::print::{Colour, ResultStyle};
 use crate::common::diagnostic::{Escaped, Printable};
+use crate::common::diff::{DIFF_LINES_MAX, format_diff};
 use crate::common::failure::{Exit, Failure};
-use crate::common::hex::hex;
 use crate::common::host_dir::HostDir;
 use crate::graph::assemble;
 use crate::kinds::KINDS;
-
-/// Lines of a diff that are printed without `--full-diff`.
-const DIFF_LINES_MAX: usize = 200;
+use crate::service::index::HostIndex;
+use crate::service::pauses::{HostPause, PauseFile, paused_vertices};
 
 /// Runs `mgmt plan`.
 ///
@@ -50,6 +47,8 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let runtime = agent::runtime()?;
     let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), source.file());
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
+    let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
+    host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut results = runtime.block_on(async {
         let results = plan_graph(&graph, !args.no_guards, &refreshes).await;
         mgmt_resources::system::reaper::wait_for_stopping_groups().await;
@@ -58,6 +57,15 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     for (id, reason) in &assembled.exchange.waiting {
         if let Some(number) = graph.number(id) {
             results[number] = PlannedResult::Unknown { reason: format!("it waits for {reason}") };
+        }
+    }
+    if !pauses.is_empty() {
+        let details = assembled.relations.into_iter().zip(std::iter::repeat(String::new()));
+        let paused = paused_vertices(&pauses, &HostIndex::new(&graph, details, &assembled.exchange));
+        for (result, vertex) in results.iter_mut().zip(graph.vertices()) {
+            if let (PlannedResult::WouldChange { drift, .. }, true) = (result, paused.contains(&vertex.id)) {
+                drift.push_str(" (not while it is paused)");
+            }
         }
     }
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
@@ -99,7 +107,7 @@ fn print(
                 let noop = if *noop { " (but is left alone because of meta.noop)" } else { "" };
                 write!(out, "{}", line(Colour::Yellow, '~', format!(": would change: {}{noop}", Escaped(drift))))?;
                 if let Some(change) = change {
-                    write!(out, "{}", indented(&format_diff(change, lines_max), style))?;
+                    write!(out, "{}", style.diff(&format_diff(change, lines_max)))?;
                 }
             }
             PlannedResult::Unknown { reason } => {
@@ -150,75 +158,4 @@ fn record(graph: &Graph, results: &[PlannedResult], age: ExportsAge) -> serde_js
         value["collected_as_of"] = age;
     }
     value
-}
-
-fn indented(text: &str, style: ResultStyle) -> String {
-    let paint = |line: &str| match line.as_bytes().first() {
-        Some(b'+') => style.paint(Colour::Green, line),
-        Some(b'-') => style.paint(Colour::Red, line),
-        Some(b'@') => style.paint(Colour::Cyan, line),
-        _ => line.to_owned(),
-    };
-    text.lines().map(|line| format!("    {}\n", paint(line))).collect()
-}
-
-/// Contents before and after: a unified diff of texts, size and hash of binary data, nothing of hidden files.
-pub fn format_diff(change: &ContentChange, lines_max: usize) -> String {
-    if change.hidden {
-        return "(contents hidden: not everyone may read the file)".to_owned();
-    }
-    let (before, after) = (change.before.as_deref(), change.after.as_deref());
-    let text = |bytes: Option<&[u8]>| match bytes {
-        None => Some(String::new()),
-        Some(bytes) => std::str::from_utf8(bytes).ok().filter(|t| !t.contains('\0')).map(ToOwned::to_owned),
-    };
-    let (Some(old), Some(new)) = (text(before), text(after)) else {
-        return format!("binary: {} → {}", size_and_hash(before), size_and_hash(after));
-    };
-    let diff = similar::TextDiff::from_lines(&old, &new);
-    let diff = diff.unified_diff().context_radius(3).to_string();
-    let lines: Vec<String> = diff.lines().map(|line| Escaped(line).to_string()).collect();
-    if lines.len() <= lines_max {
-        return lines.join("\n");
-    }
-    format!("{}\n(… {} more lines; --full-diff shows them)", lines[..lines_max].join("\n"), lines.len() - lines_max)
-}
-
-fn size_and_hash(bytes: Option<&[u8]>) -> String {
-    bytes.map_or_else(
-        || "nothing".to_owned(),
-        |bytes| {
-            let hash = hex(&Sha256::digest(bytes)[..8]);
-            format!("{} bytes, sha256 {hash}…", bytes.len())
-        },
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use expect_test::expect;
-
-    use super::*;
-
-    fn diff(before: Option<&[u8]>, after: Option<&[u8]>, hidden: bool) -> String {
-        format_diff(&ContentChange { before: before.map(Into::into), after: after.map(Into::into), hidden }, 200)
-    }
-
-    #[test]
-    fn differences() {
-        expect![[r"
-            @@ -1,2 +1,2 @@
-             one
-            -two
-            +zwei"]]
-        .assert_eq(&diff(Some(b"one\ntwo\n"), Some(b"one\nzwei\n"), false));
-        expect!["binary: 2 bytes, sha256 06eb7d6a69ee19e5… → nothing"].assert_eq(&diff(Some(b"\0\xff"), None, false));
-        expect!["(contents hidden: not everyone may read the file)"].assert_eq(&diff(Some(b"secret"), None, true));
-        assert!(diff(None, Some(b"\x1b[2J"), false).contains("\\u{1b}[2J"), "a diff must not move the cursor");
-        let wide = "x".repeat(500);
-        assert!(diff(None, Some(wide.as_bytes()), false).contains(&wide), "a line of a diff is shown whole");
-        let long: String = (0..1000).map(|n| format!("{n}\n")).collect();
-        let shown = diff(None, Some(long.as_bytes()), false);
-        assert!(shown.lines().count() == 201 && shown.contains("801 more lines"), "{shown}");
-    }
 }

@@ -15,7 +15,7 @@ use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
 use crate::cli::graph::source;
 use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{self, HostDir, LockedHostDir};
+use crate::common::host_dir::{self, HostDir};
 use crate::exchange::cache_file::ExportCacheFile;
 use crate::mesh;
 use crate::mesh::discovery::seeds::parse_seeds;
@@ -50,24 +50,28 @@ pub fn run(
     prepare_process()?;
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
-    let mesh = mesh_settings(&args, &source, &host_dir, &state, transient, versions)?;
+    let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
     let settings = RunSettings {
-        mesh: Some(mesh),
+        mesh: Some(mesh::MeshSettings {
+            transient,
+            isolated: args.common.tmp_prefix,
+            graph: if source == GraphSource::Empty { GraphMeshUse::NoGraph } else { GraphMeshUse::NoMeshUse },
+            ..mesh
+        }),
         known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
-        host_directory: host_dir.path(),
-        state,
-        hostname: host_dir.hostname.clone(),
-        source,
-        options,
+
         idle_time,
         exit_when_converged,
         max_runtime: args.common.max_runtime,
         watch_file: !args.no_watch,
-        serve_control: true,
+
         status_file: args.converged_status_file,
         mesh_converged: args.mesh.mesh_converged,
-        listener: None,
-        progress,
+        metrics: args.metrics.address().unwrap_or_else(|failure| {
+            tracing::warn!("no metrics: {}", failure.message);
+            None
+        }),
+        ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = agent::run(settings, &host, start)?;
     write_drawing(&outcome, args.common.graphviz.as_deref())?;
@@ -78,29 +82,27 @@ pub fn run(
 ///
 /// # Errors
 /// An option is invalid.
-fn mesh_settings(
-    args: &args::RunArgs,
-    source: &GraphSource,
+pub(crate) fn mesh_settings(
+    args: &args_mesh::MeshArgs,
+    no_network: bool,
     host_dir: &HostDir,
-    state: &LockedHostDir,
-    transient: bool,
     versions: FeatureLevels,
 ) -> Result<mesh::MeshSettings, Failure> {
     let usage_failure = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error.to_string());
-    let listen = args.mesh.listen.as_deref().map(parse_listen_address).transpose()?;
-    let zone = args.mesh.zone.as_deref().unwrap_or_default();
+    let listen = args.listen.as_deref().map(parse_listen_address).transpose()?;
+    let zone = args.zone.as_deref().unwrap_or_default();
     Ok(mesh::MeshSettings {
         prefix: host_dir.prefix.clone(),
         default_prefix: host_dir::default_prefix(),
-        state: state.directory().to_owned(),
+        state: host_dir.path(),
         host: mgmt_store::HostName::parse(&host_dir.hostname).map_err(|e| usage_failure(&e))?,
-        flags: mesh_flags(&args.mesh, args.no_network)?,
-        graph: if *source == GraphSource::Empty { GraphMeshUse::NoGraph } else { GraphMeshUse::NoMeshUse },
+        flags: mesh_flags(args, no_network)?,
+        graph: GraphMeshUse::NoMeshUse,
         listen,
         zone: zone.split('/').filter(|part| !part.is_empty()).map(Into::into).collect(),
-        leave_on_exit: args.mesh.leave_on_exit,
-        transient,
-        isolated: args.common.tmp_prefix,
+        leave_on_exit: args.leave_on_exit,
+        transient: false,
+        isolated: false,
         versions,
     })
 }
@@ -119,7 +121,7 @@ fn exit_condition(args: &args::RunArgs, variables: &OriginalVariables) -> (Durat
 }
 
 /// Prepares this process for many open files and for child processes.
-pub(super) fn prepare_process() -> Result<(), Failure> {
+pub(crate) fn prepare_process() -> Result<(), Failure> {
     source::raise_file_limit();
     mgmt_resources::system::reaper::become_subreaper()
         .map_err(|e| Failure::new(Exit::Unavailable, format!("cannot adopt orphaned child processes: {e}")))

@@ -182,6 +182,11 @@ impl KnownExportsAge {
 /// # Errors
 /// The kernel provides no further thread or descriptor.
 pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Result<Arc<HostServices>, Failure> {
+    let safety = mgmt_resources::safety::Safeguards::in_directory(&host_dir.path());
+    safety
+        .undo
+        .iter()
+        .for_each(|store| store.set_limits(crate::service::limits::RetentionLimits::load(&host_dir.path()).undo));
     let watches = FileWatches::start()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot watch files: {error}")))?;
     let mut protected_paths: Vec<PathBuf> = vec![host_dir.prefix.clone()];
@@ -194,6 +199,7 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
         saved_state: mgmt_resources::system::saved_state::SavedState::new(host_dir.path().join("memory")),
         noop,
         protected_paths,
+        safety,
         extensions: Extensions::default().with(MeshHandle::new()),
         ..HostServices::with(watches)
     }))

@@ -1,9 +1,11 @@
-//! `mgmt doctor`: diagnoses this host's membership, or its connection to another host.
+//! `mgmt doctor`: diagnoses this host, or its connection to another host.
+
+mod service;
 
 use std::io::Write;
 use std::net::SocketAddr;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use mgmt_consensus::pki::token::JoinToken;
 
@@ -13,7 +15,7 @@ use crate::common::diagnostic::Escaped;
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::HostDir;
 use crate::control::mesh::MeshControlRequest;
-use crate::control::{ControlRequest, connect_to_agent};
+use crate::control::{ControlClient, connect_to_agent};
 use crate::mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
 use crate::mesh::credentials::member_credentials::MemberCredentials;
 use crate::mesh::discovery::seeds;
@@ -54,25 +56,16 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
 }
 
 fn diagnose_own_host(args: &mesh::DoctorArgs, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
-    let status = agent_status(args);
+    let status =
+        connect_to_agent(&args.host_dir).and_then(ControlClient::local_status).map_err(|failure| failure.message);
     let mut findings = doctor::check_own_host(&host_dir.path(), &status);
+    findings.extend(service::check_service(&args.host_dir, status.as_ref().unwrap_or(&json!(null))));
     if status.is_ok_and(|status| status["mesh"]["removed"] == false) {
         findings.extend(doctor::check_members(
             &connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?,
         ));
     }
     Ok(findings)
-}
-
-fn agent_status(args: &mesh::DoctorArgs) -> Result<Value, String> {
-    let mut status = Value::Null;
-    let result = connect_to_agent(&args.host_dir).and_then(|client| {
-        client.request(&ControlRequest::Status { all: false, local: true }, |answer: Value| {
-            status = answer;
-            Ok(false)
-        })
-    });
-    result.map(|()| status).map_err(|failure| failure.message)
 }
 
 fn diagnose_host(args: &mesh::DoctorArgs, host: &str, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {

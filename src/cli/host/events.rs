@@ -19,7 +19,13 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
     let request =
         ControlRequest::Events { last: args.last.unwrap_or(usize::MAX), follow: args.follow, local: args.local };
     let mut out = std::io::stdout().lock();
-    connect_to_agent(&args.host_dir)?.request(&request, |line: EventLine| {
+    let with_hint = |failure: Failure| match failure.exit {
+        Exit::Unavailable => {
+            Failure::new(failure.exit, format!("{}. `mgmt events --since 7d` needs no agent", failure.message))
+        }
+        _ => failure,
+    };
+    connect_to_agent(&args.host_dir).map_err(with_hint)?.request(&request, |line: EventLine| {
         let line = if args.json { print::versioned(json(&line)).to_string() } else { text(&line) };
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;
         Ok(true)

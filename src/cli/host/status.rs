@@ -43,8 +43,10 @@ fn text(status: &Value, style: ResultStyle) -> String {
     let graph = &status["graph"];
     let count = |value: &Value, noun: &str| counted(value.as_u64().unwrap_or_default(), noun);
     let state_count = |state: &str| status["counts"][state].as_u64().unwrap_or_default();
-    let unsettled: u64 = ["failed", "held back", "contested"].map(state_count).iter().sum();
-    let unsettled = unsettled + status["waiting_for_values"].as_u64().unwrap_or_default();
+    let unsettled: u64 = ["failed", "held", "held back", "contested"].map(state_count).iter().sum();
+    let unsettled = unsettled
+        + u64::from(status["checks_only"].is_string())
+        + status["waiting_for_values"].as_u64().unwrap_or_default();
     let activity = match status["quiet_since"].as_str() {
         Some(since) if unsettled > 0 => format!("not converged, idle since {since}"),
         Some(since) => format!("converged, idle since {since}"),
@@ -66,6 +68,7 @@ fn text(status: &Value, style: ResultStyle) -> String {
         let error = Escaped(error).to_string();
         lines.push(style.line(Colour::Red, "the graph file cannot be loaded any more: ", &error));
     }
+    lines.extend(brake_lines(status, style));
     let mut counts: Vec<_> =
         status["counts"].as_object().into_iter().flatten().map(|(state, count)| format!("{count} {state}")).collect();
     let (changes, failures) = (count(&status["changes"], "change"), count(&status["failures"], "failure"));
@@ -83,6 +86,21 @@ fn text(status: &Value, style: ResultStyle) -> String {
     lines.concat() + &members_table(&status["peers"], style)
 }
 
+/// Why nothing is changed, the warnings of the agent, and the pauses.
+fn brake_lines(status: &Value, style: ResultStyle) -> Vec<String> {
+    let line = |colour, mark: &str, text: &Value| Some(style.line(colour, mark, &Escaped(text.as_str()?).to_string()));
+    let list = |key: &str| status[key].as_array().into_iter().flatten();
+    let warnings = list("warnings").map(|warning| line(Colour::Yellow, "warning: ", warning));
+    let pauses =
+        list("pauses").map(|pause| line(Colour::Yellow, &format!("{}: ", printable(&pause["target"])), &pause["text"]));
+    [line(Colour::Red, "checking only, changing nothing: ", &status["checks_only"])]
+        .into_iter()
+        .chain(warnings)
+        .chain(pauses)
+        .flatten()
+        .collect()
+}
+
 fn resource_line(resource: &Value, style: ResultStyle) -> String {
     let state = printable(&resource["standing"]);
     let mut text = format!(" {}", printable(&resource["resource"]));
@@ -96,11 +114,11 @@ fn resource_line(resource: &Value, style: ResultStyle) -> String {
     if let Some(condition) = resource["awaits"].as_str().filter(|_| state == "waiting") {
         text += &format!(", waits for {}", Escaped(condition));
     }
-    if let Some(fault) = resource["fault"].as_str() {
+    if let Some(fault) = resource["fault"].as_str().or(resource["drift"].as_str()) {
         text += &format!(": {}", Escaped(fault));
     }
     let colour = match state.as_str() {
-        "failed" | "held back" | "contested" => Colour::Red,
+        "failed" | "held" | "held back" | "contested" => Colour::Red,
         "clean" | "changed" => Colour::Green,
         _ => Colour::Yellow,
     };

@@ -173,17 +173,9 @@ fn run_editor(file: &Path, plain: &[u8]) -> Result<Vec<u8>, Failure> {
     let directory = builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir()).map_err(cannot)?;
     let path = directory.path().join(file.file_stem().unwrap_or_default());
     replace_file(&path, 0o600, Durability::Atomic, |out| out.write_all(plain)).map_err(cannot)?;
-    let editor = ["VISUAL", "EDITOR"]
-        .into_iter()
-        .flat_map(std::env::var)
-        .find(|editor| !editor.is_empty())
-        .unwrap_or_else(|| "vi".to_owned());
     loop {
-        let status = std::process::Command::new("/bin/sh")
-            .args(["-c", &format!("{editor} \"$1\""), "sh"])
-            .arg(&path)
-            .status()
-            .map_err(cannot)?;
+        let (editor, mut command) = crate::cli::editor::editor_command(&path);
+        let status = command.status().map_err(cannot)?;
         if !status.success() {
             return Err(failure(
                 Exit::Failed,

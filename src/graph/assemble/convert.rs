@@ -13,14 +13,14 @@ use crate::graph::assemble::{foreign_words, glob};
 use crate::graph::document::{YamlNode, YamlScalar, YamlValue};
 
 /// Why a value does not fit: its position, a message and a hint.
-pub(super) struct ValueError {
+pub(crate) struct ValueError {
     location: SourceLocation,
     message: String,
     hint: Option<String>,
 }
 
 impl ValueError {
-    pub(super) fn new(location: SourceLocation, message: impl Into<String>) -> Self {
+    pub(crate) fn new(location: SourceLocation, message: impl Into<String>) -> Self {
         Self { location, message: message.into(), hint: None }
     }
 
@@ -51,7 +51,7 @@ impl ValueError {
     }
 
     /// Turns it into a problem with the key of a subject.
-    pub(super) fn into_problem(self, subject: &str, key: impl Display) -> GraphProblem {
+    pub(crate) fn into_problem(self, subject: &str, key: impl Display) -> GraphProblem {
         GraphProblem::error(self.location, subject, format!("{key}: {}", self.message)).hint(self.hint)
     }
 }
@@ -93,12 +93,12 @@ fn scalar<'d>(node: YamlNode<'d>, wanted: &str) -> Result<YamlScalar<'d>, ValueE
 }
 
 /// Any scalar, as spelled in the file.
-pub(super) fn text(node: YamlNode<'_>) -> Result<&str, ValueError> {
+pub(crate) fn text(node: YamlNode<'_>) -> Result<&str, ValueError> {
     Ok(scalar(node, "a text")?.text)
 }
 
 /// A list of texts. A single text counts as a list of one, null as an empty list.
-pub(super) fn texts(node: YamlNode<'_>) -> Result<Vec<(&str, SourceLocation)>, ValueError> {
+pub(crate) fn texts(node: YamlNode<'_>) -> Result<Vec<(&str, SourceLocation)>, ValueError> {
     match node.value() {
         YamlValue::Scalar(scalar) if scalar.is_null() => Ok(Vec::new()),
         YamlValue::Scalar(scalar) => Ok(vec![(scalar.text, node.place())]),
@@ -125,7 +125,7 @@ fn map(node: YamlNode<'_>) -> Result<BTreeMap<String, String>, ValueError> {
 }
 
 /// A boolean of YAML 1.1.
-pub(super) fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
+pub(crate) fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
     const WANTED: &str = "yes or no";
     let scalar = scalar(node, WANTED)?;
     match scalar.text {
@@ -137,7 +137,7 @@ pub(super) fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
 }
 
 /// A whole number ≥ 0 of YAML 1.1: `010` is 8, `0x10` is 16, `1_000` is 1000.
-pub(super) fn count(node: YamlNode<'_>) -> Result<u64, ValueError> {
+pub(crate) fn count(node: YamlNode<'_>) -> Result<u64, ValueError> {
     const WANTED: &str = "a whole number, not below 0";
     let scalar = scalar(node, WANTED)?;
     Some(scalar.text).filter(|_| scalar.plain).and_then(parse_whole).ok_or_else(|| ValueError::expected(node, WANTED))
@@ -195,7 +195,7 @@ fn choice(node: YamlNode<'_>, words: &[&str]) -> Result<Option<String>, ValueErr
 }
 
 /// An absolute path. Its spelling is kept, above all a trailing slash.
-pub(super) fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
+pub(crate) fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
     if text.is_empty() || text.starts_with('/') {
         return Ok(text.to_owned());
     }
@@ -262,4 +262,13 @@ pub(super) fn parse_reference(text: &str, location: SourceLocation) -> Result<Id
         kind if kind == id.kind.as_str() => id,
         kind => Id::new(&kind, &id.name),
     })
+}
+
+/// Reads the limit `removals`: a count, or `.inf`.
+pub(crate) fn removal_limit(node: YamlNode<'_>) -> Result<u32, ValueError> {
+    if float(node, "").is_ok_and(|number| number == f64::INFINITY) {
+        return Ok(u32::MAX);
+    }
+    let limit = count(node).map_err(|error| error.hint(".inf means no limit"))?;
+    Ok(u32::try_from(limit).unwrap_or(u32::MAX))
 }

@@ -8,7 +8,7 @@ pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
 }
 
 /// Whether the whole of `text` matches `pattern`. Case is ignored, as in host names.
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
+pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let pattern: Vec<char> = pattern.chars().flat_map(char::to_lowercase).collect();
     let text: Vec<char> = text.chars().flat_map(char::to_lowercase).collect();
     let (mut p, mut t) = (0, 0);

@@ -173,6 +173,7 @@ fn read_meta_key(
     match pair.key {
         "hidden" => *hidden = convert::boolean(value)?,
         "noop" => meta.noop = convert::boolean(value)?,
+        "removals" => meta.removals = Some(convert::removal_limit(value)?),
         "autoedge" => meta.autoedge = convert::boolean(value)?,
         "autogroup" => meta.autogroup = convert::boolean(value)?,
         "retry" if is_minus_one(value) => meta.retry = None,

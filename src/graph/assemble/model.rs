@@ -51,6 +51,8 @@ pub(super) struct ExpansionGaps {
     pub(super) unknown_directories: Vec<PathBuf>,
     /// The prefixes of modules that are not used on this host.
     pub(super) unused_modules: Vec<String>,
+    /// The files whose top-level `meta` has `noop`. Their `collect` items cannot carry it.
+    pub(super) noop_sources: Vec<u32>,
 }
 
 /// An edge as written in the file.

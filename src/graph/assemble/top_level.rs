@@ -18,8 +18,8 @@ pub(crate) const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-const SECOND_FORMAT_KEYS: [&str; 10] =
-    ["graph", "comment", "resources", "collect", "edges", "hosts", "values", "entries", "layers", "use"];
+const SECOND_FORMAT_KEYS: [&str; 11] =
+    ["graph", "comment", "resources", "collect", "edges", "hosts", "values", "entries", "layers", "use", "meta"];
 
 /// The usual name of a graph file. Its directory says more about the graph.
 const USUAL_FILE_STEM: &str = "graph";
@@ -90,8 +90,8 @@ impl<'d> TopLevelKeys<'d> {
             "collect" => self.collect = value,
             "edges" => self.edges = value,
             // The expansion reads them.
-            "hosts" | "values" | "entries" | "layers" | "use" if self.format == GraphFormat::Second => {}
-            "values" | "entries" | "layers" | "use"
+            "hosts" | "values" | "entries" | "layers" | "use" | "meta" if self.format == GraphFormat::Second => {}
+            "values" | "entries" | "layers" | "use" | "meta"
                 if value.is_some_and(|value| value.as_text().is_none() && !value.is_used_by_alias()) =>
             {
                 problems.push(

@@ -11,8 +11,20 @@ pub(super) const DELETE_GRAPH_LINE: &str =
     "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The keys of `meta`.
-pub(crate) const META_KEYS_SUPPORTED: [&str; 11] =
-    ["noop", "retry", "delay", "timeout", "poll", "limit", "burst", "sema", "autoedge", "autogroup", "hidden"];
+pub(crate) const META_KEYS_SUPPORTED: [&str; 12] = [
+    "noop",
+    "retry",
+    "delay",
+    "timeout",
+    "poll",
+    "limit",
+    "burst",
+    "sema",
+    "autoedge",
+    "autogroup",
+    "hidden",
+    "removals",
+];
 
 /// Keys of `meta` that only the original mgmt supports.
 pub(crate) const META_KEYS_UNSUPPORTED: [&str; 7] =

@@ -56,6 +56,9 @@ impl VertexBuilder<'_> {
         vertices.exchange.skipped = skipped;
         let own_count = declarations.len();
         declarations.extend(collected_resources);
+        for (collected, _) in &mut declarations[own_count..] {
+            collected.meta.noop |= vertices.gaps.noop_sources.contains(&collected.location.source);
+        }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
         for (DeclaredResource { id, location, meta, note, .. }, built) in declarations {
@@ -311,6 +314,7 @@ impl VertexBuilder<'_> {
             original_format: *first_dialect,
             sensitive: meta.sensitive,
             autogroup: meta.autogroup,
+            removals: meta.removals,
             graph_paths,
             confined_to: confined_to.as_deref(),
         };

@@ -50,15 +50,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn good(check: &'static str, found: impl Into<String>) -> Self {
+    pub(crate) fn good(check: &'static str, found: impl Into<String>) -> Self {
         Self { check, ok: true, found: found.into(), remedy: None }
     }
 
-    fn warning(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn warning(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { ok: true, ..Self::bad(check, found, remedy) }
     }
 
-    fn bad(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn bad(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { check, ok: false, found: found.into(), remedy: Some(remedy.into()) }
     }
 }

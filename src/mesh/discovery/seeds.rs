@@ -8,6 +8,8 @@ use mgmt_engine::resource::Fault;
 use mgmt_resources::system::blocking::run_blocking;
 use mgmt_resources::system::host_names::resolve_host;
 
+use crate::common::failure::{Exit, Failure};
+
 /// The port that members listen at by default.
 pub const DEFAULT_PORT: u16 = 6468;
 /// The largest number of seeds.
@@ -174,6 +176,23 @@ async fn resolve_seed(seed: &Seed) -> Result<Vec<IpAddr>, Fault> {
         SeedHost::Address(address) => Ok(vec![address]),
         SeedHost::Name(name) => run_blocking(move || resolve_host(&name, LOOKUP_TIMEOUT)).await.flatten(),
     }
+}
+
+/// Parses the address to listen on: `IP:PORT`, `IP` or `PORT`, also in the URL form of the original mgmt.
+pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, Failure> {
+    let address_text = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
+    let address_text = address_text.trim_end_matches('/');
+    let on_all_addresses = |port| SocketAddr::from(([0, 0, 0, 0], port));
+    let parse_ip = |text: &str| text.trim_matches(['[', ']']).parse().ok().map(|ip| SocketAddr::new(ip, DEFAULT_PORT));
+    let address = address_text
+        .parse()
+        .ok()
+        .or_else(|| parse_ip(address_text))
+        .or_else(|| address_text.trim_start_matches(':').parse().ok().map(on_all_addresses));
+    address.ok_or_else(|| {
+        let message = format!("--listen needs an address of this host, such as 192.0.2.1:{DEFAULT_PORT}, not '{text}'");
+        Failure::new(Exit::Usage, message)
+    })
 }
 
 #[cfg(test)]

@@ -34,11 +34,12 @@ pub(super) fn find(word: &str) -> Option<&'static AuthoringTopic> {
 }
 
 /// The top-level keys that only the second format has.
-pub const TOP_KEY_DOCS: [KeyDoc; 4] = [
+pub const TOP_KEY_DOCS: [KeyDoc; 5] = [
     key_doc("values", "", "Its parameters, with their defaults (`mgmt explain values`)."),
     key_doc("entries", "", "What each entry of a list or map has, with defaults."),
     key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
     key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
+    key_doc("meta", "", "Defaults for `meta` of its resources and modules, such as `noop: true`."),
 ];
 
 /// The keys of resources that only the second format has.

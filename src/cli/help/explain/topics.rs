@@ -16,7 +16,7 @@ pub struct KeyDoc {
 }
 
 /// The supported meta parameters.
-pub const META_KEY_DOCS: [KeyDoc; 11] = [
+pub const META_KEY_DOCS: [KeyDoc; 12] = [
     key_doc("noop", "false", "Check but never change; `--noop` sets it everywhere. Later resources are still checked."),
     key_doc(
         "retry",
@@ -42,6 +42,11 @@ pub const META_KEY_DOCS: [KeyDoc; 11] = [
         "Allow changes together with others of the same kind, if that saves work: packages in one transaction.",
     ),
     key_doc("hidden", "false", "Do not apply the resource on this host. An exported resource is exported anyway."),
+    key_doc(
+        "removals",
+        "20 in the service",
+        "Hold a purge or package change that removes more unnamed things. .inf: no limit.",
+    ),
 ];
 
 pub(super) const fn key_doc(name: &'static str, default: &'static str, doc: &'static str) -> KeyDoc {

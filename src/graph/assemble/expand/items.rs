@@ -100,7 +100,8 @@ impl Expander<'_> {
                     continue;
                 }
                 ItemSection::Resources(_) if round.applies => {
-                    self.fill_resource(&mut item, node, &round.scope, earlier)?
+                    self.fill_resource(&mut item, node, &round.scope, earlier)?;
+                    item.inherit_meta();
                 }
                 ItemSection::Resources(_) => self.fill_elsewhere(&mut item, node, &round.scope),
                 _ if round.applies => self.fill_fields(&mut item, node, &round.scope)?,

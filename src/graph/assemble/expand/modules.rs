@@ -13,7 +13,9 @@ use crate::common::diagnostic::{GraphProblem, closest_word};
 use crate::graph::assemble::collect::makes_value;
 use crate::graph::assemble::resources;
 use crate::graph::assemble::top_level::{TopLevelKeys, declares_name};
+use crate::graph::assemble::unknown_keys::META_KEYS_SUPPORTED;
 use crate::graph::document::{Document, YamlNode};
+use crate::graph::jinja::DataEntry;
 use crate::graph::jinja::{Datum, Marks, Unavailable, ValueScope};
 use crate::graph::site_files::{USUAL_GRAPH_FILE, list_directory};
 
@@ -33,6 +35,7 @@ impl Expander<'_> {
         prefix: String,
         given: Vec<Assignment>,
         marks: Marks,
+        inherited_meta: &[DataEntry],
     ) {
         let (input, root) = (self.input, document.root());
         self.checked(|problems| TopLevelKeys::read(document, input.kinds, input.options, problems));
@@ -40,7 +43,8 @@ impl Expander<'_> {
         let files = (!self.pass.is_trial).then(|| Arc::clone(&input.host.files));
         let scope =
             ValueScope::new(&input.options.hostname, Arc::clone(&input.host.facts), files, directory.clone(), marks);
-        let module = Arc::new(ModuleUse { identity: format!("{prefix} {}", path.display()), prefix, directory });
+        let mut module =
+            ModuleUse { identity: format!("{prefix} {}", path.display()), prefix, directory, meta: Vec::new() };
 
         let (value_items, export_items): (Vec<_>, _) = self
             .maps(root.get("collect"), "collect", "{map: backends, hosts: ['web*']}")
@@ -65,7 +69,9 @@ impl Expander<'_> {
         if file.applies {
             self.apply_layers(&mut table, document, &module.directory);
             self.resolve_all(&mut table, &module.prefix);
+            module.meta = self.file_meta(root, &file.scope, inherited_meta);
         }
+        let module = Arc::new(module);
 
         let mut sections = vec![(ItemSection::Use, self.maps(root.get("use"), "use", "module: NAME"))];
         for (_, info, list) in root
@@ -82,6 +88,37 @@ impl Expander<'_> {
         for (section, items) in sections {
             items.into_iter().for_each(|item| self.expand_declaration(section, item, &module, &file));
         }
+    }
+
+    /// The top-level `meta` of a file, followed by the inherited one.
+    fn file_meta(&mut self, root: YamlNode<'_>, scope: &Arc<ValueScope>, inherited: &[DataEntry]) -> Vec<DataEntry> {
+        self.subject = ("meta", None);
+        let mut entries = Vec::new();
+        let node = root.get("meta").filter(|node| self.check_keys(*node, &META_KEYS_SUPPORTED).is_ok());
+        for pair in self.pairs(node, "meta") {
+            match self.evaluate(pair.value, scope) {
+                Ok(datum) if datum.is_nothing() => {}
+                Ok(datum) if !datum.totals().marks.has(Marks::OUTSIDE) => {
+                    if self.check_not_secret(&datum, "meta").is_ok() {
+                        entries.push(DataEntry::new(pair.key, datum));
+                    }
+                }
+                Err(Unavailable::Reported) => {}
+                _ => {
+                    _ = self.mistake(
+                        pair.location,
+                        "`meta` of a whole file cannot depend on other hosts or on files",
+                        "use values and facts",
+                    )
+                }
+            }
+        }
+        entries.extend_from_slice(inherited);
+        let noop = entries.iter().find(|entry| entry.name() == "noop").and_then(|entry| entry.datum.text());
+        if noop.is_some_and(|text| !["false", "no", "n", "off"].contains(&&*text.to_lowercase())) {
+            self.pass.result.gaps.noop_sources.push(root.place().source);
+        }
+        entries
     }
 
     fn file_applies(&mut self, root: YamlNode<'_>, path: &Path, scope: &Arc<ValueScope>) -> bool {
@@ -170,7 +207,7 @@ impl Expander<'_> {
             ));
         }
         self.pass.open_modules.push(path.clone());
-        self.expand_file(&path, &document, prefix, given, round.scope.marks);
+        self.expand_file(&path, &document, prefix, given, round.scope.marks, &user.meta);
         self.pass.open_modules.pop();
         Ok(())
     }

@@ -28,6 +28,8 @@ pub(super) struct ModuleUse {
     pub(super) directory: PathBuf,
     /// Identifies it from one expansion to the next.
     pub(super) identity: String,
+    /// The top-level `meta` of its file, followed by that of the files that use it.
+    pub(super) meta: Vec<DataEntry>,
 }
 
 /// The list of a graph file that an item is in.
@@ -82,6 +84,19 @@ impl ExpandedItem {
             .find(|field| field.name() == key)
             .map(|field| &field.datum)
             .filter(|datum| !datum.is_nothing())
+    }
+
+    /// Adds the keys of the top-level `meta` that the resource does not set itself.
+    pub(super) fn inherit_meta(&mut self) {
+        let own = self.get("meta").map_or(Some(&[][..]), Datum::entries);
+        let Some(own) = own.filter(|_| !self.module.meta.is_empty()) else { return };
+        let mut merged: Vec<DataEntry> = Vec::new();
+        for entry in own.iter().chain(&self.module.meta).filter(|entry| !entry.datum.is_nothing()) {
+            if merged.iter().all(|earlier| earlier.name() != entry.name()) {
+                merged.push(entry.clone());
+            }
+        }
+        self.set("meta", Datum::map(merged, self.place));
     }
 
     pub(super) fn set(&mut self, key: &str, datum: Datum) {

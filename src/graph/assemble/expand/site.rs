@@ -126,7 +126,7 @@ impl GraphSite {
             for (path, document) in &second_format {
                 let given = expander.command_line_values();
                 expander.pass.open_modules = vec![path.clone()];
-                expander.expand_file(path, document, String::new(), given, Marks::NONE);
+                expander.expand_file(path, document, String::new(), given, Marks::NONE, &[]);
             }
         };
         expand_all(&mut expander);

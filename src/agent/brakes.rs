@@ -1,0 +1,168 @@
+//! Keeps the engine in line with the pauses on disk. If they or the settings cannot be read, everything is paused.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mgmt_engine::Id;
+use mgmt_engine::report::VertexState;
+use mgmt_engine::runner::Engine;
+use mgmt_engine::schedule::{ActionKind, PausedVertices};
+use tokio::time::Instant;
+
+use crate::common::diagnostic::Escaped;
+use crate::service::history::entry::HistoryEntry;
+use crate::service::index::{HostIndex, MemberUse};
+use crate::service::pauses::{BootMoment, HostPause, PauseFile, paused_vertices};
+
+use super::records::HostRecords;
+
+/// The log announces the end of a pause this long before.
+const WARNING_TIME: Duration = Duration::from_secs(600);
+/// The calendar may be set at any time, and timers stand still during a suspend.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct BrakeState {
+    /// The pauses in force.
+    pub(super) pauses: Vec<HostPause>,
+    pub(super) paused: PausedVertices,
+    pub(super) review_at: Option<Instant>,
+    /// Nothing may be changed until the service has started again with new settings.
+    pub(super) awaits_restart: bool,
+    /// The pauses whose end was announced, and those whose end was recorded.
+    ending: Vec<HostPause>,
+    ended: Vec<HostPause>,
+    file_problem: Option<String>,
+    settings_problem: Option<String>,
+}
+
+impl BrakeState {
+    /// Why nothing may be changed.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.settings_problem.clone().or_else(|| self.file_problem.clone())
+    }
+
+    fn vertices_of(&self, index: &HostIndex) -> PausedVertices {
+        let paused = paused_vertices(&self.pauses, index);
+        PausedVertices { everything: paused.everything || self.awaits_restart || self.problem().is_some(), ..paused }
+    }
+}
+
+pub(super) struct AgentBrakes {
+    pub(super) file: PauseFile,
+    engine: Arc<Engine>,
+    records: Arc<HostRecords>,
+    /// Locked while the engine is updated, so that an older state cannot overtake a newer one.
+    state: Mutex<BrakeState>,
+}
+
+impl AgentBrakes {
+    pub(super) fn new(file: PauseFile, engine: Arc<Engine>, records: Arc<HostRecords>) -> Self {
+        Self { file, engine, records, state: Mutex::default() }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, BrakeState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the pauses, and ends those whose time is over.
+    pub(super) fn review(&self) {
+        let (mut state, now) = (self.state(), BootMoment::now());
+        let problem = self.file.load().map(|pauses| self.take_pauses(&mut state, pauses, &now)).err();
+        self.set_problem("pauses", &mut state.file_problem, problem.map(|failure| failure.message));
+        let waits = state
+            .pauses
+            .iter()
+            .map(|pause| pause.time_left(&now))
+            .map(|left| if left > WARNING_TIME { left - WARNING_TIME } else { left });
+        let wait = if state.file_problem.is_some() { Some(REVIEW_INTERVAL) } else { waits.min() };
+        state.review_at = wait.map(|wait| Instant::now() + wait.min(REVIEW_INTERVAL));
+        self.enforce(&mut state);
+    }
+
+    pub(super) fn set_settings_problem(&self, problem: Option<String>) {
+        let mut state = self.state();
+        self.set_problem("settings", &mut state.settings_problem, problem);
+        self.enforce(&mut state);
+    }
+
+    /// Lets `replace` give the engine the graph of this index. Both graphs are covered meanwhile.
+    pub(super) fn with_new_graph<T>(&self, index: HostIndex, replace: impl FnOnce() -> T) -> T {
+        let mut state = self.state();
+        let mut paused = state.vertices_of(&index);
+        paused.ids.extend(state.paused.ids.iter().cloned());
+        self.engine.set_paused(paused);
+        self.records.set_index(Arc::new(index));
+        let result = replace();
+        self.enforce(&mut state);
+        result
+    }
+
+    /// The paused resources whose repair or refresh had begun before.
+    pub(super) fn begun_work(&self) -> Vec<String> {
+        let state = self.state();
+        let has_begun = |(id, kind): &(Id, ActionKind)| *kind != ActionKind::Check && state.paused.contains(id);
+        self.engine.working().into_iter().filter(has_begun).map(|(id, _)| id.to_string()).collect()
+    }
+
+    pub(super) fn recheck_held(&self) {
+        self.engine.recheck(|_, state| state == VertexState::Held);
+    }
+
+    fn take_pauses(&self, state: &mut BrakeState, all: Vec<HostPause>, now: &BootMoment) {
+        let (ended, pauses): (Vec<_>, Vec<_>) = all.into_iter().partition(|pause| pause.time_left(now).is_zero());
+        let target = |pause: &HostPause| Escaped(&pause.target.to_string()).to_string();
+        for pause in pauses.iter().filter(|pause| !state.pauses.contains(pause)) {
+            tracing::info!("{}: {}", target(pause), Escaped(&pause.to_string()));
+        }
+        for pause in state.pauses.iter().filter(|old| pauses.iter().all(|new| new.target != old.target)) {
+            tracing::info!("{}: the pause has ended", target(pause));
+        }
+        let ending: Vec<_> = pauses.iter().filter(|pause| pause.time_left(now) <= WARNING_TIME).cloned().collect();
+        for pause in ending.iter().filter(|pause| !state.ending.contains(pause)) {
+            let seconds = pause.time_left(now).as_millis().div_ceil(1000);
+            tracing::warn!(
+                "{}: the pause ends in {seconds} s, and changes by hand are then replaced; `mgmt pause` extends it",
+                target(pause)
+            );
+        }
+        for pause in ended.iter().filter(|pause| !state.ended.contains(pause)) {
+            self.records.history.push(HistoryEntry {
+                resource: Some(pause.target.to_string()),
+                paths: Some(pause.paths()),
+                ..HistoryEntry::note("resumed", "the time of the pause is over")
+            });
+        }
+        if ended != state.ended
+            && !ended.is_empty()
+            && let Err(failure) = self.file.change(|_| {})
+        {
+            tracing::warn!("{}", failure.message);
+        }
+        (state.pauses, state.ending, state.ended) = (pauses, ending, ended);
+    }
+
+    fn set_problem(&self, subject: &str, known: &mut Option<String>, problem: Option<String>) {
+        match &problem {
+            _ if problem == *known => {}
+            Some(why) => {
+                tracing::error!("checking only, changing nothing: {}", Escaped(why));
+                self.records.note_refusal(subject, why);
+            }
+            None => tracing::info!("the {subject} can be read again"),
+        }
+        *known = problem;
+    }
+
+    fn enforce(&self, state: &mut BrakeState) {
+        let index = self.records.index();
+        let has_other_paths =
+            self.records.host.safety.set_paused_paths(state.pauses.iter().flat_map(HostPause::paths).collect());
+        state.paused = state.vertices_of(&index);
+        self.engine.set_paused(state.paused.clone());
+        if has_other_paths {
+            self.engine
+                .recheck(|id, _| index.get(id).is_some_and(|resource| resource.members == Some(MemberUse::Manages)));
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Answers the requests of an operator who works on this host, and those of a monitoring system.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use mgmt_engine::Id;
+use serde_json::{Value, json};
+
+use crate::agent::plan::{PlannedResult, plan_vertex};
+use crate::common::diff::{DIFF_LINES_MAX, format_diff};
+use crate::common::failure::{Exit, Failure};
+use crate::control::host::{HostControlRequest, PendingWork};
+use crate::service::http::{HttpAnswer, HttpRequest};
+use crate::service::metrics::AgentFigures;
+
+use super::AgentControlHandler;
+
+const OVERVIEW_EVENTS: usize = 200;
+
+fn parse_ids(resources: &[String]) -> BTreeSet<Id> {
+    resources.iter().filter_map(|text| Id::parse(text)).collect()
+}
+
+impl AgentControlHandler {
+    pub(super) async fn answer_host(&self, request: HostControlRequest) -> Result<Value, Failure> {
+        Ok(match request {
+            HostControlRequest::Index => {
+                serde_json::to_value(&*self.records.index()).map_err(|error| Failure::new(Exit::Failed, error))?
+            }
+            HostControlRequest::ReadBrakes => tokio::task::block_in_place(|| {
+                self.brakes.review();
+                self.brakes.recheck_held();
+                json!(self.brakes.begun_work())
+            }),
+            HostControlRequest::Preview { resources, validate } => {
+                json!(self.preview(&parse_ids(&resources), validate).await)
+            }
+            HostControlRequest::Refresh(resources) => {
+                let ids = parse_ids(&resources);
+                self.engine.refresh(|id| ids.contains(id));
+                Value::Null
+            }
+            HostControlRequest::Metrics => self.metrics().await?.into(),
+            HostControlRequest::Overview => {
+                let (mut overview, graph) = (self.host_status(true), self.engine.graph());
+                let name = |number: usize| graph.vertices()[number].id.to_string();
+                overview["edges"] =
+                    graph.edges().iter().map(|edge| json!([name(edge.from), name(edge.to), edge.notify])).collect();
+                overview["events"] = self
+                    .events
+                    .follow(OVERVIEW_EVENTS)
+                    .0
+                    .iter()
+                    .map(|event| json!([event.time, event.shortened().to_string()]))
+                    .collect();
+                overview["peers"] = self.mesh.peers().await;
+                overview
+            }
+        })
+    }
+
+    async fn preview(&self, ids: &BTreeSet<Id>, validate: bool) -> Vec<PendingWork> {
+        let (graph, index, mut pending) = (self.engine.graph(), self.records.index(), Vec::new());
+        for details in self.engine.snapshot().vertices.into_iter().filter(|details| ids.contains(&details.id)) {
+            let Some(number) = graph.number(&details.id) else { continue };
+            let vertex = &graph.vertices()[number];
+            // A file may have been saved a moment ago. For a command, only the engine knows whether it is due.
+            let (drift, change) = match index.get(&vertex.id).is_some_and(|resource| !resource.paths.is_empty()) {
+                false => (details.deferred_drift, None),
+                true => match plan_vertex(&graph, number).await {
+                    PlannedResult::WouldChange { drift, change, noop: false } => (Some(drift), change),
+                    PlannedResult::WouldFail { fault: text } | PlannedResult::Unknown { reason: text } => {
+                        (Some(text), None)
+                    }
+                    _ => (None, None),
+                },
+            };
+            let Some(drift) = drift.or_else(|| details.deferred_refresh.then(|| "a refresh is due".to_owned())) else {
+                continue;
+            };
+            let mut work = PendingWork {
+                resource: vertex.id.to_string(),
+                drift,
+                diff: change.map(|change| format_diff(&change, DIFF_LINES_MAX)),
+                refusal: None,
+            };
+            if validate
+                && let Some(check) = vertex.resource.validate_present()
+                && let Err(fault) = check.await
+            {
+                work.refusal = Some(if vertex.meta.sensitive {
+                    "the reason is hidden: sensitive resource".to_owned()
+                } else {
+                    fault.to_string()
+                });
+            }
+            pending.push(work);
+        }
+        pending
+    }
+
+    async fn metrics(&self) -> Result<String, Failure> {
+        let mesh = self.mesh.figures().await;
+        let figures = AgentFigures {
+            mesh,
+            kinds: self.engine.counts(),
+            repairs: &self.records.repairs,
+            host: &self.host,
+            is_quiet: self.engine.convergence().1,
+            is_loaded: self.refusal().is_none(),
+            started: self.started,
+            graph_started: *self.graph_started.lock().unwrap_or_else(PoisonError::into_inner),
+            history_missed: self.records.history.missed(),
+        };
+        figures.render().map_err(|error| Failure::new(Exit::Failed, format!("cannot gather the metrics: {error}")))
+    }
+
+    pub(in crate::agent) async fn answer_http(&self, request: HttpRequest) -> HttpAnswer {
+        match &*request.path {
+            "/metrics" => match self.metrics().await {
+                Ok(text) => HttpAnswer::success("text/plain; version=0.0.4; charset=utf-8", text),
+                Err(failure) => HttpAnswer::plain("500 Internal Server Error", &failure.message),
+            },
+            // The agent's loop has accepted the connection, and this takes the engine's lock.
+            "/healthz" => {
+                HttpAnswer::plain("200 OK", if self.engine.convergence().1 { "ok: idle" } else { "ok: working" })
+            }
+            _ => HttpAnswer::plain("404 Not Found", "there are /metrics and /healthz"),
+        }
+    }
+}

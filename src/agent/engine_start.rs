@@ -1,0 +1,80 @@
+//! Starts the engine of a run, with everything that observes or limits it.
+
+use std::sync::{Arc, Mutex};
+
+use mgmt_engine::Clock;
+use mgmt_engine::runner::{Config, Engine};
+use mgmt_engine::schedule::ScheduleOptions;
+use mgmt_resources::HostServices;
+use tokio::runtime::Handle;
+
+use crate::common::event_log::EventHistory;
+use crate::common::failure::{Exit, Failure};
+use crate::common::journal::is_journal;
+use crate::exchange::ExchangeReport;
+use crate::mesh::control::api::MeshControl;
+use crate::service::pauses::PauseFile;
+
+use super::brakes::AgentBrakes;
+use super::control_handler::AgentControlHandler;
+use super::event_reporter::{EventReporter, RunCounters};
+use super::pending_refreshes::PendingRefreshFile;
+use super::records::HostRecords;
+use super::settings::RunSettings;
+
+/// Starts the engine without a graph. Returns the handler of control requests, which reports on the engine.
+pub(super) fn start_engine(
+    settings: &mut RunSettings,
+    host: &Arc<HostServices>,
+    refresh_file: &PendingRefreshFile,
+    exchange_report: Arc<ExchangeReport>,
+    mesh: MeshControl,
+    runtime: &Handle,
+) -> Result<Arc<AgentControlHandler>, Failure> {
+    let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
+    let pauses = PauseFile::in_directory(&settings.host_directory);
+    if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = pauses.load() {
+        return Err(failure);
+    }
+    let records = HostRecords::open(settings, host)?;
+    let reporter = EventReporter {
+        events: Arc::clone(&events),
+        counters: Arc::clone(&counters),
+        status_file: settings.status_file.take_if(|_| !settings.mesh_converged),
+        records: Arc::clone(&records),
+        uses_journal: host.is_service && is_journal(std::io::stderr()),
+        listener: settings.listener.take(),
+        exchange_report: Arc::clone(&exchange_report),
+    };
+    let options = ScheduleOptions {
+        noop: settings.options.noop,
+        recheck: !settings.exit_when_converged,
+        converged: settings.idle_time,
+    };
+    let config = Config { options, workers: None };
+    let engine = Engine::start(config, runtime.clone(), Box::new(reporter), Box::new(refresh_file.clone()))
+        .map(Arc::new)
+        .map_err(|error| operation_failure("start threads", &error))?;
+    Ok(Arc::new(AgentControlHandler {
+        mesh,
+        brakes: AgentBrakes::new(pauses, Arc::clone(&engine), Arc::clone(&records)),
+        engine,
+        records,
+        graph_started: Mutex::new(Clock::wall()),
+        warnings: Mutex::default(),
+        events,
+        counters,
+        host: Arc::clone(host),
+        hostname: settings.hostname.clone(),
+        file: settings.options.file.clone(),
+        fact_settings: settings.options.site.facts.clone(),
+        started: Clock::wall(),
+        graph_error: Mutex::new(None),
+        exchange_report,
+    }))
+}
+
+/// The failure of an operation that the run needs.
+pub(super) fn operation_failure(operation: &str, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Unavailable, format!("cannot {operation}: {error}"))
+}

@@ -1,0 +1,94 @@
+//! Handles the inputs that come from running a host.
+
+mod service;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use mgmt_engine::report::VertexState;
+use mgmt_resources::safety::mounts::FSTAB;
+
+use crate::service::http::HttpServer;
+
+use super::Agent;
+use super::file_watches::FileSetWatch;
+use super::operator_inputs::OperatorInput;
+
+impl Agent {
+    /// Call it before the first graph.
+    pub(super) async fn start_operator_inputs(&mut self) {
+        if !self.settings.exit_when_converged {
+            self.control
+                .records
+                .note("started", format!("mgmt {}, process {}", env!("CARGO_PKG_VERSION"), std::process::id()));
+            self.host.safety.mounts.allow_waiting();
+            self.operator.fstab = FileSetWatch::of_paths(&self.host, [FSTAB.into()]);
+        }
+        self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.brakes.file.0.clone()]);
+        self.control.brakes.review();
+        self.listen_for_scrapes().await;
+    }
+
+    /// Breaks if the service has to start again.
+    pub(super) async fn handle_operator_input(&mut self, input: OperatorInput) -> ControlFlow<()> {
+        match input {
+            OperatorInput::Pauses => tokio::task::block_in_place(|| self.control.brakes.review()),
+            OperatorInput::Settings => {
+                self.operator.settings.changes.settled().await;
+                self.reload_settings().await;
+            }
+            OperatorInput::Fstab => {
+                // An editor may empty the file for a moment.
+                self.operator.fstab.changes.settled().await;
+                let index = self.control.records.index();
+                self.engine.recheck(|id, state| {
+                    state == VertexState::Waiting && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
+                });
+            }
+            OperatorInput::Tick => self.retry_refused().await,
+        }
+        if self.exchange.is_paused != self.control.brakes.state().paused.everything {
+            self.update_requests();
+        }
+        self.tend_service()
+    }
+
+    async fn listen_for_scrapes(&mut self) {
+        let mut problem = None;
+        self.operator.metrics.take_if(|(address, _)| Some(*address) != self.settings.metrics);
+        if let (Some(address), None) = (self.settings.metrics, &self.operator.metrics) {
+            match HttpServer::bind(address).await {
+                Ok(server) => {
+                    tracing::info!("metrics: http://{}/metrics", server.address);
+                    self.operator.metrics = Some((address, server));
+                }
+                Err(error) => problem = Some(format!("no metrics: cannot listen on {address}: {error}")),
+            }
+        }
+        self.control.set_warning("metrics", problem);
+    }
+
+    /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.
+    pub(super) async fn ask_consent(&mut self) -> bool {
+        let Some(prompt) = &self.settings.consent else { return false };
+        let held = self.engine.snapshot().vertices.into_iter().filter(|vertex| vertex.state == VertexState::Held);
+        let mut has_consent = false;
+        for vertex in held.filter(|vertex| self.operator.asked.insert(vertex.id.clone())) {
+            self.engine.flush();
+            let prompt = Arc::clone(prompt);
+            let answer = tokio::select! {
+                biased;
+                _ = self.signals.next() => return false,
+                answer = tokio::task::spawn_blocking(move || prompt(&vertex.id)) => answer,
+            };
+            match answer.expect("a question does not panic") {
+                Ok(is_accepted) => has_consent |= is_accepted,
+                Err(failure) => tracing::error!("{}", failure.message),
+            }
+        }
+        if has_consent {
+            self.control.brakes.recheck_held();
+        }
+        has_consent
+    }
+}

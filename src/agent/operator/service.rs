@@ -1,0 +1,202 @@
+//! The part of the agent that only `mgmt agent` has: settings, messages to systemd, and the restart in place.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use mgmt_engine::Graph;
+use mgmt_engine::report::VertexState;
+use mgmt_resources::system::reaper::running::take_over_commands;
+use sd_notify::NotifyState;
+use tokio::time::Instant;
+
+use crate::agent::Agent;
+use crate::agent::file_watches::FileSetWatch;
+use crate::agent::loading::untrusted_part;
+use crate::common::diagnostic::Escaped;
+use crate::common::failure::{Exit, Failure};
+use crate::service::limits::RetentionLimits;
+use crate::service::metrics::count_in_state;
+use crate::service::settings::AgentSettings;
+
+const TICK_INTERVAL: Duration = Duration::from_secs(2);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After this wait for a moment without commands, no new ones start.
+const RESTART_PATIENCE: Duration = Duration::from_secs(600);
+
+impl Agent {
+    /// Fails only if the host's stored data or its mesh forbid this program to run.
+    pub(in crate::agent) async fn start_service(&mut self) -> Result<(), Failure> {
+        let directory = self.settings.host_directory.join("running");
+        if let Err(error) = take_over_commands(directory.clone()).await {
+            tracing::warn!("cannot end the commands that {} names: {error}", directory.display());
+        }
+        let files = self
+            .settings
+            .service
+            .iter()
+            .flat_map(|start| [start.source.file.clone(), start.source.drop_in_directory()]);
+        self.operator.settings = FileSetWatch::of_paths(&self.host, files);
+        self.reload_service().await;
+        // A member takes part in its mesh even without a graph.
+        let decision = self.settings.mesh.as_ref().map(crate::mesh::MeshSettings::decide_start);
+        if !matches!(decision, Some(Ok(crate::mesh::startup::start_decision::StartDecision::NoMesh { .. })))
+            && let Err(failure @ Failure { exit: Exit::Outdated, .. }) = self.try_mesh(false)
+        {
+            return Err(failure);
+        }
+        self.reload();
+        if !self.has_graph {
+            self.engine.replace(Graph::new("empty"), &BTreeSet::new());
+            self.notify_ready();
+        }
+        Ok(())
+    }
+
+    /// Reads the settings and the program again.
+    pub(in crate::agent) async fn reload_service(&mut self) {
+        let Some(start) = &self.settings.service else { return };
+        let (version, problem) = match start.program.other_version().await {
+            Ok(version) => (version, None),
+            Err(fault) => (
+                None,
+                Some(format!(
+                    "staying with {}, because the installed program is not usable: {fault}",
+                    env!("CARGO_PKG_VERSION")
+                )),
+            ),
+        };
+        self.control.set_warning("program", problem);
+        self.operator.restart.installed_version = version;
+        self.reload_settings().await;
+        self.operator.tick_at = Some(Instant::now());
+    }
+
+    pub(super) async fn reload_settings(&mut self) {
+        let Some(start) = &self.settings.service else { return };
+        let loaded = tokio::task::block_in_place(|| start.source.load());
+        if !loaded.problems.is_empty() {
+            self.operator.restart.has_other_settings = false;
+            // The refusal should reach monitoring, as far as the keys for that could be read.
+            if start.settings.is_none() {
+                self.apply_reporting(&loaded.settings()).await;
+            }
+            return self.control.brakes.set_settings_problem(Some(loaded.problems.join("; ")));
+        }
+        let new = loaded.settings();
+        self.operator.restart.has_other_settings = start.settings.as_ref().is_none_or(|old| old.need_restart_for(&new));
+        let (had_problems, starts_noop) = (start.settings.is_none(), new.noop && !self.host.noop);
+        self.apply_limits(&new);
+        self.apply_reporting(&new).await;
+        // After a start with problems, only the restart may release the brake: the graph may be the wrong one.
+        self.control.brakes.state().awaits_restart = had_problems || starts_noop;
+        self.control.brakes.set_settings_problem(None);
+        self.control.brakes.recheck_held();
+    }
+
+    fn apply_limits(&self, new: &AgentSettings) {
+        self.host.safety.removals.iter().for_each(|guard| guard.set_limit(new.removals));
+        self.host.safety.undo.iter().for_each(|store| store.set_limits(new.undo));
+        self.control.records.history.set_limits(new.history);
+        let result = RetentionLimits { undo: new.undo, history: new.history }.save(&self.settings.host_directory);
+        self.control.set_warning(
+            "limits",
+            result.err().map(|error| format!("cannot save the limits of undo and history: {error}")),
+        );
+    }
+
+    async fn apply_reporting(&mut self, new: &AgentSettings) {
+        self.control.records.hooks.configure(&new.on_failure, &new.on_drift);
+        self.settings.metrics = new.metrics.listen;
+        self.listen_for_scrapes().await;
+    }
+
+    /// Tries again what may have become right without an event: permissions of directories, a port, a token file.
+    pub(super) async fn retry_refused(&mut self) {
+        if self.control.brakes.state().problem().is_some() {
+            self.reload_settings().await;
+        }
+        if self.site_watch.rejected_site.as_ref().is_some_and(|site| untrusted_part(site) != self.site_watch.distrust) {
+            self.reload();
+        }
+        let token_file =
+            self.settings.service.as_ref().and_then(|start| start.settings.as_ref()?.mesh.token_file.as_ref());
+        if let (Some(mesh), Some(file)) = (&mut self.settings.mesh, token_file) {
+            let token = Some(crate::mesh::settings::read_secret(file));
+            if std::mem::replace(&mut mesh.flags.token, token) != mesh.flags.token && self.try_mesh(false).is_ok() {
+                self.update_requests();
+            }
+        }
+        self.listen_for_scrapes().await;
+    }
+
+    /// Feeds the watchdog, and breaks if the moment for a restart has come.
+    pub(super) fn tend_service(&mut self) -> ControlFlow<()> {
+        if self.host.is_service {
+            self.notify_status();
+            self.restart_if_quiet()?;
+            let interval =
+                if self.operator.restart.waiting_since.is_some() { RESTART_POLL_INTERVAL } else { TICK_INTERVAL };
+            let interval = sd_notify::watchdog_enabled().map_or(interval, |limit| interval.min(limit / 3));
+            self.operator.tick_at = Some(Instant::now() + interval);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn restart_if_quiet(&mut self) -> ControlFlow<()> {
+        let restart = &mut self.operator.restart;
+        let reason = match &restart.installed_version {
+            Some(version) => format!("{version} is installed, {} runs", env!("CARGO_PKG_VERSION")),
+            None if restart.has_other_settings || restart.is_certain => "new settings need a restart".to_owned(),
+            None => {
+                restart.waiting_since = None;
+                self.control.set_warning("restart", None);
+                return ControlFlow::Continue(());
+            }
+        };
+        let Some(working) = self.engine.drain_unless_working(|id| matches!(id.kind.as_str(), "exec" | "pkg")) else {
+            tracing::info!("{reason}: starting again in this process");
+            restart.is_certain = true;
+            return ControlFlow::Break(());
+        };
+        self.control.set_warning("restart", Some(format!("{reason}: waits for {working}")));
+        if restart.waiting_since.get_or_insert_with(Instant::now).elapsed() >= RESTART_PATIENCE {
+            restart.is_certain = true;
+            self.host.safety.withhold_commands();
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Tells systemd that the start is complete. Waiting for convergence would block apt and the boot.
+    pub(in crate::agent) fn notify_ready(&mut self) {
+        if self.host.is_service && !std::mem::replace(&mut self.operator.is_ready, true) {
+            self.notify_systemd(&[NotifyState::Ready]);
+        }
+    }
+
+    pub(in crate::agent) fn notify_status(&self) {
+        if !self.host.is_service {
+            return;
+        }
+        let kinds = self.engine.counts();
+        let mut status =
+            format!("{} of {} right", count_in_state(&kinds, VertexState::is_right), count_in_state(&kinds, |_| true));
+        for state in VertexState::ALL.into_iter().filter(|state| !state.is_right()) {
+            if let count @ 1.. = count_in_state(&kinds, |other| other == state) {
+                status += &format!(", {count} {}", state.word());
+            }
+        }
+        if let Some(why) = self.control.refusal() {
+            // systemd drops a message of more than 4 KiB, and the sign of life with it.
+            status += &format!("; {:.500}", Escaped(&why).to_string());
+        }
+        self.notify_systemd(&[NotifyState::Status(&status), NotifyState::Watchdog]);
+    }
+
+    fn notify_systemd(&self, message: &[NotifyState<'_>]) {
+        self.control.set_warning(
+            "systemd",
+            sd_notify::notify(message).err().map(|error| format!("cannot notify systemd: {error}")),
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! The inputs of the agent's loop that come from running a host: pauses, settings, mounts, scrapes and a timer.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mgmt_engine::Id;
+use tokio::time::{Instant, sleep_until};
+
+use crate::service::http::HttpServer;
+
+use super::control_handler::AgentControlHandler;
+use super::file_watches::FileSetWatch;
+
+pub(super) enum OperatorInput {
+    /// The file of pauses has changed, or a pause nears its end.
+    Pauses,
+    Settings,
+    Fstab,
+    /// The timer of the service.
+    Tick,
+}
+
+/// The reasons for which the service starts again in its own process.
+#[derive(Default)]
+pub(super) struct PendingRestart {
+    pub(super) installed_version: Option<String>,
+    pub(super) has_other_settings: bool,
+    pub(super) waiting_since: Option<Instant>,
+    /// Commands are withheld or the engine is drained, and only a restart undoes that.
+    pub(super) is_certain: bool,
+}
+
+#[derive(Default)]
+pub(super) struct OperatorInputs {
+    pub(super) pauses: FileSetWatch,
+    pub(super) settings: FileSetWatch,
+    pub(super) fstab: FileSetWatch,
+    /// With the address as it is set.
+    pub(super) metrics: Option<(SocketAddr, HttpServer)>,
+    pub(super) tick_at: Option<Instant>,
+    pub(super) restart: PendingRestart,
+    pub(super) is_ready: bool,
+    /// The held resources about which the operator was asked.
+    pub(super) asked: BTreeSet<Id>,
+}
+
+impl OperatorInputs {
+    /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
+    pub(super) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
+        loop {
+            let (review_at, control) = (control.brakes.state().review_at, Arc::clone(control));
+            let scrape = async {
+                let (_, server) = self.metrics.as_mut()?;
+                server.serve_next(|request| async move { control.answer_http(request).await }).await;
+                Some(())
+            };
+            let at = |moment: Option<Instant>| sleep_until(moment.unwrap_or_else(Instant::now));
+            tokio::select! {
+                biased;
+                () = at(self.tick_at), if self.tick_at.is_some() => return OperatorInput::Tick,
+                () = at(review_at), if review_at.is_some() => return OperatorInput::Pauses,
+                () = self.pauses.changed() => return OperatorInput::Pauses,
+                () = self.settings.changed() => return OperatorInput::Settings,
+                () = self.fstab.changed() => return OperatorInput::Fstab,
+                // A flood of connections must leave time for the other inputs of the loop.
+                Some(()) = scrape => tokio::task::yield_now().await,
+            }
+        }
+    }
+}

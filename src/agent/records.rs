@@ -1,0 +1,142 @@
+//! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use mgmt_engine::Clock;
+use mgmt_engine::report::Report;
+use mgmt_resources::HostServices;
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinSet, block_in_place};
+use tokio::time::{Instant, sleep};
+
+use crate::common::event_log::EventRecord;
+use crate::common::failure::{Exit, Failure};
+use crate::service::history::entry::HistoryEntry;
+use crate::service::history::files::HistoryFiles;
+use crate::service::history::writer::HistoryWriter;
+use crate::service::hooks::AgentHooks;
+use crate::service::index::HostIndex;
+use crate::service::limits::RetentionLimits;
+use crate::service::metrics::RepairMetrics;
+
+use super::settings::RunSettings;
+
+const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// Upkeep rests this many times as long as it has worked, so it takes a hundredth of a core at most.
+const REST_FACTOR: u32 = 100;
+
+pub(super) struct HostRecords {
+    pub(super) history: Arc<HistoryWriter>,
+    pub(super) hooks: AgentHooks,
+    pub(super) repairs: RepairMetrics,
+    pub(super) host: Arc<HostServices>,
+    index: watch::Sender<Arc<HostIndex>>,
+    /// The index that needs no saving. Locked while one is saved.
+    saved_index: Mutex<Weak<HostIndex>>,
+    index_directory: PathBuf,
+    has_repaired: Notify,
+}
+
+impl HostRecords {
+    pub(super) fn open(settings: &RunSettings, host: &Arc<HostServices>) -> Result<Arc<Self>, Failure> {
+        let (files, limits) =
+            (HistoryFiles::open(&settings.host_directory)?, RetentionLimits::load(&settings.host_directory));
+        let history = HistoryWriter::start(files, limits.history, host.is_service);
+        let index = Arc::default();
+        Ok(Arc::new(Self {
+            history: history
+                .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start threads: {error}")))?,
+            hooks: AgentHooks::default(),
+            repairs: RepairMetrics::default(),
+            host: Arc::clone(host),
+            saved_index: Mutex::new(Arc::downgrade(&index)),
+            index: watch::Sender::new(index),
+            index_directory: settings.state.directory().to_owned(),
+            has_repaired: Notify::new(),
+        }))
+    }
+
+    /// Starts the tasks that save the index, prune the undo store and call hooks.
+    pub(super) fn start_upkeep(self: &Arc<Self>, hostname: String) -> JoinSet<()> {
+        let (mut tasks, mut index) = (JoinSet::new(), self.index.subscribe());
+        let [saver, pruner, caller] = [self; 3].map(Arc::clone);
+        tasks.spawn(async move {
+            while index.changed().await.is_ok() {
+                work_and_rest(|| saver.save_index()).await;
+            }
+        });
+        tasks.spawn(async move {
+            loop {
+                let is_due = tokio::time::timeout(PRUNE_INTERVAL_MAX, pruner.has_repaired.notified()).await.is_err();
+                // More repairs may follow at once.
+                sleep(Duration::from_millis(500)).await;
+                work_and_rest(|| pruner.prune(is_due)).await;
+            }
+        });
+        tasks.spawn(async move {
+            caller.hooks.serve(&hostname, |hook, report| hook.call(report, Arc::clone(&caller.host))).await
+        });
+        tasks
+    }
+
+    pub(super) fn index(&self) -> Arc<HostIndex> {
+        Arc::clone(&self.index.borrow())
+    }
+
+    pub(super) fn set_index(&self, index: Arc<HostIndex>) {
+        self.index.send_replace(index);
+    }
+
+    pub(super) fn record(&self, report: &Report, event: &EventRecord) {
+        self.history.push(HistoryEntry::of_event(event.clone(), self.index().get(&report.id)));
+        self.repairs.observe(report);
+        self.hooks.observe(event);
+        self.has_repaired.notify_one();
+    }
+
+    pub(super) fn note(&self, event: &str, text: impl Into<String>) {
+        self.history.push(HistoryEntry::note(event, text));
+    }
+
+    /// Records that the graph, the settings or the pauses cannot be used.
+    pub(super) fn note_refusal(&self, subject: &str, why: &str) {
+        let event = EventRecord {
+            text: Some(why.to_owned()),
+            ..EventRecord::new(subject.to_owned(), "refused", Clock::wall())
+        };
+        self.hooks.observe(&event);
+        self.history.push(HistoryEntry::of_event(event, None));
+    }
+
+    /// Finishes the upkeep at the end of a run.
+    pub(super) fn close(&self) {
+        self.save_index();
+        self.prune(false);
+        self.history.close();
+    }
+
+    fn save_index(&self) {
+        let mut saved = self.saved_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index();
+        if !std::mem::replace(&mut *saved, Arc::downgrade(&index)).ptr_eq(&saved)
+            && let Err(error) = index.save(&self.index_directory)
+        {
+            tracing::warn!("cannot save the list of resources in {}: {error}", self.index_directory.display());
+        }
+    }
+
+    fn prune(&self, is_due: bool) {
+        let store = self.host.safety.undo.as_ref().filter(|store| is_due || store.has_grown());
+        if let Some(Err(error)) = store.map(|store| store.prune(Clock::wall())) {
+            tracing::warn!("cannot remove old versions from the undo store: {error}");
+        }
+    }
+}
+
+async fn work_and_rest(work: impl FnOnce()) {
+    let start = Instant::now();
+    block_in_place(work);
+    sleep((start.elapsed() * REST_FACTOR).min(Duration::from_secs(60))).await;
+}

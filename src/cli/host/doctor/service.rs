@@ -1,0 +1,133 @@
+//! The findings about the service on this host: its unit, its files, its pauses, its history and its resources.
+
+use std::path::{Path, PathBuf};
+
+use mgmt_resources::system::files::paths_in;
+use serde_json::Value;
+
+use crate::cli::host::monitoring::{PluginResult, agent_problems};
+use crate::cli::operate::local::OperatedHost;
+use crate::common::failure::Failure;
+use crate::common::host_dir::HostDirArgs;
+use crate::graph::site_files::is_graph_member;
+use crate::mesh::admin::doctor::Finding;
+use crate::service::history::files::HistoryFiles;
+use crate::service::history::verify::verify_history;
+use crate::service::selector::ResourceSelector;
+use crate::service::settings::{SETTINGS_FILE, SettingsSource};
+use crate::service::trust::untrusted_file;
+use crate::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives, sandbox_directives};
+
+/// `status` is null if no agent answers.
+pub(super) fn check_service(args: &HostDirArgs, status: &Value) -> Vec<Finding> {
+    let is_refused = status["checks_only"].is_string() || status["graph"]["error"].is_string();
+    let to_finding = |(result, text)| Finding {
+        ok: !(is_refused && result == PluginResult::Critical),
+        ..Finding::warning("resources", text, "see mgmt status")
+    };
+    let mut findings: Vec<_> = agent_problems(status).into_iter().map(to_finding).collect();
+    let results = [
+        ("unit", check_unit(&mut findings)),
+        ("graph", check_files(status, &mut findings)),
+        ("state", check_state(args, &mut findings)),
+    ];
+    for (check, result) in results {
+        findings.extend(
+            result
+                .err()
+                .map(|failure| Finding::warning(check, failure.message, "correct that, and run mgmt doctor again")),
+        );
+    }
+    findings
+}
+
+fn members(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    paths_in(directory).map_err(|error| Failure::path("read", directory, &error))
+}
+
+fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
+    let Some(unit) = std::iter::once(LOCAL_UNIT).chain(PACKAGED_UNITS).map(Path::new).find(|unit| unit.exists()) else {
+        return Ok(());
+    };
+    let read = |path: &Path| {
+        std::fs::read(path)
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .map_err(|error| Failure::path("read", path, &error))
+    };
+    findings.push(match outdated_directives(&read(unit)?).join(", ") {
+        keys if keys.is_empty() => Finding::good("unit", format!("{} fits this program", unit.display())),
+        keys => Finding::warning(
+            "unit",
+            format!("{} is older than this program, or edited: it differs in {keys}", unit.display()),
+            "use the unit of the package or of mgmt setup, with your changes in a drop-in",
+        ),
+    });
+    let mut files = vec![unit.to_owned()];
+    for top in ["/etc", "/run", "/usr/lib"] {
+        for name in ["mgmt.service.d", "service.d"] {
+            let drop_ins = members(&Path::new(top).join("systemd/system").join(name))?;
+            files.extend(drop_ins.into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "conf")));
+        }
+    }
+    for file in files {
+        let keys = sandbox_directives(&read(&file)?).join(", ");
+        if !keys.is_empty() {
+            let remedy =
+                "remove that: commands and package tools inherit it, and the host may not see the agent's changes";
+            findings.push(Finding::bad(
+                "sandbox",
+                format!("{} confines the agent with {keys}", file.display()),
+                remedy,
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_files(status: &Value, findings: &mut Vec<Finding>) -> Result<(), Failure> {
+    let loaded = SettingsSource { file: SETTINGS_FILE.into(), options: Vec::new() }.load();
+    if status.is_null() {
+        findings.extend(
+            loaded.problems.iter().map(|problem| {
+                Finding::bad("settings", problem, "the service changes nothing until this is corrected")
+            }),
+        );
+    }
+    let graph = status["graph"]["file"].as_str().map_or(loaded.settings().graph, Into::into);
+    let files = if graph.is_dir() { members(&graph)? } else { Vec::new() };
+    let files = std::iter::once(&graph).chain(files.iter().filter(|path| is_graph_member(path)));
+    findings
+        .extend(untrusted_file(files).map(|why| Finding::warning("graph", why, "the service refuses such a graph")));
+    Ok(())
+}
+
+fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Failure> {
+    let host = OperatedHost::find(args)?;
+    let pauses = host.pauses.in_force()?;
+    if !pauses.is_empty() {
+        let index = host.index()?;
+        for pause in pauses
+            .iter()
+            .filter(|pause| pause.target != ResourceSelector::Everything && pause.covered(&index).is_empty())
+        {
+            let target = &pause.target;
+            findings.push(Finding::warning(
+                "pauses",
+                format!("{target} matches nothing, but is {pause}"),
+                format!("mgmt resume '{target}'"),
+            ));
+        }
+    }
+    let history = HistoryFiles::open(&host.directory)?;
+    if history.0.exists() {
+        findings.push(match verify_history(&history, None) {
+            Ok((_, head)) => Finding::good("history", format!("it is whole up to entry {}", head.seq)),
+            Err(failure) => Finding::warning(
+                "history",
+                failure.message,
+                "compare it with the journal; to begin a new one, move its directory away",
+            ),
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The host that a command means: its state directory, and its agent if one runs.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mgmt_resources::system::accounts::Accounts;
+use mgmt_resources::system::files::{if_present, paths_in};
+use serde::de::DeserializeOwned;
+
+use crate::common::diagnostic::{Printable, closest_word};
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::{HostDir, HostDirArgs};
+use crate::common::plural::some_of;
+use crate::control::connect_to_agent;
+use crate::control::host::{HostControlRequest, PendingWork};
+use crate::service::history::entry::HistoryEntry;
+use crate::service::history::files::HistoryFiles;
+use crate::service::index::{HostIndex, IndexedResource};
+use crate::service::pauses::{BootMoment, HostPause, PauseFile};
+use crate::service::selector::ResourceSelector;
+
+use super::dialog::print_line;
+
+/// Resources in one request for a preview, which keeps requests and answers within the limits of the socket.
+const PREVIEW_BATCH: usize = 200;
+
+pub(in crate::cli) struct OperatedHost {
+    args: HostDirArgs,
+    pub(in crate::cli) directory: PathBuf,
+    pub(in crate::cli) pauses: PauseFile,
+}
+
+impl OperatedHost {
+    pub(in crate::cli) fn at(host_dir: &HostDir) -> Self {
+        let args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: Some(host_dir.prefix.clone()) };
+        Self { args, directory: host_dir.path(), pauses: PauseFile::in_directory(&host_dir.path()) }
+    }
+
+    /// Without `--hostname`: the only host that runs, or else this machine's, or else the only one there is.
+    pub(in crate::cli) fn find(args: &HostDirArgs) -> Result<Self, Failure> {
+        let own = HostDir::from_args(args)?;
+        if args.hostname.is_some() {
+            return Ok(Self::at(&own));
+        }
+        let paths = paths_in(&own.prefix).map_err(|error| Failure::path("read", &own.prefix, &error))?;
+        let is_host = |path: &&PathBuf| ["lock", "apply", "history"].iter().any(|name| path.join(name).exists());
+        let names = paths.iter().filter(is_host).filter_map(|path| path.file_name()?.to_str());
+        let hosts = names.map(|name| Self::at(&HostDir { hostname: name.to_owned(), ..own.clone() }));
+        let (running, stopped): (Vec<_>, Vec<_>) = hosts.partition(Self::has_agent);
+        let is_own_prefix = args.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
+        if running.is_empty()
+            && !is_own_prefix
+            && !rustix::process::geteuid().is_root()
+            && let Some(agent) = crate::control::find_agent_of_other_user()
+        {
+            return Err(Failure::new(
+                Exit::NotAllowed,
+                format!("no agent of this user runs, but {agent}, or give --prefix"),
+            ));
+        }
+        let mut hosts = if running.is_empty() { stopped } else { running };
+        match hosts.len() {
+            1 => Ok(hosts.remove(0)),
+            2.. if hosts.iter().all(|host| host.directory != own.path()) => {
+                let names = some_of(hosts.iter().flat_map(|host| &host.args.hostname));
+                Err(Failure::new(
+                    Exit::Usage,
+                    format!(
+                        "there are several hosts under {}: name one with --hostname: {names}",
+                        own.prefix.display()
+                    ),
+                ))
+            }
+            _ => Ok(Self::at(&own)),
+        }
+    }
+
+    /// The same, for a command that writes. The agent could not read the files of another user.
+    pub(super) fn find_for_change(args: &HostDirArgs) -> Result<Self, Failure> {
+        let host = Self::find(args)?;
+        HistoryFiles::open(&host.directory)?;
+        match if_present(host.directory.metadata()).map_err(|error| Failure::path("read", &host.directory, &error))? {
+            Some(directory) if directory.uid() != rustix::process::geteuid().as_raw() => Err(Failure::new(
+                Exit::NotAllowed,
+                format!(
+                    "{} belongs to user {}: run the command as that user",
+                    host.directory.display(),
+                    directory.uid()
+                ),
+            )),
+            _ => Ok(host),
+        }
+    }
+
+    pub(super) fn has_agent(&self) -> bool {
+        connect_to_agent(&self.args).is_ok()
+    }
+
+    /// `None` if no agent runs.
+    pub(super) fn ask<T: DeserializeOwned>(&self, request: HostControlRequest) -> Result<Option<T>, Failure> {
+        let attempt = || match connect_to_agent(&self.args) {
+            Err(failure) if failure.exit == Exit::Unavailable => Ok(None),
+            agent => agent?.request_host(request.clone()).map(Some),
+        };
+        // The agent may have ended or restarted during the request.
+        attempt().or_else(|_: Failure| attempt())
+    }
+
+    /// The resources of the agent's graph, and those of the last `apply`.
+    pub(in crate::cli) fn index(&self) -> Result<HostIndex, Failure> {
+        let live = self
+            .ask::<HostIndex>(HostControlRequest::Index)?
+            .filter(|index| index.resources.len() + index.exports.len() > 0);
+        Ok(live
+            .unwrap_or_else(|| HostIndex::load(&self.directory))
+            .merged(HostIndex::load(&self.directory.join("apply"))))
+    }
+
+    /// Returns when a running agent obeys the files, with the paused resources whose repair had begun.
+    pub(super) fn notify_agent(&self) -> Result<Option<Vec<String>>, Failure> {
+        self.ask(HostControlRequest::ReadBrakes)
+    }
+
+    pub(super) fn preview(&self, resources: &[&IndexedResource], validate: bool) -> Result<Vec<PendingWork>, Failure> {
+        let mut pending = Vec::new();
+        for batch in resources.chunks(PREVIEW_BATCH) {
+            let resources = batch.iter().map(|resource| resource.id.0.to_string()).collect();
+            pending
+                .extend(self.ask::<Vec<_>>(HostControlRequest::Preview { resources, validate })?.into_iter().flatten());
+        }
+        Ok(pending)
+    }
+
+    /// Stores a pause in the place of an earlier one of the same target. With `only_extends`, a longer one stays.
+    pub(super) fn store_pause(&self, mut pause: HostPause, only_extends: bool) -> Result<HostPause, Failure> {
+        let now = BootMoment::now();
+        self.pauses.change(|pauses| {
+            match pauses.iter().position(|other| other.target == pause.target).map(|number| pauses.remove(number)) {
+                Some(earlier) if only_extends && earlier.time_left(&now) > pause.time_left(&now) => pause = earlier,
+                Some(earlier) => pause.succeed(earlier),
+                None => {}
+            }
+            pauses.push(pause.clone());
+        })?;
+        Ok(pause)
+    }
+
+    /// Adds an action of the operator to the history. A full disk does not undo the action.
+    pub(super) fn record(
+        &self,
+        event: &str,
+        subject: impl ToString,
+        paths: Vec<PathBuf>,
+        text: impl Into<String>,
+    ) -> Result<(), Failure> {
+        let entry = HistoryEntry {
+            resource: Some(subject.to_string()),
+            paths: Some(paths),
+            by: Some(operator_name()),
+            ..HistoryEntry::note(event, text)
+        };
+        let files = HistoryFiles::open(&self.directory)?;
+        if let Err(error) = files.append(vec![entry]).and_then(|_| files.sync()) {
+            tracing::warn!("cannot add this to the history in {}: {error}", files.0.display());
+        }
+        Ok(())
+    }
+
+    pub(super) fn record_pause(&self, pause: &HostPause) -> Result<(), Failure> {
+        let until = crate::common::time::time_after(pause.time_left(&BootMoment::now()));
+        let reason = pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"));
+        self.record("paused", &pause.target, pause.paths(), format!("until {until}{reason}"))
+    }
+}
+
+/// The person behind this command, as far as sudo tells it.
+pub(super) fn operator_name() -> String {
+    let uid = rustix::process::getuid().as_raw();
+    let by_sudo = ["SUDO_USER", "DOAS_USER"].into_iter().flat_map(std::env::var).find(|name| !name.is_empty());
+    Printable(&by_sudo.or_else(|| Accounts::new().user_name(uid)).unwrap_or_else(|| uid.to_string())).to_string()
+}
+
+pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> Failure {
+    let (text, names): (_, Vec<_>) =
+        (target.to_string(), index.resources.iter().map(|resource| resource.id.0.to_string()).collect());
+    let paths = index.resources.iter().flat_map(|resource| &resource.paths).filter_map(|path| path.to_str());
+    // A bare name was taken for a relative path.
+    let bare =
+        names.iter().find(|name| text.rsplit('/').next().is_some_and(|word| name.ends_with(&format!("[{word}]"))));
+    let hint =
+        match bare.map(String::as_str).or_else(|| closest_word(&text, names.iter().map(String::as_str).chain(paths))) {
+            Some(name) => format!("did you mean '{}'?", Printable(name)),
+            None => "`mgmt status --all` lists them".to_owned(),
+        };
+    Failure::new(Exit::Failed, format!("no resource matches {}: {hint}", Printable(&text)))
+}
+
+/// The last line of `edit` and `undo`.
+pub(super) fn print_graph_reminder(resources: &[&IndexedResource], left: Duration) -> Result<(), Failure> {
+    let (places, time) =
+        (some_of(resources.iter().map(|resource| &resource.at)), crate::common::time::time_after(left));
+    print_line(format!(
+        "The graph still wants the other version ({places}). It comes back at {time} unless you change that line."
+    ))
+}

@@ -1,0 +1,4 @@
+//! The commands that install and run the service.
+
+pub(super) mod agent;
+pub(super) mod setup;

@@ -1,0 +1,135 @@
+//! `mgmt agent`: turns settings into a run that stays, and replaces its program when the run asks for that.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::process::{DumpableBehavior, set_dumpable_behavior, umask};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::agent::progress::ProgressLine;
+use crate::agent::settings::{GraphSource, RunSettings, ServiceStart};
+use crate::cli::args::{AgentArgs, MeshArgs};
+use crate::cli::graph::{run, source};
+use crate::cli::print;
+use crate::common::diagnostic::Escaped;
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir};
+use crate::exchange::cache_file::ExportCacheFile;
+use crate::kinds::per_boot::BootRecords;
+use crate::service::program::InstalledProgram;
+use crate::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
+use mgmt_store::model::record::FeatureLevels;
+
+pub(in crate::cli) fn run(
+    args: &AgentArgs,
+    progress: ProgressLine,
+    start: Instant,
+    versions: FeatureLevels,
+) -> Result<Exit, Failure> {
+    let settings_source = settings_source(args)?;
+    if args.print_config {
+        return print_settings(&settings_source.load());
+    }
+    let program = prepare_process()?;
+    let loaded = settings_source.load();
+    let (settings, is_valid) = (loaded.settings(), loaded.problems.is_empty());
+    let host_dir = HostDir::from_args(&HostDirArgs { hostname: settings.hostname.clone(), ..args.host_dir.clone() })?;
+    let state = LockedHostDir::acquire(&host_dir, None)?;
+    host_dir.remember_name(&args.host_dir);
+    let graph = GraphSource::File(crate::graph::site_files::graph_path(&settings.graph));
+    let mut options = source::assemble_options(&graph, &host_dir.hostname)?;
+    if !settings.graph.exists() && settings.graph.extension().is_some_and(|ending| ending == "d") {
+        (options.directory, options.is_directory) = (settings.graph.clone(), true);
+    }
+    (options.noop, options.site) = (settings.noop, args.site.options());
+    (options.site.facts.labels, options.site.follows_mesh) = (settings.labels.clone(), !settings.mesh.no_network);
+    let mut host = source::local_host(&host_dir, &graph, settings.noop)?;
+    let services = Arc::get_mut(&mut host).expect("nothing else uses the host yet");
+    services.is_service = true;
+    services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::open(&host_dir.path()));
+    // With a part of its keys, a host could found a mesh instead of joining one. A member needs none.
+    let mesh = if is_valid { mesh_args(settings.mesh.clone()) } else { MeshArgs::default() };
+    let run_settings = RunSettings {
+        mesh: Some(run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?),
+        mesh_converged: mesh.mesh_converged,
+        known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
+        service: Some(ServiceStart {
+            program: program.clone(),
+            source: settings_source,
+            settings: is_valid.then_some(settings),
+        }),
+        ..RunSettings::new(&host_dir, state, graph, options, progress)
+    };
+    let outcome = crate::agent::run(run_settings, &host, start)?;
+    match outcome.restart {
+        Some(is_usable) => {
+            Err(Failure::new(Exit::Unavailable, format!("cannot start again: {}", program.restart(is_usable))))
+        }
+        // A failed resource is no failure of the unit.
+        None => Ok(if outcome.outdated { Exit::Outdated } else { Exit::Done }),
+    }
+}
+
+fn prepare_process() -> Result<InstalledProgram, Failure> {
+    run::prepare_process()?;
+    umask(rustix::fs::Mode::from_raw_mode(0o022));
+    // A core file would have secrets in it.
+    let result = set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .map_err(Into::into)
+        .and_then(|()| InstalledProgram::of_this_process());
+    result.map_err(|error| Failure::new(Exit::Unavailable, format!("cannot prepare the process: {error}")))
+}
+
+fn mesh_args(keys: MeshKeys) -> MeshArgs {
+    let MeshKeys { seeds, listen, token, token_file, expect, zone, new_cluster, leave_on_exit, mesh_converged, .. } =
+        keys;
+    MeshArgs { seeds, listen, token, token_file, expect, zone, new_cluster, leave_on_exit, mesh_converged }
+}
+
+fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
+    let absolute = |path: &Path| {
+        let path = std::path::absolute(path).map_err(|error| Failure::new(Exit::Usage, error))?;
+        path.into_os_string()
+            .into_string()
+            .map_err(|path| Failure::new(Exit::Usage, format!("{path:?} is not valid UTF-8")))
+    };
+    let mesh = &args.mesh;
+    let options = [
+        ("graph", json!(args.graph.as_deref().map(absolute).transpose()?)),
+        ("hostname", json!(args.host_dir.hostname)),
+        ("noop", json!(args.noop)),
+        ("metrics.listen", json!(args.metrics.address()?)),
+        ("mesh.no_network", json!(args.no_network)),
+        ("mesh.token_file", json!(mesh.token_file.as_deref().map(absolute).transpose()?)),
+        ("mesh.seeds", json!(mesh.seeds)),
+        ("mesh.listen", json!(mesh.listen)),
+        ("mesh.token", json!(mesh.token)),
+        ("mesh.expect", json!(mesh.expect)),
+        ("mesh.zone", json!(mesh.zone)),
+        ("mesh.new_cluster", json!(mesh.new_cluster)),
+        ("mesh.leave_on_exit", json!(mesh.leave_on_exit)),
+        ("mesh.mesh_converged", json!(mesh.mesh_converged)),
+    ];
+    let given = options.into_iter().filter(|(_, value)| ![Value::Null, json!(false), json!([])].contains(value));
+    let labels = args.site.facts.label.iter().map(|(name, value)| (format!("labels.{name}"), json!(value)));
+    let file = if args.config.is_dir() { args.config.join("agent.yaml") } else { args.config.clone() };
+    Ok(SettingsSource {
+        file: absolute(&file)?.into(),
+        options: given.map(|(key, value)| (key.to_owned(), value)).chain(labels).collect(),
+    })
+}
+
+fn print_settings(loaded: &LoadedSettings) -> Result<Exit, Failure> {
+    let line = |(key, value, place): (String, Value, &str)| {
+        let setting = format!("{key}: {}", value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        format!("{}\n", Escaped(&format!("{setting:<40} # {place}")))
+    };
+    if !loaded.problems.is_empty() {
+        return Err(Failure::new(
+            Exit::Graph,
+            format!("the agent changes nothing until its settings are corrected:\n{}", loaded.problems.join("\n")),
+        ));
+    }
+    print::text(&loaded.shown().into_iter().map(line).collect::<String>(), &mut std::io::stdout()).map(|()| Exit::Done)
+}

@@ -1,0 +1,117 @@
+//! `mgmt setup`: installs, upgrades and removes the service where there is no package.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::Path;
+
+use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
+
+use crate::cli::args::SetupArgs;
+use crate::common::failure::{Exit, Failure};
+use crate::service::program::RUNNING_PROGRAM;
+use crate::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
+
+/// SELinux refuses to start a service from a home directory, so the program is copied here.
+const SETUP_PROGRAM: &str = "/usr/local/bin/mgmt";
+/// The first line of a unit that this command may replace and remove.
+const UNIT_MARK: &str = "# Written by mgmt setup.\n";
+
+enum SetupStep {
+    CreateDirectory(&'static str),
+    CopyProgram,
+    WriteUnit,
+    Remove(&'static str),
+    Systemctl(&'static str),
+}
+
+pub(in crate::cli) fn run(args: &SetupArgs) -> Result<Exit, Failure> {
+    let (steps, ending) = plan_steps(args.remove)?;
+    if !args.dry_run && !steps.is_empty() && !rustix::process::geteuid().is_root() {
+        return Err(Failure::new(Exit::NotAllowed, "only root can change services: use sudo"));
+    }
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    for step in steps {
+        let text = step.describe();
+        Failure::unless_closed(writeln!(io::stdout(), "{}{text}", if args.dry_run { "would " } else { "" }))?;
+        if !args.dry_run {
+            step.carry_out().map_err(|error| Failure::new(Exit::Failed, format!("cannot {text}: {error}")))?;
+        }
+    }
+    Failure::unless_closed(writeln!(io::stdout(), "{}", if args.dry_run { "Nothing was changed." } else { ending }))
+        .map(|()| Exit::Done)
+}
+
+/// The steps, and the sentence after them.
+fn plan_steps(removes: bool) -> Result<(Vec<SetupStep>, &'static str), Failure> {
+    use SetupStep::{CopyProgram, CreateDirectory, Remove, Systemctl, WriteUnit};
+    let unit =
+        if_present(fs::read(LOCAL_UNIT)).map_err(|error| Failure::path("read", Path::new(LOCAL_UNIT), &error))?;
+    let is_own = unit.map(|unit| unit.starts_with(UNIT_MARK.as_bytes()));
+    let refusal = match (is_own, PACKAGED_UNITS.iter().find(|unit| Path::new(unit).exists())) {
+        (Some(true), _) if removes => {
+            let steps = vec![
+                Systemctl("disable --now mgmt"),
+                Remove(LOCAL_UNIT),
+                Remove(SETUP_PROGRAM),
+                Systemctl("daemon-reload"),
+            ];
+            return Ok((steps, "The service is removed. /etc/mgmt and /var/lib/mgmt stay."));
+        }
+        (_, Some(unit)) => format!("a package has installed {unit}: upgrade or remove mgmt with the package manager"),
+        (Some(false), _) => format!(
+            "{LOCAL_UNIT} is not from `mgmt setup`: run `systemctl disable --now mgmt`, and move that file away"
+        ),
+        (None, _) if removes => return Ok((Vec::new(), "The service is not installed.")),
+        _ if !matches!(sd_notify::booted(), Ok(true)) => {
+            "systemd does not run here: let your init system start `mgmt agent`".to_owned()
+        }
+        _ => {
+            let mut steps =
+                Vec::from(["/etc/mgmt/graph.d", "/etc/mgmt/agent.d", "/usr/local/bin"].map(CreateDirectory));
+            steps.extend([
+                CopyProgram,
+                WriteUnit,
+                Systemctl("daemon-reload"),
+                Systemctl("enable mgmt"),
+                Systemctl("reload-or-restart mgmt"),
+            ]);
+            return Ok((steps, "The service runs. Put a graph file into /etc/mgmt/graph.d, then see `mgmt status`."));
+        }
+    };
+    Err(Failure::new(Exit::Failed, refusal))
+}
+
+impl SetupStep {
+    fn describe(&self) -> String {
+        match self {
+            Self::CreateDirectory(path) => format!("create {path}"),
+            Self::CopyProgram => format!("copy this program to {SETUP_PROGRAM}"),
+            Self::WriteUnit => format!("write {LOCAL_UNIT}"),
+            Self::Remove(path) => format!("remove {path}"),
+            Self::Systemctl(arguments) => format!("run systemctl {arguments}"),
+        }
+    }
+
+    fn carry_out(&self) -> io::Result<()> {
+        let write = |path: &str, mode, bytes: &[u8]| match fs::read(path) {
+            Ok(present) if present == bytes => Ok(()),
+            _ => replace_file(Path::new(path), mode, Durability::Durable, |file| file.write_all(bytes)).map(drop),
+        };
+        match self {
+            Self::CreateDirectory(path) => fs::create_dir_all(path),
+            Self::CopyProgram => write(SETUP_PROGRAM, 0o755, &fs::read(RUNNING_PROGRAM)?),
+            Self::WriteUnit => write(
+                LOCAL_UNIT,
+                0o644,
+                format!("{UNIT_MARK}{}", UNIT_TEXT.replace("/usr/bin/mgmt", SETUP_PROGRAM)).as_bytes(),
+            ),
+            Self::Remove(path) => ignore_missing(fs::remove_file(path)),
+            Self::Systemctl(arguments) => {
+                match std::process::Command::new("systemctl").args(arguments.split(' ')).status()? {
+                    status if status.success() => Ok(()),
+                    status => Err(io::Error::other(status.to_string())),
+                }
+            }
+        }
+    }
+}

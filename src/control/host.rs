@@ -1,0 +1,39 @@
+//! The requests of an operator who works on one host, and their answers.
+
+use serde::{Deserialize, Serialize};
+
+/// A request about this host. Resources are written `kind[name]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostControlRequest {
+    /// The resources of the graph, with their paths and places.
+    Index,
+    /// Obey the pauses and accepted removals on disk. The answer lists the paused resources whose repair had begun.
+    ReadBrakes,
+    /// A [`PendingWork`] for each of these paused resources that has some.
+    Preview {
+        /// The resources.
+        resources: Vec<String>,
+        /// Also run their `check` commands on the present files.
+        validate: bool,
+    },
+    /// Refresh these resources.
+    Refresh(Vec<String>),
+    /// The metrics, as one text.
+    Metrics,
+    /// The status, the edges and the last events, for the page.
+    Overview,
+}
+
+/// The work that the end of its pause brings for a resource.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingWork {
+    /// The resource.
+    pub resource: String,
+    /// The difference, or the refresh that is due.
+    pub drift: String,
+    /// The difference of its contents, as `plan` shows it.
+    pub diff: Option<String>,
+    /// Why its `check` command refuses the present file.
+    pub refusal: Option<String>,
+}

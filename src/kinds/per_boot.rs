@@ -1,0 +1,110 @@
+//! In the service, a command without a guard runs once a boot instead of once a start. Otherwise each upgrade and each
+//! crash of the agent would run it again. Events, ticks, refreshes and new parameters run it as ever.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
+use mgmt_engine::resource::{
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
+};
+use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamValue, Params};
+use mgmt_resources::kinds::exec::build::INFO;
+use mgmt_resources::system::checksum::short_digest;
+use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in};
+use mgmt_resources::system::machine::boot_id;
+
+/// The directory `ran/BOOT_ID`. Each command that has succeeded has a link there, from a hash of its name to a hash of
+/// its parameters. A link needs no block of a full disk.
+#[derive(Debug)]
+pub struct BootRecords(PathBuf);
+
+impl BootRecords {
+    /// The records of this boot in a state directory. Those of earlier boots are removed.
+    pub fn open(state: &Path) -> Self {
+        let (all, own) = (state.join("ran"), state.join("ran").join(boot_id()));
+        let prepare = || {
+            paths_in(&all)?.iter().filter(|boot| **boot != own).try_for_each(std::fs::remove_dir_all)?;
+            create_private_directories(&own)
+        };
+        warn_unless_written(&own, prepare());
+        Self(own)
+    }
+}
+
+fn warn_unless_written(path: &Path, result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(
+            "cannot write {}: {error}; the next start does not know which commands have run",
+            path.display()
+        );
+    }
+}
+
+#[derive(Debug)]
+struct PerBootExec {
+    exec: AnyResource,
+    record: PathBuf,
+    parameters: PathBuf,
+}
+
+impl PartialEq for PerBootExec {
+    fn eq(&self, other: &Self) -> bool {
+        self.exec.equals(&*other.exec)
+    }
+}
+
+pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let is_guard = |parameter: (&str, &ParamValue)| match parameter {
+        ("ifcmd" | "nifcmd" | "creates", ParamValue::Text(text)) => !text.is_empty(),
+        ("mtimes", ParamValue::Texts(paths)) => !paths.is_empty(),
+        other => other == ("refreshonly", &ParamValue::Bool(true)),
+    };
+    let Some(records) = context.host.extensions.get::<BootRecords>().filter(|_| !params.iter().any(is_guard)) else {
+        return (INFO.build)(params, context);
+    };
+    let (record, parameters) = (records.0.join(short_digest(context.name)), parameter_hash(params).into());
+    let built = (INFO.build)(params, context)?;
+    Ok(BuiltResource { resource: Arc::new(PerBootExec { exec: built.resource, record, parameters }), ..built })
+}
+
+/// Later versions must compute the same hash, or an upgrade would run the commands again.
+fn parameter_hash(params: &Params) -> String {
+    let to_json = |(name, value): (&str, &ParamValue)| match value {
+        ParamValue::Text(text) => serde_json::json!([name, text]),
+        ParamValue::Bytes(bytes) => serde_json::json!([name, bytes]),
+        ParamValue::Bool(flag) => serde_json::json!([name, flag]),
+        ParamValue::Count(count) => serde_json::json!([name, count]),
+        ParamValue::Seconds(seconds) => serde_json::json!([name, seconds]),
+        ParamValue::Texts(texts) => serde_json::json!([name, texts]),
+        ParamValue::Map(map) => serde_json::json!([name, map]),
+    };
+    short_digest(params.iter().map(to_json).collect::<serde_json::Value>().to_string())
+}
+
+impl Resource for PerBootExec {
+    type Drift = Box<dyn PendingRepair>;
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        self.exec.watch(signal)
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {
+        let is_first = matches!(context.cause, Cause::First | Cause::Reload) && !context.refresh_pending;
+        if is_first && self.record.read_link().is_ok_and(|parameters| parameters == self.parameters) {
+            return Ok(CheckResult::Converged);
+        }
+        // A run is due from now on, also if the agent starts again before it has succeeded.
+        if context.purpose == Purpose::Converge {
+            warn_unless_written(&self.record, ignore_missing(std::fs::remove_file(&self.record)));
+        }
+        Arc::clone(&self.exec).check(context.clone()).await
+    }
+
+    async fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let applied = drift.apply(context.clone()).await?;
+        warn_unless_written(&self.record, std::os::unix::fs::symlink(&self.parameters, &self.record));
+        Ok(applied)
+    }
+}

@@ -1,0 +1,180 @@
+//! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
+
+use std::collections::HashMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use mgmt_engine::{Graph, Id, Vertex};
+use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+use mgmt_resources::system::files::{Durability, if_present, replace_file};
+use serde::{Deserialize, Serialize};
+
+use crate::graph::exports::GraphExchange;
+
+/// The name of the file in a state directory. The next graph writes it again, so it needs no version.
+const INDEX_FILE: &str = "resources";
+
+/// An id that is stored and sent as `kind[name]`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct StoredId(pub Id);
+
+impl TryFrom<String> for StoredId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Id::parse(&text).map(Self).ok_or("expected kind[name]")
+    }
+}
+
+impl From<StoredId> for String {
+    fn from(id: StoredId) -> Self {
+        id.0.to_string()
+    }
+}
+
+/// How a resource treats the paths below its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberUse {
+    /// It copies, purges or changes those that no other resource manages.
+    Manages,
+    /// It replaces or removes all of them.
+    Replaces,
+}
+
+/// One resource, without its parameters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexedResource {
+    /// Its kind and name.
+    pub id: StoredId,
+    /// The file and line that declare it.
+    pub at: Box<str>,
+    /// The paths that it writes.
+    pub paths: Box<[PathBuf]>,
+    /// The unit, package or account that it manages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub thing: Option<Box<str>>,
+    /// How it treats the paths below its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<MemberUse>,
+    /// Whether its contents must be neither shown nor kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sensitive: bool,
+    /// The resources that its changes refresh.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notifies: Vec<StoredId>,
+}
+
+impl IndexedResource {
+    fn new(vertex: &Vertex, relations: ResourceRelations, at: String) -> Self {
+        let members = match relations.replaces_directory || relations.removes_path() {
+            true => Some(MemberUse::Replaces),
+            false => relations.manages_members.then_some(MemberUse::Manages),
+        };
+        let mut paths: Vec<_> = relations.owns.into_iter().chain(relations.edited_file.map(|file| file.path)).collect();
+        match vertex.id.kind.as_str() {
+            "user" => paths.extend(["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into)),
+            "group" => paths.push("/etc/group".into()),
+            "hostname" => paths.push("/etc/hostname".into()),
+            "cron" => {
+                for key in relations.provides {
+                    if let DependencyKey::Path(path) = key
+                        && !paths.contains(&path)
+                    {
+                        paths.push(path);
+                    }
+                }
+            }
+            _ => {}
+        }
+        let (id, thing) = (StoredId(vertex.id.clone()), relations.exclusive_name.map(Into::into));
+        Self {
+            id,
+            at: at.into(),
+            paths: paths.into(),
+            thing,
+            members,
+            sensitive: vertex.meta.sensitive,
+            notifies: Vec::new(),
+        }
+    }
+
+    /// The thing or path by which it is recognised under another name.
+    pub fn subject(&self) -> Option<&str> {
+        self.thing.as_deref().or_else(|| self.paths.first()?.to_str())
+    }
+}
+
+/// All resources of a graph.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct HostIndex {
+    /// The resources of this host.
+    pub resources: Vec<IndexedResource>,
+    /// The resources that it exports.
+    pub exports: Vec<StoredId>,
+    #[serde(skip)]
+    numbers: OnceLock<HashMap<Id, usize>>,
+}
+
+impl HostIndex {
+    /// Indexes a graph. `details` has the relations and the place of each vertex.
+    pub fn new(
+        graph: &Graph,
+        details: impl Iterator<Item = (ResourceRelations, String)>,
+        exchange: &GraphExchange,
+    ) -> Self {
+        let vertices = graph.vertices();
+        let mut resources: Vec<_> = vertices
+            .iter()
+            .zip(details)
+            .map(|(vertex, (relations, at))| IndexedResource::new(vertex, relations, at))
+            .collect();
+        for edge in graph.edges().iter().filter(|edge| edge.notify) {
+            resources[edge.from].notifies.push(StoredId(vertices[edge.to].id.clone()));
+        }
+        let exports = exchange.exports.iter().map(|export| StoredId(export.id.clone())).collect();
+        Self { resources, exports, numbers: OnceLock::new() }
+    }
+
+    /// The resource with this id.
+    pub fn get(&self, id: &Id) -> Option<&IndexedResource> {
+        let numbers =
+            self.numbers.get_or_init(|| self.resources.iter().map(|resource| resource.id.0.clone()).zip(0..).collect());
+        numbers.get(id).map(|number| &self.resources[*number])
+    }
+
+    /// Adds the resources of another graph that this one lacks.
+    #[must_use]
+    pub fn merged(mut self, mut other: Self) -> Self {
+        other.resources.retain(|resource| self.get(&resource.id.0).is_none());
+        self.resources.append(&mut other.resources);
+        Self { numbers: OnceLock::new(), ..self }
+    }
+
+    /// Reads the index in a state directory. A missing or damaged one is empty.
+    pub fn load(directory: &Path) -> Self {
+        let path = directory.join(INDEX_FILE);
+        let read = || match if_present(std::fs::read(&path))? {
+            Some(bytes) => io::Result::Ok(serde_json::from_slice(&bytes)?),
+            None => Ok(Self::default()),
+        };
+        read().unwrap_or_else(|error| {
+            tracing::warn!("cannot read {}: {error}; the next run writes it again", path.display());
+            Self::default()
+        })
+    }
+
+    /// Writes the index into a state directory, unless it is there.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn save(&self, directory: &Path) -> io::Result<()> {
+        let (path, bytes) = (directory.join(INDEX_FILE), serde_json::to_vec(self)?);
+        if std::fs::read(&path).is_ok_and(|present| present == bytes) {
+            return Ok(());
+        }
+        replace_file(&path, 0o600, Durability::None, |file| file.write_all(&bytes)).map(drop)
+    }
+}

@@ -1,0 +1,43 @@
+//! The limits of the undo store and the history. The service saves its settings for them, so that `run`, `apply` and
+//! `undo` do not cut the same stores down to the built-in limits.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use mgmt_resources::safety::undo::UndoLimits;
+use mgmt_resources::system::files::{Durability, replace_file};
+use serde::{Deserialize, Serialize};
+
+use super::history::files::HistoryLimits;
+
+const LIMITS_FILE: &str = "limits";
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RetentionLimits {
+    pub(crate) undo: UndoLimits,
+    pub(crate) history: HistoryLimits,
+}
+
+impl RetentionLimits {
+    pub(crate) fn load(directory: &Path) -> Self {
+        let path = directory.join(LIMITS_FILE);
+        if !path.exists() {
+            return Self::default();
+        }
+        let result = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        result.unwrap_or_else(|error| {
+            tracing::warn!("cannot read {}: {error}; the built-in limits count", path.display());
+            Self::default()
+        })
+    }
+
+    pub(crate) fn save(self, directory: &Path) -> io::Result<()> {
+        if self == Self::load(directory) {
+            return Ok(());
+        }
+        replace_file(&directory.join(LIMITS_FILE), 0o600, Durability::Atomic, |file| {
+            file.write_all(&serde_json::to_vec(&self)?)
+        })
+        .map(drop)
+    }
+}

@@ -1,0 +1,234 @@
+//! The pauses of a host: their file, their ends, and the resources and paths that they cover.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mgmt_engine::schedule::PausedVertices;
+use mgmt_resources::system::files::{Durability, create_private_directories, if_present, replace_file};
+use mgmt_resources::system::machine::boot_id;
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::common::failure::{Exit, Failure};
+use crate::common::time::{rfc3339_of_ms, time_after, unix_ms};
+use crate::graph::document::{self, GRAPH_FILE_BYTES_MAX};
+
+use super::index::{HostIndex, IndexedResource, MemberUse};
+use super::selector::ResourceSelector;
+
+const PAUSES_FORMAT: u64 = 1;
+const PAUSES_MAX: usize = 1000;
+/// The longest pause.
+pub const PAUSE_TIME_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+/// A moment on both clocks of the machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootMoment {
+    boot: String,
+    uptime_ms: u64,
+    unix_ms: u64,
+}
+
+impl BootMoment {
+    /// The present moment.
+    pub fn now() -> Self {
+        let uptime = clock_gettime(ClockId::Boottime);
+        let uptime_ms = uptime.tv_sec.unsigned_abs() * 1000 + uptime.tv_nsec.unsigned_abs() / 1_000_000;
+        Self { boot: boot_id().to_owned(), uptime_ms, unix_ms: unix_ms() }
+    }
+}
+
+/// One pause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPause {
+    /// The choice of the operator.
+    pub target: ResourceSelector,
+    /// The operator.
+    pub by: String,
+    /// The reason that the operator gave.
+    pub message: Option<String>,
+    since: BootMoment,
+    length_ms: u64,
+    /// The resources that a name or pattern meant when the pause began.
+    resources: Vec<IndexedResource>,
+}
+
+impl HostPause {
+    /// A pause that begins now.
+    pub fn new(
+        target: ResourceSelector,
+        length: Duration,
+        by: String,
+        message: Option<String>,
+        index: &HostIndex,
+    ) -> Self {
+        let resources = match target {
+            ResourceSelector::Name(_) => target.select(index).into_iter().cloned().collect(),
+            _ => Vec::new(),
+        };
+        let length_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+        Self { target, by, message, since: BootMoment::now(), length_ms, resources }
+    }
+
+    /// The time until it ends. Within one boot, setting the clock changes nothing.
+    pub fn time_left(&self, now: &BootMoment) -> Duration {
+        let passed_ms = match now.boot == self.since.boot {
+            true => now.uptime_ms.saturating_sub(self.since.uptime_ms),
+            false => now.unix_ms.saturating_sub(self.since.unix_ms),
+        };
+        Duration::from_millis(self.length_ms.saturating_sub(passed_ms)).min(PAUSE_TIME_MAX)
+    }
+
+    /// Takes the place of an earlier pause of the same target, whose resources may have other names by now.
+    pub fn succeed(&mut self, earlier: Self) {
+        self.resources.extend(earlier.resources);
+        self.resources.sort_by(|one, other| (&one.id, &one.paths).cmp(&(&other.id, &other.paths)));
+        self.resources.dedup_by(|one, other| (&one.id, &one.paths) == (&other.id, &other.paths));
+    }
+
+    /// The resources of a graph that it covers: the selected ones, and those that have taken over from them.
+    pub fn covered<'i>(&self, index: &'i HostIndex) -> Vec<&'i IndexedResource> {
+        let is_gone = |old: &&IndexedResource| index.get(&old.id.0).is_none_or(|new| new.subject() != old.subject());
+        let orphans: BTreeSet<_> = self.resources.iter().filter(is_gone).filter_map(IndexedResource::subject).collect();
+        let has_taken_over = |new: &&IndexedResource| {
+            new.subject().is_some_and(|subject| {
+                orphans.contains(subject)
+                    || (new.members == Some(MemberUse::Replaces)
+                        && orphans.iter().any(|old| Path::new(old).starts_with(subject)))
+            })
+        };
+        let mut covered = self.target.select(index);
+        covered.extend(index.resources.iter().filter(has_taken_over));
+        covered.sort_by_key(|resource| &resource.id);
+        covered.dedup();
+        covered
+    }
+
+    /// The paths that it protects from directory resources, even if no resource manages them any more.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        match &self.target {
+            ResourceSelector::Path(path) => vec![path.clone()],
+            _ => self.resources.iter().flat_map(|resource| resource.paths.iter().cloned()).collect(),
+        }
+    }
+
+    /// The pause as `--json` shows it.
+    pub fn to_json(&self) -> Value {
+        let until = crate::common::time::rfc3339(mgmt_engine::Clock::wall() + self.time_left(&BootMoment::now()));
+        let (target, since) = (self.target.to_string(), rfc3339_of_ms(self.since.unix_ms));
+        json!({"target": target, "by": self.by, "message": self.message, "since": since, "until": until, "text": self.to_string()})
+    }
+}
+
+impl fmt::Display for HostPause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "paused until {} by {}", time_after(self.time_left(&BootMoment::now())), self.by)?;
+        self.message.iter().try_for_each(|message| write!(f, " ({message})"))
+    }
+}
+
+/// The vertices of a graph that these pauses cover.
+pub fn paused_vertices(pauses: &[HostPause], index: &HostIndex) -> PausedVertices {
+    if pauses.iter().any(|pause| pause.target == ResourceSelector::Everything) {
+        return PausedVertices { everything: true, ids: BTreeSet::new() };
+    }
+    let ids = pauses.iter().flat_map(|pause| pause.covered(index)).map(|resource| resource.id.0.clone()).collect();
+    PausedVertices { everything: false, ids }
+}
+
+/// The file `pauses` in the state directory of a host.
+#[derive(Debug, Clone)]
+pub struct PauseFile(pub PathBuf);
+
+impl PauseFile {
+    /// The file in this state directory.
+    pub fn in_directory(directory: &Path) -> Self {
+        Self(directory.join("pauses"))
+    }
+
+    /// All pauses, including those whose time is over.
+    ///
+    /// # Errors
+    /// The file cannot be read, is damaged, or is too new.
+    pub fn load(&self) -> Result<Vec<HostPause>, Failure> {
+        if if_present(self.0.symlink_metadata()).map_err(|error| Failure::path("read", &self.0, &error))?.is_none() {
+            return Ok(Vec::new());
+        }
+        let damaged = |reason: &dyn fmt::Display| {
+            Failure::new(
+                Exit::Disk,
+                format!("cannot read {}: {reason}. `mgmt resume` removes it, which ends all pauses", self.0.display()),
+            )
+        };
+        let bytes = document::read(&self.0).map_err(|problem| damaged(&problem.message))?;
+        let text = document::decode(&bytes).map_err(|problem| damaged(&problem.message))?;
+        let file: Value = serde_json::from_str(&text).map_err(|error| damaged(&error))?;
+        if file["format_version"].as_u64() > Some(PAUSES_FORMAT) {
+            return Err(Failure::too_new(self.0.display()));
+        }
+        Vec::deserialize(&file["pauses"]).map_err(|error| damaged(&error))
+    }
+
+    /// The pauses whose time is not over.
+    ///
+    /// # Errors
+    /// As for [`PauseFile::load`].
+    pub fn in_force(&self) -> Result<Vec<HostPause>, Failure> {
+        let now = BootMoment::now();
+        Ok(self.load()?.into_iter().filter(|pause| !pause.time_left(&now).is_zero()).collect())
+    }
+
+    /// Changes the pauses that are in force, and drops the others. The result is on stable storage when this returns.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, or there would be too many.
+    pub fn change(&self, change: impl FnOnce(&mut Vec<HostPause>)) -> Result<(), Failure> {
+        let failure = |error| Failure::path("write", &self.0, &error);
+        let directory = self.0.parent().expect("the file is in a state directory");
+        let lock = create_private_directories(directory).and_then(|()| File::open(directory)).map_err(failure)?;
+        lock.lock().map_err(failure)?;
+        let mut pauses = self.in_force()?;
+        change(&mut pauses);
+        if pauses.is_empty() {
+            return if_present(std::fs::remove_file(&self.0)).and_then(|_| lock.sync_all()).map_err(failure);
+        }
+        let list = serde_json::to_value(&pauses).map_err(|error| failure(error.into()))?;
+        let text = format!("{}\n", json!({"format_version": PAUSES_FORMAT, "pauses": list}));
+        if pauses.len() > PAUSES_MAX || text.len() > GRAPH_FILE_BYTES_MAX {
+            let limits = format!("{PAUSES_MAX} pauses in {} MiB", GRAPH_FILE_BYTES_MAX >> 20);
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("a host has at most {limits}: pause a directory, or everything"),
+            ));
+        }
+        replace_file(&self.0, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
+            .map(drop)
+            .map_err(failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_calendar_counts_only_after_a_reboot() {
+        let at = |boot: &str, uptime_ms, unix_ms| BootMoment { boot: boot.to_owned(), uptime_ms, unix_ms };
+        let pause = HostPause::new(
+            ResourceSelector::Everything,
+            Duration::from_secs(1),
+            String::new(),
+            None,
+            &HostIndex::default(),
+        );
+        let pause = HostPause { since: at("a", 100, 50_000), ..pause };
+        let moments =
+            [at("a", 400, 999_999), at("a", 1100, 0), at("b", 9999, 50_400), at("b", 0, 51_000), at("b", 9999, 7)];
+        assert_eq!(moments.map(|now| pause.time_left(&now).as_millis()), [700, 0, 600, 0, 1000]);
+    }
+}

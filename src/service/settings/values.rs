@@ -1,0 +1,63 @@
+//! Converts and checks the value of each setting.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::common::host_name;
+use crate::graph::assemble::convert::{self, ValueError};
+use crate::graph::document::YamlNode;
+use crate::mesh::discovery::seeds::{parse_listen_address, parse_seeds};
+use crate::service::metrics::parse_metrics_address;
+
+/// Relative paths start at `directory`.
+pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -> Result<Value, ValueError> {
+    let invalid = |message: String| ValueError::new(node.place(), message);
+    let text = || convert::text(node);
+    let texts = || convert::texts(node).map(|texts| texts.into_iter().map(|(text, _)| text).collect::<Vec<_>>());
+    Ok(match key {
+        "graph" | "mesh.token_file" if text()?.is_empty() => return Err(invalid("the path is empty".to_owned())),
+        "graph" | "mesh.token_file" => json!(convert::absolute(text()?, node.place(), directory)?),
+        "hostname" => json!(host_name::resolve(Some(text()?), None).map_err(|failure| invalid(failure.message))?),
+        "noop" | "mesh.new_cluster" | "mesh.leave_on_exit" | "mesh.mesh_converged" | "mesh.no_network" => {
+            json!(convert::boolean(node)?)
+        }
+        "removals" => json!(convert::removal_limit(node)?),
+        "undo.versions" | "undo.files" | "undo.days" | "history.days" => json!(convert::count(node)?),
+        "undo.file_size" | "undo.size" | "history.size" => json!(
+            parse_size(text()?).ok_or_else(|| invalid("expected a size with its unit, such as 64MiB".to_owned()))?
+        ),
+        "metrics.listen" => json!(parse_metrics_address(text()?).map_err(invalid)?),
+        "mesh.expect" => {
+            json!(u16::try_from(convert::count(node)?).map_err(|_| invalid("the number is too large".to_owned()))?)
+        }
+        "mesh.listen" => json!(parse_listen_address(text()?).map_err(|failure| invalid(failure.message))?),
+        "mesh.seeds" => {
+            let seeds: Vec<_> =
+                texts()?.iter().flat_map(|text| text.split(',')).map(|seed| seed.trim().to_owned()).collect();
+            if parse_seeds(&seeds).map_err(|error| invalid(error.to_string()))?.is_empty() && !seeds.is_empty() {
+                return Err(invalid("the address is empty".to_owned()));
+            }
+            json!(seeds)
+        }
+        "on_failure.command" | "on_drift.command" if node.as_text().is_some_and(|line| line.contains(' ')) => {
+            return Err(invalid("no shell reads it: write a list, such as [/usr/local/bin/tell, ops]".to_owned()));
+        }
+        "on_failure.command" | "on_drift.command" => json!(texts()?),
+        _ => json!(text()?),
+    })
+}
+
+/// A bare number is refused, because it could mean bytes or MiB.
+fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let shift = match &*unit.trim().to_ascii_lowercase() {
+        "" if number == "0" => 0,
+        "b" => 0,
+        "k" | "kb" | "kib" => 10,
+        "m" | "mb" | "mib" => 20,
+        "g" | "gb" | "gib" => 30,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(1 << shift)
+}

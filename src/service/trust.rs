@@ -1,0 +1,30 @@
+//! Finds files of the service that another user could change, and so give orders to root.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use crate::common::diagnostic::Escaped;
+
+/// Why one of these files, or its directory, must not be used, with the command that corrects it.
+pub fn untrusted_file(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Option<String> {
+    paths.into_iter().find_map(|path| {
+        // The reader of a missing file reports it.
+        let (path, Ok(real)) = (path.as_ref(), path.as_ref().canonicalize()) else { return None };
+        let mut directories = [path.parent(), real.parent()].into_iter().flatten();
+        write_access(path, false).or_else(|| directories.find_map(|directory| write_access(directory, true)))
+    })
+}
+
+fn write_access(path: &Path, is_parent: bool) -> Option<String> {
+    let (Ok(file), own) = (path.metadata(), rustix::process::geteuid().as_raw()) else { return None };
+    let name = Escaped(&path.to_string_lossy()).to_string();
+    let is_plain = name.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    let word = if is_plain { name.clone() } else { format!("'{}'", name.replace('\'', r"'\''")) };
+    // In a sticky directory, no user can replace the file of another one.
+    let is_sticky = is_parent && file.mode() & 0o1000 != 0;
+    if ![0, own].contains(&file.uid()) {
+        let owner = if own == 0 { "root".to_owned() } else { own.to_string() };
+        return Some(format!("{name} belongs to user {}, who could change it. Type: chown {owner} {word}", file.uid()));
+    }
+    (file.mode() & 0o022 != 0 && !is_sticky).then(|| format!("other users may write {name}. Type: chmod go-w {word}"))
+}

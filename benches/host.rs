@@ -23,6 +23,8 @@ mod floor;
 mod lost_events;
 #[path = "host/process_costs.rs"]
 mod process_costs;
+#[path = "host/service.rs"]
+mod service;
 #[path = "host/tools.rs"]
 mod tools;
 
@@ -38,6 +40,8 @@ const ROWS: &[Row] = &[
     ("commands", commands::run),
     ("reloads", process_costs::reloads),
     ("drift", drift::run),
+    ("undo", service::undo),
+    ("requests", service::requests),
     ("files", files::run),
     ("lost", lost_events::run),
 ];

@@ -532,9 +532,9 @@ fn apply_names_the_agent_that_would_undo_it() {
 fn words_of_other_tools_lead_to_the_right_command() {
     let bench = bench(&[("g.yaml", GOOD), ("h.mcl", "file \"/tmp/x\" {\n\tcontent => \"x\",\n}\n")]);
     for (command, says) in [
-        ("undo", "change the graph file back"),
+        ("rollback", "change the graph file back"),
         ("start", "mgmt run FILE"),
-        ("logs", "mgmt events"),
+        ("history", "mgmt events"),
         ("staus", "mgmt status"),
         ("apply --dry-run g.yaml", "mgmt plan"),
         ("apply -n g.yaml", "mgmt plan"),

@@ -27,9 +27,20 @@ pub(crate) struct AgentProcessResources {
 impl BenchAgent {
     /// Starts an agent with a graph, and waits until it has converged.
     pub(crate) fn start(graph: &Path, log: Stdio) -> Self {
+        Self::start_with(&["run"], graph, log)
+    }
+
+    /// The same with these words before the file.
+    pub(crate) fn start_with(words: &[&str], graph: &Path, log: Stdio) -> Self {
         let state = graph.with_file_name("agent");
-        let mut command = mgmt_command(&["run", "--hostname=bench", "--prefix"]);
-        let child = command.arg(&state).arg(graph).stderr(log).spawn().expect("it can be started");
+        let mut command = mgmt_command(words);
+        let child = command
+            .arg(graph)
+            .args(["--hostname=bench", "--prefix"])
+            .arg(&state)
+            .stderr(log)
+            .spawn()
+            .expect("it can be started");
         let agent = Self { child, state };
         agent.wait_until_converged();
         agent
@@ -66,7 +77,7 @@ impl BenchAgent {
         times[times.len().saturating_sub(last)..].to_vec()
     }
 
-    fn output(&self, words: &[&str]) -> Option<Vec<u8>> {
+    pub(crate) fn output(&self, words: &[&str]) -> Option<Vec<u8>> {
         let out = mgmt_command(words).arg(&self.state).stdout(Stdio::piped()).output().expect("it can be started");
         out.status.success().then_some(out.stdout)
     }

@@ -12,7 +12,7 @@ use crate::tools::{
 };
 
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+pub(crate) enum Damage {
     Delete,
     Overwrite,
 }
@@ -41,9 +41,9 @@ pub(crate) fn run(bench: &mut BenchRun) {
             let cpu = agent.cpu();
             let (mut ours, mut floors) = (Vec::new(), vec![Vec::new(); guards.len()]);
             for _ in 0..count {
-                ours.push(time_repair(&directory.join("f000000"), damage));
+                ours.push(time_repair(&directory.join("f000000"), 0, damage));
                 for (floor_command, guard) in floors.iter_mut().zip(&guards) {
-                    floor_command.push(time_repair(&guard.path, damage));
+                    floor_command.push(time_repair(&guard.path, 0, damage));
                 }
             }
             let cpu = (agent.cpu() - cpu) / u32::try_from(count).expect("few");
@@ -67,11 +67,11 @@ pub(crate) fn run(bench: &mut BenchRun) {
     }
 }
 
-fn row_of(what: String, [ours, cpu, floor_command, ratio]: [String; 4], target: &str) -> [String; 6] {
+pub(crate) fn row_of(what: String, [ours, cpu, floor_command, ratio]: [String; 4], target: &str) -> [String; 6] {
     [what, ours, cpu, floor_command, ratio, target.to_owned()]
 }
 
-fn row(ours: &[Duration], floors: &[Duration], cpu: Duration) -> [String; 4] {
+pub(crate) fn row(ours: &[Duration], floors: &[Duration], cpu: Duration) -> [String; 4] {
     let ratio = quantile(ours, 0.5).as_secs_f64() / quantile(floors, 0.5).as_secs_f64();
     let cpu = if cpu.is_zero() { "-".to_owned() } else { format_millis(cpu) };
     [format_quantiles(ours), cpu, format_quantiles(floors), format!("{ratio:.2}")]
@@ -83,9 +83,9 @@ fn format_quantiles(times: &[Duration]) -> String {
 }
 
 /// Damages the file, and returns the time until it is repaired. It polls without sleeping.
-fn time_repair(path: &Path, damage: Damage) -> Duration {
+pub(crate) fn time_repair(path: &Path, number: usize, damage: Damage) -> Duration {
     std::thread::sleep(PROBE_PAUSE);
-    let want = contents(0);
+    let want = contents(number);
     let began = Instant::now();
     match damage {
         Damage::Delete => fs::remove_file(path).expect("it stands"),

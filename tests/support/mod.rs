@@ -91,7 +91,16 @@ impl ProgramDirectory {
 
     /// Starts the program as an agent.
     pub(crate) fn agent<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> ProgramAgent {
-        let mut child = self.command(args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut command = self.command(args);
+        command.stdout(Stdio::null());
+        ProgramAgent::spawn(command)
+    }
+}
+
+impl ProgramAgent {
+    /// Starts a command, and collects its standard error as the log.
+    pub(crate) fn spawn(mut command: Command) -> Self {
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let (log, stderr) = (Arc::new(Mutex::new(String::new())), child.stderr.take().unwrap());
         let kept = Arc::clone(&log);
         std::thread::spawn(move || {

@@ -43,6 +43,21 @@ impl SystemdHost {
         host
     }
 
+    /// Boots a host whose service has this graph. It has no state of this machine.
+    pub(crate) fn with_service(preparation: &str, graph: &str) -> Self {
+        let host = Self::boot();
+        host.sh(&format!("rm -rf /var/lib/mgmt /etc/mgmt; {preparation}"));
+        host.write("/etc/mgmt/graph.d/a.yaml", graph);
+        host.sh("mgmt setup");
+        host
+    }
+
+    /// Kills all processes, and boots again.
+    pub(crate) fn reset(&self) {
+        script("systemd-host", &["stop", &self.name, "--kill"]);
+        script("systemd-host", &["start", &self.name]);
+    }
+
     /// The path of a file of the host on this machine. Changes through it raise events on the host.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         let root = script("systemd-host", &["root", &self.name]);
@@ -142,7 +157,11 @@ impl SystemdHost {
 impl Drop for SystemdHost {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            crate::tools::requirements::print_result(&format!("the agent's log:\n{}", self.log()));
+            crate::tools::requirements::print_result(&format!(
+                "the agent's log:\n{}{}",
+                self.log(),
+                self.shell("journalctl -qu mgmt -n 30")
+            ));
         }
         Command::new(scripts("systemd-host")).args(["down", &self.name]).status().ok();
     }

@@ -1,0 +1,88 @@
+//! Starts the service in a test directory, and talks to it.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use serde_json::Value;
+
+use crate::support::{ProgramAgent, ProgramDirectory, ProgramOutput, run_to_end, wait_for};
+
+/// A file that refreshes a command, which counts its runs in `runs`.
+pub(crate) const NOTIFYING: &str = "
+resources:
+  file:
+  - {name: a, path: a, content: right, notify: ['exec[count]']}
+  exec:
+  - {name: count, cmd: 'printf x >>runs', shell: /bin/sh, cwd: ., refreshonly: true}";
+
+/// Like `site`, with files that the service trusts, whatever the umask of the developer.
+pub(crate) fn host(files: &str) -> ProgramDirectory {
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    crate::site::site(files)
+}
+
+impl ProgramDirectory {
+    /// Starts `mgmt agent` on `graph.yaml`, and waits until it has converged.
+    pub(crate) fn service(&self) -> ProgramAgent {
+        let agent = self.agent("agent --config . --graph graph.yaml --hostname h".split(' '));
+        agent.wait_for_log("converged after", 1);
+        agent
+    }
+
+    pub(crate) fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{line} --json"))).unwrap()
+    }
+
+    pub(crate) fn wait_until_idle(&self) {
+        wait_for("the agent is idle", || {
+            let status = self.json("status");
+            status["converged"] == true && status["counts"]["busy"].is_null()
+        });
+    }
+
+    /// Replaces a file in one step, so that it causes one repair.
+    pub(crate) fn replace(&self, path: &str, text: &str) {
+        self.write("tmp/next", text);
+        std::fs::rename(self.path("tmp/next"), self.path(path)).unwrap();
+    }
+
+    pub(crate) fn count(&self, directory: &str) -> usize {
+        std::fs::read_dir(self.path(directory)).unwrap().count()
+    }
+
+    pub(crate) fn with_editor(&self, editor: &str, line: &str) -> ProgramOutput {
+        let mut command = self.command(line.split(' '));
+        command.env("EDITOR", editor);
+        run_to_end(command)
+    }
+
+    /// Starts `mgmt page`, and returns its address and its path.
+    pub(crate) fn page(&self) -> (ProgramAgent, String, String) {
+        let mut command = self.command(["page", "--port", "0"]);
+        command.stdout(std::fs::File::create(self.path("url")).unwrap());
+        let page = ProgramAgent::spawn(command);
+        page.wait_for_log("password", 1);
+        let url = self.read("url");
+        let (address, path) = url.trim().trim_start_matches("http://").split_once('/').unwrap();
+        (page, address.replace("localhost", "127.0.0.1"), format!("/{path}"))
+    }
+}
+
+/// Sends `METHOD PATH`, and returns the whole answer.
+pub(crate) fn http(address: &str, request: &str, host: &str) -> String {
+    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    write!(stream, "{request} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+#[track_caller]
+pub(crate) fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
+
+pub(crate) fn metrics_address(agent: &ProgramAgent) -> String {
+    agent.log().split_once("metrics: http://").unwrap().1.split('/').next().unwrap().to_owned()
+}

@@ -1,0 +1,110 @@
+//! Metrics, the check for monitoring systems, and the server of the page.
+
+use crate::helpers::{NOTIFYING, assert_has, host, http, metrics_address};
+
+#[test]
+fn the_series_count_what_happened() {
+    let host = host(&format!(
+        "{NOTIFYING}\n  - {{name: broken, cmd: 'false', meta: {{retry: 2}}}}\n  - {{name: idle, cmd: 'true', meta: {{noop: true}}}}"
+    ));
+    assert_has(&host.ends(3, "status --check").out, &["MGMT UNKNOWN"]);
+    let agent = host.start("graph.yaml --prometheus --prometheus-listen 127.0.0.1:0");
+    let address = &metrics_address(&agent);
+    host.replace("a", "wrong");
+    agent.wait_for_log("exec[count]: runs again", 2);
+    let _idle_clients: Vec<_> = (0..100).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+    assert_has(
+        &http(address, "GET /metrics", "any"),
+        &[
+            "version=0.0.4",
+            "mgmt_resources{kind=\"exec\"} 3\n",
+            "mgmt_checkapply_total{apply=\"true\",errorful=\"false\",eventful=\"true\",kind=\"file\"} 2\n",
+            "mgmt_checkapply_total{apply=\"true\",errorful=\"true\",eventful=\"true\",kind=\"exec\"} 3\n",
+            "mgmt_checkapply_total{apply=\"false\",errorful=\"false\",eventful=\"true\",kind=\"exec\"} 1\n",
+            "mgmt_failures{failure=\"hard\",kind=\"exec\"} 1\n",
+            "mgmt_failures{failure=\"soft\",kind=\"exec\"} 0\n",
+            "mgmt_failures_total{failure=\"soft\",kind=\"exec\"} 2\n",
+            "mgmt_failures_total{failure=\"hard\",kind=\"exec\"} 1\n",
+            "mgmt_repairs_total{cause=\"drift\",kind=\"file\"} 1\n",
+            "mgmt_converged 0\n",
+        ],
+    );
+    assert_has(&http(address, "GET /healthz", "any"), &["200 OK"]);
+    assert_has(&host.ends(2, "status --check").out, &["MGMT CRITICAL: 1 failed: exec[broken]", "| resources=4"]);
+    let start = || {
+        host.ok("metrics")
+            .lines()
+            .find_map(|line| line.strip_prefix("mgmt_graph_start_time_seconds "))
+            .unwrap()
+            .parse::<f64>()
+            .unwrap()
+    };
+    let first_start = start();
+    host.edit("graph.yaml", "'false'", "'true'");
+    host.wait_for_output("metrics", "mgmt_converged 1");
+    assert!(start() > first_start);
+    host.edit("graph.yaml", "resources", "[");
+    host.wait_for_output("metrics", "\nmgmt_graph_last_reload_successful 0");
+}
+
+#[test]
+fn alerts_dashboard_and_manual_use_only_series_that_exist() {
+    let host = host(&format!("{NOTIFYING}\n== agent.yaml\nmetrics: {{listen: 0}}\nmesh: {{new-cluster: true}}"));
+    let agent = host.service();
+    host.wait_for_output("metrics", "\nmgmt_mesh_quorum 1");
+    let scrape = http(&metrics_address(&agent), "GET /metrics", "");
+    assert_has(&scrape, &["mgmt_mesh_members{role=\"master\",state=\"up\"} 1"]);
+    let manual = include_str!("../../docs/monitoring.md");
+    for text in [
+        include_str!("../../examples/monitoring/alerts.yml"),
+        include_str!("../../examples/monitoring/dashboard.json"),
+        manual,
+    ] {
+        let text = text.replace('\\', "");
+        let words: Vec<_> = text
+            .split(|c: char| !c.is_alphanumeric() && !"_=\"".contains(c))
+            .map(|word| word.trim_start_matches('"'))
+            .collect();
+        let names: Vec<_> = words
+            .iter()
+            .filter(|word| word.starts_with("mgmt_") || (word.starts_with("process_") && **word != "process_"))
+            .collect();
+        assert!(names.len() > 8);
+        for name in names {
+            assert!(scrape.split([' ', '{', '\n']).any(|word| word == *name), "{name}");
+        }
+        words
+            .iter()
+            .filter(|word| word.contains("=\"") && !word.starts_with("job"))
+            .for_each(|label| assert_has(&scrape, &[label]));
+    }
+    scrape
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE mgmt_")?.split(' ').next())
+        .for_each(|name| assert_has(manual, &[name]));
+}
+
+#[test]
+fn the_page_answers_only_its_own_address() {
+    let host = host(NOTIFYING);
+    host.ends(69, "page --port 0");
+    let _agent = host.service();
+    let (page, address, path) = host.page();
+    let answer = http(&address, &format!("GET {path}"), &address);
+    assert_has(
+        &answer,
+        &["200 OK", "default-src 'none'", "script-src 'sha256-", "no-referrer", "frame-ancestors 'none'"],
+    );
+    assert!(answer.len() < 60_000 && !answer.contains("Access-Control"));
+    for (request, name, code) in [
+        ("GET /".to_owned(), &*address, 404),
+        ("GET //state".to_owned(), &address, 404),
+        (format!("POST {path}"), &address, 405),
+        (format!("GET {path}"), "localhost", 403),
+        (format!("GET {path}state"), &address.replace(':', ".example.com:"), 403),
+        (format!("GET {path}"), &"x".repeat(20_000), 431),
+    ] {
+        assert_has(&http(&address, &request, name), &[&format!("HTTP/1.1 {code}")]);
+    }
+    assert_eq!(page.stop(), 0);
+}

@@ -1,0 +1,120 @@
+//! The undo store and the history.
+
+use crate::helpers::{NOTIFYING, assert_has, host, http};
+
+#[test]
+fn each_of_a_thousand_overwritten_files_comes_back() {
+    let host = host("resources:\n  file:\n  - {for: n in range(1000), path: 'd/{{ n }}', content: new, mode: '0644'}");
+    (0..1000).for_each(|number| host.write(&format!("d/{number}"), format!("old {number}")));
+    host.shell("chmod 600 d/7; touch -d 2001-01-01 d/8");
+    let describe = || host.shell("stat -c '%n %a %y' d/*; cat d/*");
+    let before = describe();
+    let _agent = host.service();
+    assert_eq!(host.read("d/999"), "new");
+    assert_has(
+        &host.ok("undo d/7"),
+        &["contents hidden", "(in 24 h)", "The graph still wants the other version", "graph.yaml:3"],
+    );
+    host.ok("undo d --to 1h");
+    host.wait_until_idle();
+    assert_eq!(describe(), before);
+}
+
+#[test]
+fn a_purged_tree_and_an_edited_file_come_back() {
+    let host = host(
+        "resources:\n  file:\n  - {path: d/, state: exists, recurse: true, purge: true}\n  line:\n  - {name: l, path: conf, line: added}\n== conf\nfirst\n== d/sub/deep/a\nold",
+    );
+    host.shell("ln -s nowhere d/link; mkdir -m 711 d/empty");
+    let describe = || host.shell("find d -printf '%p %y %m %l\n' | sort; cat conf d/sub/deep/a");
+    let before = describe();
+    host.ok("apply graph.yaml");
+    assert_eq!((host.count("d"), &*host.read("conf")), (0, "first\nadded\n"));
+    host.ok("undo d");
+    host.ok("undo conf");
+    host.ok("apply graph.yaml");
+    assert_eq!(describe(), before);
+}
+
+#[test]
+fn versions_are_listed_chosen_and_forgotten() {
+    let host = host(NOTIFYING);
+    for text in ["one", "two"] {
+        host.write("a", text);
+        host.ok("apply graph.yaml");
+    }
+    let oldest = host.json("undo a --list")["versions"][1]["replaced"].as_str().unwrap().to_owned();
+    assert_has(&host.ok(&format!("undo a --to {oldest}")), &["+one", "not refreshed", "exec[count]"]);
+    assert_has(&host.ok("undo a"), &["-one", "+right"]);
+    assert_has(&host.ok("undo a --forget"), &["4 versions"]);
+    assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
+    host.write("a", vec![b'x'; (1 << 20) + 1]);
+    assert_has(&host.ok("plan graph.yaml"), &["cannot be undone"]);
+}
+
+#[test]
+fn the_history_answers_without_an_agent_and_shows_tampering() {
+    let host = host(NOTIFYING);
+    let mut agent = host.service();
+    host.replace("a", "wrong");
+    host.wait_for_file("runs", "xx");
+    agent.signal(rustix::process::Signal::TERM);
+    agent.wait_for_exit();
+    agent.wait_for_log("history head", 1);
+    let head = agent.log().rsplit_once("history head ").unwrap().1.lines().next().unwrap().to_owned();
+    assert_eq!(host.ok("events --since 7d --resource a").lines().count(), 2);
+    assert_eq!(host.ok("events --since 2999-01-01"), "");
+    assert_eq!(host.json("events --resource file[a] --last 1")["cause"], "drift");
+    assert_has(&host.ok("who a"), &["file[a], declared at", "graph.yaml:3", "content differs", "ausearch -f"]);
+    assert_has(&host.ok(&format!("audit verify --head {head}")), &["whole; agrees"]);
+    let file = "state/h/history/current.jsonl";
+    host.shell(&format!("sed -i '4,$d' {file}"));
+    assert_has(&host.ok("audit verify"), &["whole; not compared with a copy from outside"]);
+    assert_has(&host.ends(1, &format!("audit verify --head {head}")).err, &["its end was cut"]);
+    host.edit(file, "missing", "present");
+    assert_has(&host.ends(1, "audit verify").err, &["current.jsonl:3"]);
+    host.edit(file, "\"format_version\":1", "\"format_version\":2");
+    let too_new = host.read(file);
+    host.ends(76, "apply graph.yaml --hostname h");
+    assert_eq!(host.read(file), too_new);
+}
+
+#[test]
+fn a_thousand_secrets_appear_nowhere() {
+    let host = host("
+resources:
+  file:
+  - {for: n in range(900), path: 'd/{{ n }}', content: 'MARKED{{ n }}', sensitive: true}
+  line:
+  - {for: n in range(50), name: 'l{{ n }}', path: conf, line: 'MARKED{{ n }}', sensitive: true}
+  exec:
+  - {for: n in range(50), name: 'e{{ n }}', cmd: 'echo MARKED{{ n }}; exit {{ n % 2 }}', shell: /bin/sh, sensitive: true}
+== conf
+== agent.yaml
+on_failure: {command: [/bin/sh, -c, 'cat >$0/told; echo MARKED >&2; exit 1', HERE]}");
+    host.edit("agent.yaml", "HERE", host.root.to_str().unwrap());
+    (0..900).for_each(|number| host.write(&format!("d/{number}"), format!("MARKED old {number}")));
+    let mut seen = host.ok("plan graph.yaml") + &host.ok("plan graph.yaml --json");
+    let agent = host.service();
+    seen += &host.with_editor("echo MARKED >", "edit d/1").out;
+    for line in [
+        "status --all --json",
+        "events",
+        "events --since 1h",
+        "metrics",
+        "who d/1",
+        "resume",
+        "agent --config . --print-config",
+    ] {
+        seen += &host.ok(line);
+    }
+    let (_page, address, path) = host.page();
+    seen += &http(&address, &format!("GET {path}state"), &address);
+    agent.wait_for_log("the hook on_failure failed", 1);
+    let report: serde_json::Value = serde_json::from_str(&host.read("told")).unwrap();
+    assert_eq!(report["events"][0]["event"], "failed");
+    seen += &format!("{report}{}{}", agent.log(), host.shell("find state -type f -exec cat {} +"));
+    assert_has(&seen, &["\"edges\":[", "contents hidden", "\"seq\":900"]);
+    assert_eq!(host.read("d/899"), "MARKED899");
+    assert_eq!(seen.lines().find(|line| line.contains("MARKED")), None);
+}

@@ -36,7 +36,7 @@ pub(super) fn start_engine(
     if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = pauses.load() {
         return Err(failure);
     }
-    let records = HostRecords::open(settings, host)?;
+    let records = HostRecords::open(&settings.host_directory, settings.state.directory().to_owned(), host)?;
     let reporter = EventReporter {
         events: Arc::clone(&events),
         counters: Arc::clone(&counters),

@@ -32,6 +32,8 @@ pub(super) struct AgentExchange {
     /// While everything is paused, the published exports stay as they are.
     pub(super) is_paused: bool,
     source_watch: FileSetWatch,
+    /// Collected resources that the new graph lacks, with their hosts.
+    withdrawn: Vec<(mgmt_engine::Id, String)>,
     log_limit: ExchangeLogLimit,
     problems: BTreeSet<String>,
 }
@@ -44,6 +46,7 @@ impl AgentExchange {
             mesh_exchange: None,
             handled_status: 0,
             is_paused: false,
+            withdrawn: Vec::new(),
             source_watch: FileSetWatch::default(),
             log_limit: ExchangeLogLimit::default(),
             problems: BTreeSet::new(),
@@ -81,14 +84,8 @@ impl AgentExchange {
             }
         }
         let changes = self.report.set_graph(graph_exchange);
-        for (id, host) in &changes.removed {
-            if cause == GraphCause::InputsChanged && self.log_limit.allow(now) {
-                let id = id.to_string();
-                tracing::info!(
-                    "{}: {host} no longer exports it: no longer managed here, but its files stay",
-                    Escaped(&id)
-                );
-            }
+        if cause == GraphCause::InputsChanged {
+            self.withdrawn = changes.removed;
         }
         for skipped in &changes.skipped {
             if self.log_limit.allow(now) {
@@ -100,6 +97,19 @@ impl AgentExchange {
             if self.log_limit.allow(now) {
                 let text = format!("{}: collected only in part: {}", partial.id, partial.dropped_parameters.join(", "));
                 tracing::warn!("{}", Escaped(&text));
+            }
+        }
+    }
+
+    /// Call it when the engine has the graph: only then does it leave their files alone.
+    pub(super) fn log_withdrawn(&mut self) {
+        for (id, host) in std::mem::take(&mut self.withdrawn) {
+            if self.log_limit.allow(tokio::time::Instant::now()) {
+                let id = id.to_string();
+                tracing::info!(
+                    "{}: {host} no longer exports it: no longer managed here, but its files stay",
+                    Escaped(&id)
+                );
             }
         }
     }

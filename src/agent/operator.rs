@@ -18,9 +18,6 @@ impl Agent {
     /// Call it before the first graph.
     pub(super) async fn start_operator_inputs(&mut self) {
         if !self.settings.exit_when_converged {
-            self.control
-                .records
-                .note("started", format!("mgmt {}, process {}", env!("CARGO_PKG_VERSION"), std::process::id()));
             self.host.safety.mounts.allow_waiting();
             self.operator.fstab = FileSetWatch::of_paths(&self.host, [FSTAB.into()]);
         }

@@ -1,6 +1,6 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -21,8 +21,6 @@ use crate::service::index::HostIndex;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::RepairMetrics;
 
-use super::settings::RunSettings;
-
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// Upkeep rests this many times as long as it has worked, so it takes a hundredth of a core at most.
 const REST_FACTOR: u32 = 100;
@@ -40,9 +38,12 @@ pub(super) struct HostRecords {
 }
 
 impl HostRecords {
-    pub(super) fn open(settings: &RunSettings, host: &Arc<HostServices>) -> Result<Arc<Self>, Failure> {
-        let (files, limits) =
-            (HistoryFiles::open(&settings.host_directory)?, RetentionLimits::load(&settings.host_directory));
+    pub(super) fn open(
+        directory: &Path,
+        index_directory: PathBuf,
+        host: &Arc<HostServices>,
+    ) -> Result<Arc<Self>, Failure> {
+        let (files, limits) = (HistoryFiles::open(directory)?, RetentionLimits::load(directory));
         let history = HistoryWriter::start(files, limits.history, host.is_service);
         let index = Arc::default();
         Ok(Arc::new(Self {
@@ -53,7 +54,7 @@ impl HostRecords {
             host: Arc::clone(host),
             saved_index: Mutex::new(Arc::downgrade(&index)),
             index: watch::Sender::new(index),
-            index_directory: settings.state.directory().to_owned(),
+            index_directory,
             has_repaired: Notify::new(),
         }))
     }

@@ -59,7 +59,7 @@ impl Agent {
         let result = tokio::task::block_in_place(|| {
             load_graph(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
         });
-        let is_empty = site.directory().is_some() && site.paths().is_empty();
+        let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
         match result {
             Ok(_) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
                 self.reject(

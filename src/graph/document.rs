@@ -100,7 +100,7 @@ pub struct YamlScalar<'d> {
 
 /// Whether a text has only comments and empty lines.
 pub fn is_blank(text: &str) -> bool {
-    text.lines().map(str::trim).all(|line| matches!(line, "" | "---") || line.starts_with('#'))
+    text.split(['\n', '\r']).map(str::trim).all(|line| matches!(line, "" | "---") || line.starts_with('#'))
 }
 
 impl Document {

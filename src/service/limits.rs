@@ -14,8 +14,19 @@ const LIMITS_FILE: &str = "limits";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetentionLimits {
+    #[serde(with = "UndoKeys")]
     pub(crate) undo: UndoLimits,
     pub(crate) history: HistoryLimits,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "UndoLimits")]
+pub(super) struct UndoKeys {
+    file_size: u64,
+    versions: u64,
+    files: u64,
+    size: u64,
+    days: u64,
 }
 
 impl RetentionLimits {

@@ -33,6 +33,7 @@ pub(crate) struct AgentSettings {
     pub(crate) noop: bool,
     pub(crate) mesh: MeshKeys,
     pub(crate) removals: u32,
+    #[serde(with = "super::limits::UndoKeys")]
     pub(crate) undo: UndoLimits,
     pub(crate) history: HistoryLimits,
     pub(crate) metrics: MetricsKeys,

@@ -31,7 +31,14 @@ impl Schedule {
                 self.resume(slot, pause, now);
             }
         }
-        self.update_convergence(now);
+        self.update_convergence_of_graph(now);
+    }
+
+    /// Before its first graph, the engine must not count as converged.
+    fn update_convergence_of_graph(&mut self, now: Moment) {
+        if !self.slots.is_empty() {
+            self.update_convergence(now);
+        }
     }
 
     fn resume(&mut self, slot: u32, pause: VertexPause, now: Moment) {
@@ -56,7 +63,7 @@ impl Schedule {
         self.set_phase(slot, Phase::Idle);
         self.release_semaphores(slot);
         self.update_vertex(slot, now);
-        self.update_convergence(now);
+        self.update_convergence_of_graph(now);
     }
 
     /// Checks the selected vertices again, because something has changed that they do not watch.
@@ -67,7 +74,7 @@ impl Schedule {
                 self.raise(VertexTicket { slot, generation: vertex.generation }, Cause::Poll, now);
             }
         }
-        self.update_convergence(now);
+        self.update_convergence_of_graph(now);
     }
 
     /// Refreshes the selected vertices, as a notify edge does.
@@ -80,6 +87,6 @@ impl Schedule {
                 self.update_vertex(slot, now);
             }
         }
-        self.update_convergence(now);
+        self.update_convergence_of_graph(now);
     }
 }

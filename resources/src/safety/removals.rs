@@ -1,7 +1,7 @@
 //! The limit on removals that the graph does not name.
 //!
 //! A held removal is a file in `held/`, so that another process can show and accept it. Consent covers the listed
-//! items, once.
+//! items, once. Zero bytes separate the resource, the reason and the items.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::resource::Fault;
-use serde::{Deserialize, Serialize};
 
 use crate::system::checksum::short_digest;
 use crate::system::files::{
@@ -20,7 +19,7 @@ use crate::system::files::{
 pub const DEFAULT_REMOVALS_MAX: u32 = 20;
 
 /// A removal that needs consent.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldRemoval {
     /// The resource, as `kind[name]`.
     pub resource: String,
@@ -77,15 +76,15 @@ impl RemovalGuard {
     pub(crate) fn hold(&self, removal: &HeldRemoval) -> Fault {
         let HeldRemoval { resource, reason, .. } = removal;
         let quoted = resource.replace('\'', r"'\''");
-        Fault::held(match self.write(removal, "json") {
-            Ok(()) => format!("{reason}. To go on: mgmt resume '{quoted}' --accept"),
+        Fault::held(match self.write(removal, "held") {
+            Ok(()) => format!("{reason}. To continue: mgmt resume '{quoted}' --accept"),
             Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
         })
     }
 
     /// Forgets the held or accepted removal of a resource.
     pub fn release(&self, resource: &str) {
-        for path in [self.path(resource, "json"), self.path(resource, "accepted")] {
+        for path in [self.path(resource, "held"), self.path(resource, "accepted")] {
             if path.exists()
                 && let Err(error) = ignore_missing(std::fs::remove_file(&path))
             {
@@ -100,7 +99,7 @@ impl RemovalGuard {
     /// They cannot be read.
     pub fn held(&self) -> io::Result<Vec<HeldRemoval>> {
         let paths = paths_in(&self.directory)?;
-        let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "json"));
+        let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "held"));
         records.filter_map(|path| read_removal(path).transpose()).collect()
     }
 
@@ -132,7 +131,9 @@ impl RemovalGuard {
     fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
         create_private_directories(&self.directory)?;
         let path = self.path(&removal.resource, ending);
-        replace_file(&path, 0o600, Durability::Atomic, |file| file.write_all(&serde_json::to_vec(removal)?)).map(drop)
+        let fields: Vec<_> =
+            [&removal.resource, &removal.reason].into_iter().chain(&removal.items).map(String::as_str).collect();
+        replace_file(&path, 0o600, Durability::Atomic, |file| file.write_all(fields.join("\0").as_bytes())).map(drop)
     }
 
     fn path(&self, name: impl AsRef<std::ffi::OsStr>, ending: &str) -> PathBuf {
@@ -141,5 +142,8 @@ impl RemovalGuard {
 }
 
 fn read_removal(path: &Path) -> io::Result<Option<HeldRemoval>> {
-    Ok(if_present(std::fs::read(path))?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+    let Some(text) = if_present(std::fs::read_to_string(path))? else { return Ok(None) };
+    let mut fields = text.split('\0').map(str::to_owned);
+    let (resource, reason) = fields.next().zip(fields.next()).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Some(HeldRemoval { resource, reason, items: fields.collect() }))
 }

@@ -33,7 +33,7 @@ const KEPT_NAME_BYTES_MAX: usize = 230;
 const VERSION_BYTES_MIN: u64 = 4096;
 
 /// The limits of the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UndoLimits {
     /// Bytes of one version.
     pub file_size: u64,

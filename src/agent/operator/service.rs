@@ -130,7 +130,7 @@ impl Agent {
         self.listen_for_scrapes().await;
     }
 
-    /// Feeds the watchdog, and breaks if the moment for a restart has come.
+    /// Feeds the watchdog, and breaks if it is time for a restart.
     pub(super) fn tend_service(&mut self) -> ControlFlow<()> {
         if self.host.is_service {
             self.notify_status();
@@ -167,9 +167,15 @@ impl Agent {
         ControlFlow::Continue(())
     }
 
-    /// Tells systemd that the start is complete. Waiting for convergence would block apt and the boot.
+    /// Tells the history and systemd that the start is complete. Waiting for convergence would block apt and the boot.
     pub(in crate::agent) fn notify_ready(&mut self) {
-        if self.host.is_service && !std::mem::replace(&mut self.operator.is_ready, true) {
+        if std::mem::replace(&mut self.operator.is_ready, true) || self.settings.exit_when_converged {
+            return;
+        }
+        self.control
+            .records
+            .note("started", format!("mgmt {}, process {}", env!("CARGO_PKG_VERSION"), std::process::id()));
+        if self.host.is_service {
             self.notify_systemd(&[NotifyState::Ready]);
         }
     }

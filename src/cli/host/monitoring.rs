@@ -24,7 +24,7 @@ pub(super) enum PluginResult {
 
 pub(in crate::cli) fn metrics(args: &HostDirArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let text: String = connect_to_agent(args)?.request_host(HostControlRequest::Metrics)?;
-    // node_exporter has series of these names itself, and refuses them from a text file.
+    // `node_exporter` has series of these names itself, and refuses them from a text file.
     let own: String = text
         .split_inclusive('\n')
         .filter(|line| !line.split(' ').take(3).any(|word| word.starts_with("process_")))

@@ -55,13 +55,12 @@ fn copy_attributes(original: &File, metadata: &std::fs::Metadata, copy: &File) -
     std::os::unix::fs::fchown(copy, Some(metadata.uid()), Some(metadata.gid()))?;
     // The copy may have inherited an ACL from its directory.
     if_supported(fs::fremovexattr(copy, "system.posix_acl_access"))?;
-    if if_supported(fs::flistxattr(original, &mut [0_u8; 0]))? > 0 {
-        let (mut names, mut value) = (vec![0_u8; ATTRIBUTE_BYTES_MAX], vec![0; ATTRIBUTE_BYTES_MAX]);
-        let length = fs::flistxattr(original, &mut names[..])?;
-        for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-            let length = fs::fgetxattr(original, name, &mut value[..])?;
-            if_supported(fs::fsetxattr(copy, name, &value[..length], XattrFlags::empty()))?;
-        }
+    let mut buffer = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+    let length = if_supported(fs::flistxattr(original, &mut buffer[..]))?;
+    let names = buffer[..length].to_vec();
+    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        let length = fs::fgetxattr(original, name, &mut buffer[..])?;
+        if_supported(fs::fsetxattr(copy, name, &buffer[..length], XattrFlags::empty()))?;
     }
     copy.set_permissions(metadata.permissions())?;
     copy.set_times(std::fs::FileTimes::new().set_accessed(metadata.accessed()?).set_modified(metadata.modified()?))

@@ -121,7 +121,7 @@ fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Fa
     let history = HistoryFiles::open(&host.directory)?;
     if history.0.exists() {
         findings.push(match verify_history(&history, None) {
-            Ok((_, head)) => Finding::good("history", format!("it is whole up to entry {}", head.seq)),
+            Ok((_, head)) => Finding::good("history", format!("it is complete up to entry {}", head.seq)),
             Err(failure) => Finding::warning(
                 "history",
                 failure.message,

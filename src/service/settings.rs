@@ -228,3 +228,30 @@ impl LoadedSettings {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_value_at_any_key_is_a_setting_or_a_problem_with_its_place() {
+        let source = SettingsSource { file: "/nonexistent/agent.yaml".into(), options: Vec::new() };
+        let defaults = source.load();
+        let keys =
+            defaults.shown().into_iter().map(|row| row.0).chain(["labels.a.b", "mesh", "undo.size.x"].map(Into::into));
+        for key in keys {
+            for value in
+                "'' 0 -1 1.5 .inf .nan 99999999999999999999 99999999999G yes ~ ü : [] [''] [[1]] {} {a} ',' \"\\0\""
+                    .split(' ')
+            {
+                let text = key
+                    .split_once('.')
+                    .map_or(format!("{key}: {value}"), |(section, name)| format!("{section}: {{{name}: {value}}}"));
+                let (Ok(document), mut loaded) = (document::parse(text.as_bytes()), defaults.clone()) else { continue };
+                loaded.read_map(&source.file, "", document.root());
+                assert_eq!(json!(loaded.settings()), loaded.values, "{text}");
+                assert!(loaded.problems.iter().all(|problem| problem.contains("agent.yaml:1:")), "{text}");
+            }
+        }
+    }
+}

@@ -132,3 +132,28 @@ fn the_agent_does_not_remove_or_stop_itself() {
     agent.wait_for_log("waiting for a valid graph", 1);
     assert_has(&agent.log(), &["cannot uninstall itself", "cannot stop or disable itself"]);
 }
+
+#[test]
+fn a_service_without_a_graph_joins_and_stays_a_member() {
+    let host = host("== graph.d/.keep");
+    let _founder = host.start("empty --hostname a --prefix other");
+    host.wait_for_output("status --prefix other", "leads, quorum");
+    let (token, status) = (host.ok("token create --prefix other"), host.json("status --prefix other"));
+    let address = status["mesh"]["address"].as_str().unwrap();
+    let agent = host.agent("agent --config .".split(' '));
+    agent.wait_for_log("converged after", 1);
+    host.write(
+        "agent.yaml",
+        format!(
+            "hostname: b\nmesh: {{seeds: ['{address}'], listen: '127.0.0.1:0', token_file: token, leave_on_exit: true}}"
+        ),
+    );
+    host.wait_for_output("status", "continuing without a mesh");
+    host.replace("token", &token);
+    host.wait_for_output("status", "follows a, quorum");
+    let member = host.json("status")["mesh"]["raft_id"].take();
+    host.replace("agent.yaml", "");
+    agent.wait_for_log("converged after", 3);
+    host.wait_for_output("status", "follows a, quorum");
+    assert_eq!(host.json("status")["mesh"]["raft_id"], member);
+}

@@ -319,7 +319,7 @@ impl Resource for FileResource {
             Ok(forecast) => forecast,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
-        let result = self.guard(self.check_path(context, forecast).await, context).await?;
+        let result = self.guard(self.check_until_steady(context, forecast).await, context).await?;
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
             && self.sync_pending.0.load(Ordering::Relaxed)

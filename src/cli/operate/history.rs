@@ -117,7 +117,7 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
         return Ok(Exit::Done);
     }
     if resources.is_empty() {
-        print_line(format!("no resource manages {target} any more"))?;
+        print_line(format!("no resource manages {target} now"))?;
     }
     resources.iter().try_for_each(|resource| print_line(format!("{}, declared at {}", resource.id.0, resource.at)))?;
     pauses.iter().try_for_each(|pause| print_line(format!("{}: {pause}", pause.target)))?;

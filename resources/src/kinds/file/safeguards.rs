@@ -1,7 +1,11 @@
 //! Applies the safeguards of the host to the result of a check.
 
+use std::time::Duration;
+
+use mgmt_engine::resource::Cause;
 use mgmt_engine::resource::{CheckContext, CheckResult, Fault, Purpose};
 
+use super::check::PathForecast;
 use crate::system::blocking::run_blocking;
 
 use super::FileResource;
@@ -9,7 +13,36 @@ use super::drift::{FileDrift, FileRepair};
 use super::tree::TreeAction;
 use super::tree::purge_limit::PlannedPurge;
 
+/// A purge waits this long for further files to remove, at most [`STEADY_ROUNDS_MAX`] times.
+const STEADY_TIME: Duration = Duration::from_millis(50);
+const STEADY_ROUNDS_MAX: usize = 20;
+
 impl FileResource {
+    /// Checks again while the removals grow. Otherwise a purge would follow an `rm` of its source in steps below the limit.
+    pub(super) async fn check_until_steady(
+        &self,
+        context: &CheckContext,
+        forecast: PathForecast,
+    ) -> Result<CheckResult<FileDrift>, Fault> {
+        let guard = self.host.safety.removals.as_ref().zip(self.removal_owner.as_ref());
+        let may_hold = guard.is_some_and(|(guard, owner)| {
+            self.desired.entry_type.sources().next().is_some()
+                || guard.limit_for(owner).is_some_and(|limit| limit < u32::MAX)
+        });
+        let (mut rounds_left, mut known) =
+            (if may_hold && context.cause == Cause::Drift { STEADY_ROUNDS_MAX } else { 0 }, 0);
+        loop {
+            let result = self.check_path(context, forecast).await?;
+            let CheckResult::Drifted(drift) = &result else { return Ok(result) };
+            let removals = drift.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)).count();
+            if removals <= known || rounds_left == 0 {
+                return Ok(result);
+            }
+            (rounds_left, known) = (rounds_left - 1, removals);
+            tokio::time::sleep(STEADY_TIME).await;
+        }
+    }
+
     pub(super) async fn guard(
         &self,
         result: Result<CheckResult<FileDrift>, Fault>,

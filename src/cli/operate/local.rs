@@ -17,6 +17,7 @@ use crate::control::host::{HostControlRequest, PendingWork};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::history::files::HistoryFiles;
 use crate::service::index::{HostIndex, IndexedResource};
+use crate::service::limits::RetentionLimits;
 use crate::service::pauses::{BootMoment, HostPause, PauseFile};
 use crate::service::selector::ResourceSelector;
 
@@ -48,7 +49,8 @@ impl OperatedHost {
         let names = paths.iter().filter(is_host).filter_map(|path| path.file_name()?.to_str());
         let hosts = names.map(|name| Self::at(&HostDir { hostname: name.to_owned(), ..own.clone() }));
         let (running, stopped): (Vec<_>, Vec<_>) = hosts.partition(Self::has_agent);
-        let is_own_prefix = args.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
+        let is_own_prefix = args.prefix.is_some()
+            || ["MGMT_PREFIX", "STATE_DIRECTORY"].iter().any(|name| std::env::var_os(name).is_some());
         if running.is_empty()
             && !is_own_prefix
             && !rustix::process::geteuid().is_root()
@@ -161,7 +163,8 @@ impl OperatedHost {
             ..HistoryEntry::note(event, text)
         };
         let files = HistoryFiles::open(&self.directory)?;
-        if let Err(error) = files.append(vec![entry]).and_then(|_| files.sync()) {
+        let rotate = |()| files.rotate(RetentionLimits::load(&self.directory).history, mgmt_engine::Clock::wall());
+        if let Err(error) = files.append(vec![entry]).and_then(|_| files.sync()).and_then(rotate) {
             tracing::warn!("cannot add this to the history in {}: {error}", files.0.display());
         }
         Ok(())

@@ -121,7 +121,7 @@ impl HistoryFiles {
     }
 
     /// Begins a new file if the present one has had its share, and removes the files beyond the limits.
-    pub(super) fn rotate(&self, limits: HistoryLimits, now: SystemTime) -> io::Result<()> {
+    pub(crate) fn rotate(&self, limits: HistoryLimits, now: SystemTime) -> io::Result<()> {
         let _lock = self.lock()?;
         let Some(current) = if_present(self.current().metadata())?.filter(|file| file.len() > 0) else { return Ok(()) };
         let days_since = |time| now.duration_since(time).map_or(0, |age| age.as_secs() / 86_400);

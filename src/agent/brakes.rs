@@ -50,6 +50,8 @@ impl BrakeState {
 
 pub(super) struct AgentBrakes {
     pub(super) file: PauseFile,
+    /// Wakes the agent's loop when a command has changed the file.
+    pub(super) announced: tokio::sync::Notify,
     engine: Arc<Engine>,
     records: Arc<HostRecords>,
     /// Locked while the engine is updated, so that an older state cannot overtake a newer one.
@@ -58,7 +60,7 @@ pub(super) struct AgentBrakes {
 
 impl AgentBrakes {
     pub(super) fn new(file: PauseFile, engine: Arc<Engine>, records: Arc<HostRecords>) -> Self {
-        Self { file, engine, records, state: Mutex::default() }
+        Self { file, announced: tokio::sync::Notify::new(), engine, records, state: Mutex::default() }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, BrakeState> {

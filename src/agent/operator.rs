@@ -19,11 +19,26 @@ impl Agent {
     pub(super) async fn start_operator_inputs(&mut self) {
         if !self.settings.exit_when_converged {
             self.host.safety.mounts.allow_waiting();
-            self.operator.fstab = FileSetWatch::of_paths(&self.host, [FSTAB.into()]);
         }
-        self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.brakes.file.0.clone()]);
+        if self.host.is_service {
+            self.follow_fstab();
+        }
+        // Each watched directory causes wake-ups, so an idle `run` learns of pauses through its socket alone.
+        if self.host.is_service || !self.settings.serve_control {
+            self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.brakes.file.0.clone()]);
+        }
         self.control.brakes.review();
         self.listen_for_scrapes().await;
+    }
+
+    /// Lets an edit of the table end the wait for a mount. `run` calls it only when a resource waits.
+    pub(super) fn follow_fstab(&mut self) {
+        if !self.settings.exit_when_converged && !std::mem::replace(&mut self.operator.follows_fstab, true) {
+            self.operator.fstab = FileSetWatch::of_paths(&self.host, [FSTAB.into()]);
+            if self.has_graph {
+                self.operator.fstab.changes.raise();
+            }
+        }
     }
 
     /// Breaks if the service has to start again.

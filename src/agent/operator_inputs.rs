@@ -36,6 +36,7 @@ pub(super) struct OperatorInputs {
     pub(super) pauses: FileSetWatch,
     pub(super) settings: FileSetWatch,
     pub(super) fstab: FileSetWatch,
+    pub(super) follows_fstab: bool,
     /// With the address as it is set.
     pub(super) metrics: Option<(SocketAddr, HttpServer)>,
     pub(super) tick_at: Option<Instant>,
@@ -49,6 +50,7 @@ impl OperatorInputs {
     /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
     pub(super) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
         loop {
+            let announced = control.brakes.announced.notified();
             let (review_at, control) = (control.brakes.state().review_at, Arc::clone(control));
             let scrape = async {
                 let (_, server) = self.metrics.as_mut()?;
@@ -60,6 +62,7 @@ impl OperatorInputs {
                 biased;
                 () = at(self.tick_at), if self.tick_at.is_some() => return OperatorInput::Tick,
                 () = at(review_at), if review_at.is_some() => return OperatorInput::Pauses,
+                () = announced => return OperatorInput::Pauses,
                 () = self.pauses.changed() => return OperatorInput::Pauses,
                 () = self.settings.changed() => return OperatorInput::Settings,
                 () = self.fstab.changed() => return OperatorInput::Fstab,

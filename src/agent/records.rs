@@ -64,16 +64,18 @@ impl HostRecords {
         let (mut tasks, mut index) = (JoinSet::new(), self.index.subscribe());
         let [saver, pruner, caller] = [self; 3].map(Arc::clone);
         tasks.spawn(async move {
+            let mut rested_at = Instant::now();
             while index.changed().await.is_ok() {
-                work_and_rest(|| saver.save_index()).await;
+                rest_and_work(&mut rested_at, || saver.save_index()).await;
             }
         });
         tasks.spawn(async move {
+            let mut rested_at = Instant::now();
             loop {
                 let is_due = tokio::time::timeout(PRUNE_INTERVAL_MAX, pruner.has_repaired.notified()).await.is_err();
                 // More repairs may follow at once.
                 sleep(Duration::from_millis(500)).await;
-                work_and_rest(|| pruner.prune(is_due)).await;
+                rest_and_work(&mut rested_at, || pruner.prune(is_due)).await;
             }
         });
         tasks.spawn(async move {
@@ -136,8 +138,10 @@ impl HostRecords {
     }
 }
 
-async fn work_and_rest(work: impl FnOnce()) {
+/// The rest comes before the next work, so that no timer wakes an idle agent.
+async fn rest_and_work(rested_at: &mut Instant, work: impl FnOnce()) {
+    tokio::time::sleep_until(*rested_at).await;
     let start = Instant::now();
     block_in_place(work);
-    sleep((start.elapsed() * REST_FACTOR).min(Duration::from_secs(60))).await;
+    *rested_at = start + (start.elapsed() * REST_FACTOR).min(Duration::from_secs(60));
 }

@@ -61,7 +61,7 @@ fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
 #[test]
 fn a_pause_ends_by_itself() {
     let host = host(NOTIFYING);
-    let agent = host.service();
+    let agent = host.start("graph.yaml");
     host.ok("pause a");
     host.write("a", "by hand");
     host.ok("pause a --for 2s");

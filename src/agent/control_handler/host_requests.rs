@@ -29,6 +29,7 @@ impl AgentControlHandler {
             }
             HostControlRequest::ReadBrakes => tokio::task::block_in_place(|| {
                 self.brakes.review();
+                self.brakes.announced.notify_one();
                 self.brakes.recheck_held();
                 json!(self.brakes.begun_work())
             }),

@@ -119,7 +119,10 @@ struct HistoryThread {
 impl HistoryThread {
     fn run(mut self) {
         loop {
-            let deadline = [self.sync_due, self.head_due, self.folded.period_end].into_iter().flatten().min();
+            let deadline = [self.sync_due, self.head_due, self.folded.period_end.filter(|_| self.folded.has_lines)]
+                .into_iter()
+                .flatten()
+                .min();
             let timeout = deadline.map_or(HEAD_INTERVAL, |deadline| deadline - Instant::now());
             let mut queue = self.writer.wait_until(timeout, |queue| queue.is_closing || !queue.entries.is_empty());
             let (entries, is_last) = (std::mem::take(&mut queue.entries), queue.is_closing);
@@ -181,13 +184,15 @@ type CountAndLast = (u64, Option<Box<HistoryEntry>>);
 #[derive(Default)]
 pub(super) struct FoldedEvents {
     period_end: Option<Instant>,
+    /// Otherwise the end of the period need not wake the thread.
+    has_lines: bool,
     by_resource: BTreeMap<(String, String), CountAndLast>,
 }
 
 impl FoldedEvents {
     /// The lines to write now.
     pub(super) fn fold(&mut self, entries: Vec<HistoryEntry>, now: Instant, is_last: bool) -> Vec<HistoryEntry> {
-        let mut lines = Vec::new();
+        let mut lines = if self.period_end.is_some_and(|end| end <= now) { self.end_period() } else { Vec::new() };
         for entry in entries {
             let Some(resource) = entry.resource.clone() else {
                 lines.push(entry);
@@ -196,14 +201,19 @@ impl FoldedEvents {
             self.period_end.get_or_insert(now + FOLDING_PERIOD);
             let (count, last) = self.by_resource.entry((resource, entry.event.clone())).or_default();
             *count += 1;
+            self.has_lines |= *count > LINES_PER_PERIOD;
             match count.saturating_sub(LINES_PER_PERIOD) {
                 0 => lines.push(entry),
                 folded => *last = Some(Box::new(HistoryEntry { count: Some(folded), ..entry })),
             }
         }
-        if self.period_end.is_some_and(|end| is_last || end <= now) {
-            lines.extend(std::mem::take(self).by_resource.into_values().filter_map(|(_, last)| Some(*last?)));
+        if is_last {
+            lines.extend(self.end_period());
         }
         lines
+    }
+
+    fn end_period(&mut self) -> Vec<HistoryEntry> {
+        std::mem::take(self).by_resource.into_values().filter_map(|(_, last)| Some(*last?)).collect()
     }
 }

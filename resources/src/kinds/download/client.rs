@@ -1,4 +1,4 @@
-//! The HTTP client of this process. It reuses connections, and uses the certificates and the name service of this
+//! The HTTP client of this process. It uses the certificates and the name service of this
 //! machine.
 //!
 //! Whatever a server does, a download ends within the limits below, or soon after it was stopped. Errors contain no
@@ -59,9 +59,6 @@ const REDIRECTS_MAX: u32 = 10;
 const CHUNK_BYTES: usize = 64 << 10;
 /// How often a long download reports its progress in the log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// How many idle connections are kept for later downloads, and for how long.
-const IDLE_CONNECTIONS_MAX: usize = 4;
-const IDLE_CONNECTION_TTL: Duration = Duration::from_secs(15);
 
 /// Always passed explicitly, because the default provider of rustls depends on the features that other crates enable.
 static CRYPTO_PROVIDER: LazyLock<Arc<CryptoProvider>> =
@@ -188,8 +185,8 @@ fn build_agent(roots: &[Certificate<'static>], silence_max: Duration, proxies: &
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_per_read(Some(silence_max))
         .timeout_per_write(Some(silence_max))
-        .max_idle_connections(IDLE_CONNECTIONS_MAX)
-        .max_idle_age(IDLE_CONNECTION_TTL)
+        // A server may close a kept connection just when the next request is sent, and that would fail the download.
+        .max_idle_connections(0)
         // The connector and the resolver below choose the proxy.
         .proxy(None)
         .build();

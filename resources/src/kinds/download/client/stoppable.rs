@@ -1,6 +1,6 @@
 //! Connections that can be cancelled: they wait for the server in short slices, and check for a stop in between.
 //!
-//! Connections are reused by later downloads, so a connection cannot hold the stop itself. The thread that downloads
+//! One connector serves all downloads, so it cannot hold the stop itself. The thread that downloads
 //! holds it instead: it blocks in exactly one download.
 
 use std::cell::RefCell;

@@ -76,6 +76,7 @@ impl HttpServer {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!("cannot accept a connection on {}: {error}", self.address);
+                // Without free descriptors, the next attempt would fail at once, in a busy loop.
                 return tokio::time::sleep(Duration::from_secs(1)).await;
             }
         };

@@ -30,7 +30,7 @@ impl Engine {
         self.shared.lock().schedule.working().map(|(id, kind)| (id.clone(), kind)).collect()
     }
 
-    /// Returns a selected vertex that is at work. If there is none, no more actions start.
+    /// Drains the engine, unless a selected vertex has a running or queued action. Returns that vertex.
     pub fn drain_unless_working(&self, selects: impl Fn(&Id) -> bool) -> Option<Id> {
         self.change_schedule(|schedule, now| {
             let working = schedule.working().map(|(id, _)| id).find(|id| selects(id)).cloned();

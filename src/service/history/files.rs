@@ -102,7 +102,7 @@ impl HistoryFiles {
         Ok(head)
     }
 
-    /// The last line; number 0 if there is none.
+    /// The number and hash of the last line. An empty history has the number 0.
     pub(super) fn head(&self) -> io::Result<HistoryHead> {
         for path in self.paths()?.iter().rev() {
             if let (_, Some(head)) = read_end(&File::open(path)?)? {

@@ -1,5 +1,6 @@
 //! Keeps the undo store within its limits. The oldest versions go first.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -28,15 +29,17 @@ impl UndoStore {
     /// The store cannot be read or changed.
     pub fn prune(&self, now: SystemTime) -> io::Result<()> {
         self.has_grown.store(false, Ordering::Relaxed);
-        let (limits, versions) = (self.limits(), self.versions()?);
-        let (mut counts, mut total, mut kept) = (HashMap::new(), 0_u64, Vec::new());
+        let (limits, mut folders) = (self.limits(), paths_in(&self.directory)?);
+        folders.retain(|folder| folder.is_dir());
+        folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions))?;
+        let versions = self.versions()?;
+        let (mut total, mut kept) = (0_u64, Vec::new());
         for version in versions.iter().rev() {
             let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
-            let (count, size) = (counts.entry(&version.path).or_insert(0), file.len().max(VERSION_BYTES_MIN));
-            *count += 1;
+            let size = file.len().max(VERSION_BYTES_MIN);
             let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
             // A program that had the file open may have written more since.
-            let fits = *count <= limits.versions && !is_old && (file.is_dir() || file.len() <= limits.file_size);
+            let fits = !is_old && (file.is_dir() || file.len() <= limits.file_size);
             total = total.saturating_add(if fits { size } else { 0 });
             if fits && total <= limits.size { kept.push((version, size)) } else { version.forget()? }
         }
@@ -47,10 +50,7 @@ impl UndoStore {
             oldest.forget()?;
             shortage = shortage.saturating_sub(size);
         }
-        paths_in(&self.directory)?
-            .iter()
-            .filter(|folder| folder.is_dir())
-            .try_for_each(|folder| remove_if_unused(folder, now))
+        folders.iter().try_for_each(|folder| remove_if_unused(folder, now))
     }
 
     /// Frees space for a repair in `directory` that has found its disk full. Returns whether there is more room now.
@@ -70,6 +70,22 @@ impl UndoStore {
         let usable = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
         Ok((usable.saturating_mul(FREE_PERCENT_MIN) / 100).saturating_sub(disk.f_bavail).saturating_mul(disk.f_frsize))
     }
+}
+
+/// Keeps the newest versions of each path. Others are removed as they are read, so that a burst of repairs costs no memory.
+fn remove_surplus(folder: &Path, versions_max: u64) -> io::Result<()> {
+    let mut newest: HashMap<_, BTreeSet<_>> = HashMap::new();
+    for entry in if_present(folder.read_dir())?.into_iter().flatten() {
+        let Some(version) = parse_version(Path::new(""), entry?.path()) else { continue };
+        let kept = newest.entry(version.path).or_default();
+        kept.insert((version.replaced_at, version.stored));
+        if kept.len() as u64 > versions_max
+            && let Some((_, oldest)) = kept.pop_first()
+        {
+            remove_stored(&oldest)?;
+        }
+    }
+    Ok(())
 }
 
 fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {

@@ -23,12 +23,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use mgmt_engine::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use mgmt_consensus::identity;
 use mgmt_store::{StoreHandle, StoreMachine};
 
+use crate::common::event_log::EventRecord;
 use crate::common::failure::{Exit, Failure};
 
 use join::fresh_token::JoinOrder;
@@ -196,6 +198,7 @@ impl Mesh {
             Err(attempt) => return self.unsupported_level_attempt().unwrap_or(attempt),
         };
         *self.0.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(node.clone());
+        node.wait_for_first_feed().await;
         self.set_state(MeshState::Member);
         *pause = PAUSE_MIN;
         let local_token = LocalTokenKeeper::new(node.setup.mesh_dir.clone(), announcement);
@@ -206,6 +209,8 @@ impl Mesh {
         };
         match end {
             NodeEnd::Failed(why) => {
+                let event = EventRecord::new(format!("host[{}]", node.host.name), "reset", Clock::wall());
+                self.0.query_server.record_event(EventRecord { text: Some(why.clone()), ..event });
                 let why = format!("the member has failed: {why}; this host joins again under a new id");
                 self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Retry(why))
             }

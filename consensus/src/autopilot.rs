@@ -15,6 +15,7 @@ pub mod leave;
 pub mod plan;
 pub mod policy;
 pub mod safe;
+pub mod spares;
 pub mod spread;
 
 pub use change::{ChangeKind, MembershipChange};

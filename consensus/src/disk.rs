@@ -94,3 +94,10 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// cancel safe: if the future is dropped, the data may or may not be synced, as after an error.
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;
 }
+
+/// Removes all files of a folder durably.
+pub(crate) async fn empty_folder(disk: &impl Disk, folder: &str) -> io::Result<()> {
+    let names = disk.list(folder)?;
+    names.iter().try_for_each(|name| disk.remove(&format!("{folder}/{name}")))?;
+    if names.is_empty() { Ok(()) } else { disk.sync_folder(folder).await }
+}

@@ -76,7 +76,7 @@ pub struct PeerIdentity {
     pub peer: PeerId,
     /// The current incarnation of its state directory.
     pub incarnation: Incarnation,
-    /// Its Raft id. `None` until the cluster has admitted it.
+    /// Its Raft id. `None` while it is attached.
     pub raft: Option<RaftId>,
     /// Its host name: see [`check_host_name`].
     pub host: String,

@@ -134,8 +134,21 @@ pub const ANSWERS_BYTES_MAX: usize = 4 << 20;
 pub const WRITE_BYTES_MAX: usize = 256 << 10;
 /// Addresses of one peer that are tried.
 pub const ADDRESSES_MAX: usize = 8;
-/// Inbound connections from members: more than a mesh has members, with some that are being replaced.
-pub const INBOUND_CONNECTIONS_MAX: usize = 4096;
+/// Inbound connections from members: the hosts of a feeder, and those that choose one or ask it.
+pub const INBOUND_CONNECTIONS_MAX: usize = 2 * FEEDER_HOSTS_MAX;
+
+/// Attached hosts of one feeder. Two feeders carry the largest registry.
+pub const FEEDER_HOSTS_MAX: usize = 6000;
+/// Processes with one identity that a feeder distinguishes: restarts and copies of a host.
+pub const HOST_STARTS_MAX: usize = 4;
+/// Bytes of entries in one answer to an attached host. A single larger entry is sent alone.
+pub const BLOCK_BYTES_MAX: usize = 256 << 10;
+/// Hosts in one request to gather answers.
+pub const GATHER_HOSTS_MAX: usize = 512;
+/// Bytes of a question for an attached host.
+pub const QUESTION_BYTES_MAX: usize = 4 << 10;
+/// Open questions for one attached host.
+pub const HOST_QUESTIONS_MAX: usize = 64;
 /// Bytes of a certificate, of which the host name is the largest part. Certificates of this program have about 600
 /// bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 2048;

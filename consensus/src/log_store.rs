@@ -44,8 +44,8 @@ use shared::SharedLog;
 use writer::{WriteCallback, WriterRequest};
 
 pub use fault::LogFault;
-pub(crate) use journal::find_newer_segment;
 pub use journal::recover::{JournalDamage, LogOpenError};
+pub(crate) use journal::{discard, find_newer_segment};
 pub use journal::{quarantine, quarantine_folder};
 
 /// How long a stop waits for the index. Its database may hang.
@@ -279,6 +279,19 @@ impl<G: Platform> LogStore<G> {
             (bytes, next) = (bytes + length, Some(index + 1));
         }
         Ok(bytes)
+    }
+}
+
+impl<G: Platform> LogStore<G> {
+    /// The entries of a range that are not purged: about `bytes_max` bytes of them, but at least one.
+    pub(crate) fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
+        self.shared.read(&range, bytes_max)
+    }
+
+    /// The id of the entry at an index; `None` if it is no longer known.
+    pub(crate) fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+        let entry = self.read(index..index + 1, 0)?.first().map(|entry| entry.log_id);
+        Ok(entry.or(self.shared.state().summary.purged).filter(|id| id.index == index))
     }
 }
 

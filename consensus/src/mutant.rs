@@ -57,11 +57,43 @@ pub enum Mutant {
     MasterGrantsAdmin,
     /// One host may use all of the store.
     SharesIgnored,
+    /// A feeder that lags offers its snapshot, and the host takes it.
+    OlderSnapshotTaken,
+    /// A feeder sends entries that it has not applied.
+    LogEndFed,
+    /// An attached host leaves out an entry.
+    EntrySkipped,
+    /// An attached host applies an entry twice.
+    EntryRepeated,
+    /// An attached host applies other bytes than the log has.
+    EntryAltered,
+    /// A feeder takes a heartbeat of a leader for the confirmation of a quorum.
+    LeaderHeardIsFresh,
+    /// A feeder compares only the index of the position of a host.
+    PlaceByIndexOnly,
+    /// A feeder leaves out blank entries at the end of its log.
+    BlankNotFed,
+    /// A read uses a round that began before it.
+    ReadRoundShared,
+    /// A feeder confirms a renewal without asking the leader.
+    RenewedTooEarly,
+    /// A relayed request counts as one of the feeder.
+    RelayAsFeeder,
+    /// An attached host avoids feeders that its own state does not have.
+    AbsentIsBanned,
+    /// The clients of a host end when it enters the group.
+    LockLostOnPromotion,
+    /// A new member of the group keeps the state that it was fed.
+    ReplicaFromFedState,
+    /// A feeder that does not know a host yet calls it removed.
+    BehindMeansRemoved,
+    /// A host that is ahead of all feeders moves from one to the next.
+    HuntsWhenAhead,
 }
 
 impl Mutant {
     /// The defects that random faults must reveal. Each of the others has a scripted test.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 24] = [
         Self::AcknowledgeBeforeSync,
         Self::VoteNotSynced,
         Self::IncarnationNotChecked,
@@ -81,7 +113,16 @@ impl Mutant {
         Self::CollectedForgotten,
         Self::StaleMemoryTrusted,
         Self::FormerPlaceKept,
+        Self::LogEndFed,
+        Self::EntrySkipped,
+        Self::EntryRepeated,
+        Self::EntryAltered,
+        Self::ReadRoundShared,
     ];
+
+    /// Those of them that only attached hosts can show.
+    pub const FEED_MUTANTS: [Self; 5] =
+        [Self::LogEndFed, Self::EntrySkipped, Self::EntryRepeated, Self::EntryAltered, Self::ReadRoundShared];
 
     /// Defects in the exchange of exports, which only whole nodes can show.
     pub const EXCHANGE_MUTANTS: [Self; 4] =

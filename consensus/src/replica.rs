@@ -7,9 +7,11 @@
 pub mod applier;
 pub mod autopilot;
 mod change;
+mod feeding;
 mod housekeeping;
 mod inbox;
-mod network;
+mod launch;
+pub(crate) mod network;
 pub mod recover;
 pub mod request_handler;
 mod requests;
@@ -41,7 +43,7 @@ use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::snapshots::SnapshotStore;
 use crate::snapshots::incoming::IncomingSnapshot;
-use crate::transport::{Lane, Transport, TransportError};
+use crate::transport::Lane;
 use crate::types::{OpaqueBytes, RaftMember, RaftTypes, SnapshotMeta, Vote};
 use crate::wire::{LeaderAddress, WireAnswer, WireRequest};
 
@@ -51,6 +53,7 @@ use request_handler::{Rejected, RequestHandler};
 use settings::RaftSettings;
 
 pub use change::MembershipError;
+pub(crate) use status::ms;
 pub use status::{DiskHealth, ReplicaStatus};
 
 /// A snapshot that is being received.
@@ -67,7 +70,7 @@ const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long to wait for the answer of a leader that has been replaced.
 const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(50);
 type RaftCore<G, M> = Raft<RaftTypes<G>, Applier<G, M>>;
-type Runtime<G> = <G as Platform>::Runtime;
+pub(crate) type Runtime<G> = <G as Platform>::Runtime;
 
 /// This host's member of the group. Clones are handles of the same replica.
 pub struct Replica<G: Platform, M: StateMachine>(Arc<ReplicaInner<G, M>>);
@@ -98,6 +101,10 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     confirmation_lock: tokio::sync::Mutex<()>,
     started: <Runtime<G> as AsyncRuntime>::Instant,
     commands: Arc<AtomicU64>,
+    applied: Arc<applier::AppliedLog<G>>,
+    feeder: crate::feeder::FeederState<G>,
+    /// Notified when the replica stops.
+    stopped: Notify,
     stopping: AtomicBool,
     fault: Mutex<Option<String>>,
     /// When a leader was last heard, by [`Replica::now_ms`].
@@ -273,7 +280,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if let Some(fault) = self.fault() {
             return Err(ProposeError::Stopped(fault));
         }
-        if until.remaining() <= LEADER_RETRY_PAUSE {
+        if self.has_stopped() || until.remaining() <= LEADER_RETRY_PAUSE {
             return Err(ProposeError::NoLeader);
         }
         Runtime::<G>::sleep(LEADER_RETRY_PAUSE).await;
@@ -337,15 +344,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         request: &WireRequest,
         deadline: Duration,
     ) -> WireAnswer {
-        match self.0.shared.request((id, member.peer), Lane::Client, request, deadline).await {
-            Ok(answer) => answer,
-            Err(MemberRequestError::Call(error @ TransportError::TooLarge(_))) => {
-                WireAnswer::refused(error.to_string())
-            }
-            Err(MemberRequestError::Wire(error)) => WireAnswer::refused(error.to_string()),
-            Err(error @ MemberRequestError::Mismatch(_)) => WireAnswer::unavailable(error.to_string()),
-            Err(error) => WireAnswer::unknown(error.to_string()),
-        }
+        self.0
+            .shared
+            .request((id, member.peer), Lane::Client, request, deadline)
+            .await
+            .unwrap_or_else(MemberRequestError::into_answer)
     }
 
     /// Sleeps, by the clock of the platform.
@@ -427,19 +430,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     fn stopped_error(&self, why: &str) -> ProposeError {
         ProposeError::Stopped(self.fault().unwrap_or_else(|| why.to_owned()))
     }
-
-    /// Stops the replica. After this has returned it receives, sends and writes nothing.
-    pub async fn stop(&self) {
-        use std::sync::atomic::Ordering;
-        self.0.stopping.store(true, Ordering::Relaxed);
-        self.0.shared.transport.close();
-        if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(?error, "cannot shut down the Raft task cleanly");
-        }
-        if let Err(fault) = self.0.log.stop().await {
-            tracing::error!(%fault, "the log stopped with a fault");
-        }
-    }
 }
 
 /// The answer of a replica that is not the leader.
@@ -456,14 +446,14 @@ fn not_leader_answer<G: Platform>(forward: &ForwardToLeader<RaftTypes<G>>) -> Wi
 }
 
 /// The time by which an operation must finish.
-struct Deadline<G: Platform>(<Runtime<G> as AsyncRuntime>::Instant);
+pub(crate) struct Deadline<G: Platform>(<Runtime<G> as AsyncRuntime>::Instant);
 
 impl<G: Platform> Deadline<G> {
-    fn of(time: Duration) -> Self {
+    pub(crate) fn of(time: Duration) -> Self {
         Self(<Runtime<G> as AsyncRuntime>::Instant::now() + time)
     }
 
-    fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         let now = <Runtime<G> as AsyncRuntime>::Instant::now();
         if self.0 > now { self.0 - now } else { Duration::ZERO }
     }

@@ -28,6 +28,8 @@ pub use incoming::IncomingSnapshot;
 
 /// The folder of the snapshots.
 const FOLDER: &str = "snapshots";
+/// The folder of the snapshots of an attached host.
+pub const ATTACHED_FOLDER: &str = "attached";
 /// How many complete snapshots are kept.
 const SNAPSHOTS_KEPT: usize = 2;
 
@@ -108,19 +110,34 @@ impl fmt::Display for SnapshotProblems<'_> {
 
 /// The snapshots on a disk.
 pub struct SnapshotStore<G: Platform> {
+    folder: &'static str,
     disk: G::Disk,
 }
 
 impl<G: Platform> Clone for SnapshotStore<G> {
     fn clone(&self) -> Self {
-        Self { disk: self.disk.clone() }
+        Self { folder: self.folder, disk: self.disk.clone() }
     }
 }
 
 impl<G: Platform> SnapshotStore<G> {
     /// The snapshots on this disk.
     pub fn new(disk: G::Disk) -> Self {
-        Self { disk }
+        Self { folder: FOLDER, disk }
+    }
+
+    /// The snapshots of an attached host. They are kept apart, because a member must not start from a feeder's data.
+    pub(crate) fn attached(disk: G::Disk) -> Self {
+        Self { folder: ATTACHED_FOLDER, disk }
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.folder)
+    }
+
+    /// Deletes all snapshots.
+    pub(crate) async fn discard(&self) -> io::Result<()> {
+        crate::disk::empty_folder(&self.disk, self.folder).await
     }
 
     /// The newest usable snapshot, verified completely. `None` if there is none and the log is not purged. Also removes
@@ -131,9 +148,9 @@ impl<G: Platform> SnapshotStore<G> {
     /// state.
     pub fn newest(&self, purged: Option<&LogId>) -> Result<Option<SnapshotFile<G::Disk>>, UnusableSnapshot> {
         let mut damaged = Vec::new();
-        for name in self.disk.list(FOLDER)?.iter().rev() {
+        for name in self.disk.list(self.folder)?.iter().rev() {
             if !is_finished(name) {
-                self.disk.remove(&snapshot_path(name))?;
+                self.disk.remove(&self.path(name))?;
                 continue;
             }
             let covers = |snapshot: &SnapshotFile<G::Disk>| snapshot.meta.last_log_id.as_ref() >= purged;
@@ -157,11 +174,11 @@ impl<G: Platform> SnapshotStore<G> {
     /// # Errors
     /// An error from the disk.
     pub async fn archive(&self, folder: &str) -> io::Result<()> {
-        for name in self.disk.list(FOLDER)? {
-            self.disk.rename(&snapshot_path(&name), &format!("{folder}/{name}"))?;
+        for name in self.disk.list(self.folder)? {
+            self.disk.rename(&self.path(&name), &format!("{folder}/{name}"))?;
         }
         self.disk.sync_folder(folder).await?;
-        self.disk.sync_folder(FOLDER).await
+        self.disk.sync_folder(self.folder).await
     }
 
     /// Opens a complete snapshot and verifies all of it.
@@ -169,7 +186,7 @@ impl<G: Platform> SnapshotStore<G> {
     /// # Errors
     /// `InvalidData` if it is damaged, or an error from the disk.
     fn open(&self, name: &str) -> io::Result<SnapshotFile<G::Disk>> {
-        let file = Arc::new(self.disk.open(&snapshot_path(name))?);
+        let file = Arc::new(self.disk.open(&self.path(name))?);
         let bytes = file.size()?;
         let meta = file::verify_snapshot::<G::Disk>(&file, bytes)?;
         Ok(SnapshotFile { file, name: name.to_owned(), meta, bytes })
@@ -186,7 +203,7 @@ impl<G: Platform> SnapshotStore<G> {
     }
 
     async fn write_here(&self, meta: SnapshotMeta, mut frozen: impl FrozenState) -> io::Result<SnapshotFile<G::Disk>> {
-        let temporary = snapshot_path("new.part");
+        let temporary = self.path("new.part");
         self.disk.remove(&temporary)?;
         let file = self.disk.create(&temporary, 0)?;
         let written = file::write_snapshot::<G::Disk>(&file, &meta, &mut frozen);
@@ -208,12 +225,12 @@ impl<G: Platform> SnapshotStore<G> {
     ) -> io::Result<SnapshotFile<G::Disk>> {
         file.sync().await?;
         let name = snapshot_name(meta.last_log_id.as_ref());
-        self.disk.rename(temporary, &snapshot_path(&name))?;
-        self.disk.sync_folder(FOLDER).await?;
+        self.disk.rename(temporary, &self.path(&name))?;
+        self.disk.sync_folder(self.folder).await?;
         self.disk.sync_folder("").await?;
-        let finished: Vec<_> = self.disk.list(FOLDER)?.into_iter().filter(|name| is_finished(name)).collect();
+        let finished: Vec<_> = self.disk.list(self.folder)?.into_iter().filter(|name| is_finished(name)).collect();
         for old in finished.iter().rev().skip(SNAPSHOTS_KEPT) {
-            self.disk.remove(&snapshot_path(old))?;
+            self.disk.remove(&self.path(old))?;
         }
         let bytes = file.size()?;
         Ok(SnapshotFile { file: Arc::new(file), name, meta, bytes })
@@ -222,7 +239,11 @@ impl<G: Platform> SnapshotStore<G> {
 
 /// Describes a snapshot that a newer version has written, if there is one. Reads only headers.
 pub(crate) fn find_newer_snapshot<D: Disk>(disk: &D) -> io::Result<Option<String>> {
-    for name in disk.list(FOLDER)?.iter().filter(|name| is_finished(name)).map(|name| snapshot_path(name)) {
+    let mut names = Vec::new();
+    for folder in [FOLDER, ATTACHED_FOLDER] {
+        names.extend(disk.list(folder)?.iter().filter(|name| is_finished(name)).map(|name| format!("{folder}/{name}")));
+    }
+    for name in names {
         let file = disk.open(&name)?;
         let bytes = file.size()?;
         if let Err(error) = SnapshotChunks::<D>::of(Arc::new(file), bytes).meta()
@@ -245,8 +266,4 @@ fn snapshot_name(last: Option<&LogId>) -> String {
 
 fn is_finished(name: &str) -> bool {
     name.ends_with(".snapshot")
-}
-
-fn snapshot_path(name: &str) -> String {
-    format!("{FOLDER}/{name}")
 }

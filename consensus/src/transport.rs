@@ -83,6 +83,10 @@ pub trait Transport: Clone + Debug + Send + Sync + 'static {
     /// callers time out.
     fn accept(&self) -> impl Future<Output = Option<InboundMessage<Self::Reply>>> + Send;
 
+    /// Whether the transport sends nothing by itself. The caller then notices dead peers by its own deadlines. A change
+    /// may fail calls that are in flight.
+    fn set_quiet(&self, _is_quiet: bool) {}
+
     /// Closes the transport. Calls then end with [`TransportError::Closed`], and accepting returns `None`.
     fn close(&self);
 }

@@ -25,6 +25,20 @@ pub struct RaftMember {
     pub host: String,
 }
 
+impl RaftMember {
+    /// A host whose request a feeder has passed on. It equals no member of the group, whatever the feeder claims.
+    #[must_use]
+    pub const fn relayed(peer: PeerId, host: String) -> Self {
+        Self { peer, incarnation: Incarnation(0), host }
+    }
+
+    /// Whether only a feeder has seen the certificate of this sender. Its request then has the lowest rights.
+    #[must_use]
+    pub const fn is_relayed(&self) -> bool {
+        self.incarnation.0 == 0
+    }
+}
+
 /// The opaque bytes of a command or of its result. `Debug` prints only their number.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct OpaqueBytes(pub Bytes);

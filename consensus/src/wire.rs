@@ -43,13 +43,14 @@
 //! 7. bincode is pinned. A replacement must write the same bytes, which the golden files define.
 
 pub mod envelope;
+pub mod feed;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::RaftId;
 use crate::limits::{FRAME_BYTES_MAX, META_BYTES_MAX};
-use crate::types::{SnapshotMeta, StoredMembership};
+use crate::types::{LogEntry, SnapshotMeta, StoredMembership};
 use crate::wire::envelope::{Envelope, WireError};
 use crate::wire::fields::{SnapshotMetaV1, StoredMembershipV1};
 
@@ -112,6 +113,25 @@ pub fn decode_answer(bytes: &[u8]) -> Result<(Envelope, WireAnswer), WireError> 
     let (envelope, answer) = frame::decode_frame::<WireAnswer>(frame::WireFrameKind::Answer, bytes)?;
     answer.check()?;
     Ok((envelope, answer))
+}
+
+/// Encodes entries for attached hosts.
+///
+/// # Errors
+/// [`WireError::LimitExceeded`].
+pub fn encode_block(entries: Vec<LogEntry>) -> Result<Bytes, WireError> {
+    bounds::check_entries(&entries)?;
+    frame::encode(&feed::EntryBlock(entries), FRAME_BYTES_MAX).map(Bytes::from)
+}
+
+/// Decodes entries from a feeder.
+///
+/// # Errors
+/// [`WireError`].
+pub fn decode_block(bytes: &[u8]) -> Result<Vec<LogEntry>, WireError> {
+    let feed::EntryBlock(entries) = frame::decode(bytes, FRAME_BYTES_MAX)?;
+    bounds::check_entries(&entries)?;
+    Ok(entries)
 }
 
 /// Encodes the metadata of a snapshot for the header of its file: version and contents, without a checksum.

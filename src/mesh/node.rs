@@ -13,47 +13,50 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use mgmt_consensus::participant::{AttachOptions, FeedRefusal};
+use mgmt_store::model::limits::LEVEL_ATTACHED;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::RaftId;
+use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
-use mgmt_consensus::log_store::{DiskSpace, LogStoreOptions};
 use mgmt_consensus::platform::NativePlatform;
 use mgmt_consensus::quic::{Endpoint, QuicTransport};
-use mgmt_consensus::replica::autopilot::run_autopilot;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
 use mgmt_consensus::{PeerId, RaftMember, RaftSettings};
 use mgmt_store::leader::LeaderService;
 use mgmt_store::{PeerRole, StoreHandle, StoreMachine, StoreWatches};
 
-use crate::common::hex::hex;
 use crate::mesh::bootstrap::BootstrapConfig;
 use crate::mesh::credentials::ca_keys::{self, CaKeySender};
 use crate::mesh::credentials::keyring::Keyring;
 use crate::mesh::credentials::member_credentials::CredentialsError;
 use crate::mesh::discovery::seeds::Seed;
-use crate::mesh::join::member_search::{MemberSearch, SEARCH_PAUSE};
-use crate::mesh::members::address_book::{self, AddressBook, PeerAddresses};
-use crate::mesh::members::member_health::{LeaderTransferRequest, MemberHealthTable};
+use crate::mesh::join::member_search::MemberSearch;
+use crate::mesh::members::address_book::{AddressBook, PeerAddresses};
+use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::members::own_host::OwnHost;
 use crate::mesh::members::removed_peers::RemovedPeers;
-use crate::mesh::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
+use crate::mesh::members::versions::load_saved_level;
+use crate::mesh::messages::leader::{LeaderMemberView, LeaderRequest, LeaderResponse};
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
 use crate::mesh::queries::server::PeerQueryServer;
-use crate::mesh::replica::{Recipient, StoreClient, StoreReplica, send_request, store_proposer};
+use crate::mesh::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request, store_proposer};
 use crate::mesh::state_dir::MeshStateDir;
 
 use requests::MemberRequestRouter;
 
 pub use leaving::LeaveError;
 
+mod attendance;
 mod digests;
 mod leaving;
 mod mesh_events;
 mod tasks;
+mod upkeep;
 
 /// Time limit for one publish before the caller retries.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,8 +66,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two checks of a leadership transfer.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
-/// How long a member hears no leader before it asks others whether it is still a member.
-const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How long the start waits for the first feed.
+const FIRST_FEED_WAIT: Duration = Duration::from_secs(2);
 /// Time limit for leaving: two membership changes.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -90,6 +93,24 @@ pub struct NodeSetup {
 }
 
 impl NodeSetup {
+    fn router(
+        &self,
+        member_health: &Arc<MemberHealthTable>,
+        address_book: &Arc<AddressBook>,
+        ca_keys: CaKeySender,
+    ) -> Arc<MemberRequestRouter> {
+        let roles = member_health.clone();
+        let role_of = Box::new(move |member: &RaftMember| roles.role(member.peer));
+        Arc::new(MemberRequestRouter {
+            leader_service: Arc::new(LeaderService::new(role_of, self.store.clone())),
+            member_health: member_health.clone(),
+            ca_keys,
+            address_book: address_book.clone(),
+            store: self.store.clone(),
+            query_server: self.query_server.clone(),
+        })
+    }
+
     fn member_search(&self, own_peer: PeerId, keyring: &Arc<Keyring>, address_book: &Arc<AddressBook>) -> MemberSearch {
         let (seeds, endpoint) = (self.seeds.clone(), self.endpoint.clone());
         MemberSearch { own_peer, seeds, endpoint, keyring: keyring.clone(), address_book: address_book.clone() }
@@ -151,6 +172,10 @@ pub struct Node {
     left: AtomicBool,
     joined_by_this_run: AtomicBool,
     founded_by_this_run: AtomicBool,
+    /// Notified when this host has left.
+    has_left: Notify,
+    /// Notified when it has new credentials.
+    renewed: Arc<Notify>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -188,15 +213,7 @@ impl Node {
             Arc::new(MemberHealthTable::new(setup.store.clone(), own_role, MastersPolicy::LAN, transfers));
         let removed = RemovedPeers::load(&setup.mesh_dir);
         let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, removed, member_health.clone()));
-        let roles = member_health.clone();
-        let role_of = Box::new(move |member: &RaftMember| roles.role(member.peer));
-        let leader_service = Arc::new(LeaderService::new(role_of, setup.store.clone()));
-        let router = Arc::new(MemberRequestRouter {
-            leader_service: leader_service.clone(),
-            member_health: member_health.clone(),
-            ca_keys,
-            query_server: setup.query_server.clone(),
-        });
+        let router = setup.router(&member_health, &address_book, ca_keys);
         let quic = setup.endpoint.start_transport(
             host.cluster,
             host.peer,
@@ -204,7 +221,7 @@ impl Node {
             address_book.clone(),
         )?;
         let search = setup.member_search(host.peer, &keyring, &address_book);
-        let replica = start_replica(&host, &setup, (quic.clone(), router.clone()), mode, &search).await?;
+        let replica = start_replica((&host, role), &setup, (quic.clone(), router.clone()), mode, &search).await?;
         let (client, watches) = open_store_client(&host, &setup, &replica);
         let node = Arc::new(Self {
             host,
@@ -223,19 +240,36 @@ impl Node {
             left: AtomicBool::new(false),
             joined_by_this_run: AtomicBool::new(false),
             founded_by_this_run: AtomicBool::new(false),
+            has_left: Notify::new(),
+            renewed: Arc::default(),
             tasks: Mutex::new(JoinSet::new()),
             setup,
         });
-        node.spawn(leader_service.run(node.replica.clone()));
-        node.spawn(run_autopilot(node.replica.clone(), router, MastersPolicy::LAN));
-        node.spawn(run_leader_transfers(node.replica.clone(), requested_transfers));
+        node.spawn(node.clone().run_group_tasks(router, requested_transfers));
         node.spawn_credential_tasks(ca_key_tasks);
         node.spawn_registry_tasks();
         node.spawn_preauth_tasks();
-        node.spawn(run_health_reports(node.clone()));
-        node.spawn(run_member_search(node.clone(), search));
-        node.spawn(node.clone().report_mesh_events());
+        node.spawn(node.clone().run_health_reports());
+        node.spawn(node.clone().run_member_search(search));
         Ok(node)
+    }
+
+    /// Gives an attached host a moment to catch up, so that its first answers are current. Cancel safe.
+    pub async fn wait_for_first_feed(&self) {
+        let fed = async {
+            while self.replica.feed().is_some_and(|feed| !feed.is_current) && self.replica.fault().is_none() {
+                check_pause(&self.replica, HEALTH_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(FIRST_FEED_WAIT, fed).await.is_err() {
+            tracing::info!("mesh: no master with a quorum feeds this host yet");
+        }
+    }
+
+    /// The sources of the list of all hosts, for queries to them.
+    #[must_use]
+    pub fn members(&self) -> (&StoreReplica, &StoreHandle) {
+        (&self.replica, &self.store)
     }
 
     /// Runs a task until this node stops.
@@ -255,48 +289,22 @@ impl Node {
     /// Why the mesh no longer accepts this host, according to another member.
     #[must_use]
     pub fn rejection(&self) -> Option<String> {
-        self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
-    fn is_cut_off(&self) -> bool {
-        self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_PAUSE / 2
-    }
-
-    async fn watch_replica(&self) -> NodeEnd {
-        loop {
-            if self.has_left() {
-                return NodeEnd::Left;
-            }
-            if let Some(fault) = self.replica.fault() {
-                return NodeEnd::Failed(fault);
-            }
-            if self.replica.status().removed {
-                return NodeEnd::Removed;
-            }
-            if address_book::is_address_gone(self.setup.endpoint.local_address()) {
-                return NodeEnd::AddressGone;
-            }
-            if self.replica.time_without_leader() > LEADER_SILENCE_MAX {
-                self.replica.check_membership(&self.possible_leaders()).await;
-            }
-            tokio::time::sleep(HEALTH_INTERVAL).await;
+        let host = &self.host.name;
+        match self.replica.feed().and_then(|feed| feed.refusal) {
+            Some(FeedRefusal::Removed) => Some(format!("{host} was removed from the mesh: join again with a token")),
+            Some(FeedRefusal::Duplicate) => Some(format!(
+                "another machine runs as {host}, and this one is a copy: give it a name of its own, and join with a token"
+            )),
+            None => self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
-    }
-
-    /// Members that may answer whether this host is still a member: those that may lead.
-    fn possible_leaders(&self) -> Vec<PeerId> {
-        self.store.read(|keyspace| {
-            let may_lead = keyspace.peers().map(|(_, peer)| peer).filter(|peer| peer.role >= PeerRole::Master);
-            may_lead.map(|peer| peer.peer).filter(|peer| *peer != self.host.peer).collect()
-        })
     }
 
     /// How long the leader has reported that it has no quorum; `None` if it has one.
     #[must_use]
     pub fn no_quorum_ms(&self) -> Option<u64> {
         let since = self.no_quorum_since_ms.load(Ordering::Relaxed);
-        (since != u64::MAX).then(|| self.replica.now_ms().saturating_sub(since))
+        // An attached host knows it from its feed.
+        (since != u64::MAX && self.replica.feed().is_none()).then(|| self.replica.now_ms().saturating_sub(since))
     }
 
     /// Whether this host is a master now.
@@ -348,35 +356,15 @@ impl Node {
         }
     }
 
-    async fn report_health(&self, releases_id: bool) {
-        let disk = self.replica.disk_health();
-        let health = HealthReport {
-            disk_low: disk.disk_space.is_some_and(|space| space < DiskSpace::Plenty),
-            sync_p99_ms: disk.sync_p99_ms,
-            uptime_ms: self.replica.now_ms(),
-            transient: self.setup.transient,
-            draining: self.draining.load(Ordering::Relaxed),
-            gone: releases_id,
-            signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),
-            unix_ms: Some(crate::common::time::unix_ms()),
-            ..HealthReport::default()
-        };
-        match self.request_leader(LeaderRequest::Health(health)).await {
-            LeaderResponse::No(why) => tracing::trace!(why, "the leader did not accept the health report of this host"),
-            LeaderResponse::Alone => _ = self.no_quorum_since_ms.fetch_min(self.replica.now_ms(), Ordering::Relaxed),
-            LeaderResponse::Yes | LeaderResponse::Seen(_) => self.no_quorum_since_ms.store(u64::MAX, Ordering::Relaxed),
-        }
-    }
-
     /// Stops the node. Transfers leadership if it leads. A transient run also releases its member id; other hosts stay
     /// members.
     pub async fn stop(&self) {
         if self.setup.transient {
             self.announce_end().await;
         }
-        if let Some(target) = self.transfer_target() {
+        if let Some((group, target)) = self.replica.group().zip(self.transfer_target()) {
             tracing::info!("mesh: transferring leadership");
-            if let Err(error) = self.replica.transfer_leadership(target).await {
+            if let Err(error) = group.transfer_leadership(target).await {
                 tracing::warn!(%error, "mesh: leadership was not transferred");
             }
             let has_new_leader = async {
@@ -408,7 +396,7 @@ impl Node {
 
     /// The master that takes over if this host leads and stops: a live one with the most complete log.
     fn transfer_target(&self) -> Option<RaftId> {
-        let observation = self.replica.leader_observation()?;
+        let observation = self.replica.group()?.leader_observation()?;
         let voters = observation.voter_sets.last()?;
         let is_alive = |id: &&RaftId| {
             let ack_ms = observation.progress.get(*id).and_then(|progress| progress.ack_ms);
@@ -424,7 +412,7 @@ impl Node {
 
 /// Starts the replica. One that needs a new member id may have to find the other members first.
 async fn start_replica(
-    host: &OwnHost,
+    (host, role): (&OwnHost, PeerRole),
     setup: &NodeSetup,
     (transport, request_handler): (QuicTransport, Arc<MemberRequestRouter>),
     mode: NewMemberMode,
@@ -439,10 +427,22 @@ async fn start_replica(
         request_handler,
     };
     let has_id = AtomicBool::new(false);
-    let mut start = std::pin::pin!(startup.start(mode, || {
+    let machine = || {
         has_id.store(true, Ordering::Relaxed);
         StoreMachine::restart(setup.store.clone(), host.versions)
-    }));
+    };
+    let options = AttachOptions {
+        is_candidate: role >= PeerRole::Master && !setup.transient,
+        calls_leader: role == PeerRole::Admin,
+        is_transient: setup.transient,
+    };
+    let attaches = !options.is_candidate && load_saved_level(&setup.mesh_dir)? >= Some(LEVEL_ATTACHED);
+    let mode = match mode {
+        NewMemberMode::Join { cluster, .. } if attaches => NewMemberMode::Attach(cluster),
+        mode => mode,
+    };
+    let mut start =
+        std::pin::pin!(StoreReplica::start(startup, mode, options, machine, || StoreMachine::with_history(1, 1)));
     tokio::select! {
         biased;
         replica = &mut start => Ok(replica?),
@@ -453,43 +453,9 @@ async fn start_replica(
     }
 }
 
-/// Looks for the other members whenever this host is cut off from them, until dropped.
-async fn run_member_search(node: Arc<Node>, search: MemberSearch) {
-    loop {
-        tokio::time::sleep(SEARCH_PAUSE).await;
-        let known = node.rejection();
-        let rejection = match &known {
-            _ if !node.is_cut_off() => None,
-            Some(_) => continue,
-            None => search.search().await.inspect(|why| tracing::error!("mesh: {why}")),
-        };
-        *node.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
-    }
-}
-
 /// A client of the replicated store, and the watches that it uses.
 fn open_store_client(host: &OwnHost, setup: &NodeSetup, replica: &StoreReplica) -> (StoreClient, StoreWatches) {
     let (store, name) = (setup.store.clone(), host.name.clone());
     let watches = StoreWatches::new(store.clone());
     (StoreClient::new(store_proposer(replica), store, watches.clone(), name, PUBLISH_TIMEOUT), watches)
-}
-
-/// Reports the health of this host to the leader until dropped.
-async fn run_health_reports(node: Arc<Node>) {
-    loop {
-        node.report_health(false).await;
-        if node.replica.leading_term().is_none() {
-            node.member_health.clear_cluster_view();
-        }
-        tokio::time::sleep(HEALTH_INTERVAL).await;
-    }
-}
-
-/// Executes leadership transfers that admins request.
-async fn run_leader_transfers(replica: StoreReplica, mut requests: mpsc::Receiver<LeaderTransferRequest>) {
-    while let Some(LeaderTransferRequest(target)) = requests.recv().await {
-        if let Err(error) = replica.transfer_leadership(target).await {
-            tracing::warn!(%error, "mesh: leadership was not transferred");
-        }
-    }
 }

@@ -3,9 +3,15 @@
 #[cfg(test)]
 pub(crate) mod single_host;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mgmt_consensus::PeerId;
+use mgmt_consensus::wire::feed::PeerMessage;
+use mgmt_store::model::limits::LEVEL_ATTACHED;
+use mgmt_store::model::record::PeerAbsence;
+use mgmt_store::{HostName, StoreHandle};
 use tokio::time::Instant;
 
 use mgmt_consensus::identity::RaftId;
@@ -17,15 +23,61 @@ use mgmt_store::{AttemptError, LeaseId, ReplicaProposer, StoreMachine};
 use crate::mesh::messages::MessageError;
 use crate::mesh::messages::legacy::{self, LegacyForm};
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
+use crate::mesh::messages::peer_query::PeerQuery;
 
-/// This host's Raft replica of the store.
-pub type StoreReplica = mgmt_consensus::Replica<NativePlatform, StoreMachine>;
+/// This host's replica of the store, in the Raft group or attached to it.
+pub type StoreReplica = mgmt_consensus::Participant<NativePlatform, StoreMachine>;
+/// Its part in the Raft group.
+pub type StoreGroupReplica = mgmt_consensus::participant::GroupReplica<NativePlatform, StoreMachine>;
 
 /// Connects the store client to the replica.
 pub type StoreProposer = ReplicaProposer<NativePlatform, StoreMachine>;
 
 /// A client of the replicated store.
 pub type StoreClient = mgmt_store::ReplicatedStoreClient<StoreProposer>;
+
+/// The pause between two periodic checks of an attached host whose feed works.
+const CALM_PAUSE: Duration = Duration::from_secs(30);
+
+/// Waits between two periodic checks. An attached host waits longer while its feed works, so that it is seldom woken.
+pub async fn check_pause(replica: &StoreReplica, usual: Duration) {
+    let changed = replica.changed();
+    let is_calm = replica.feed().is_some_and(|feed| feed.is_current);
+    // All checks of a calm host fall on the same moments.
+    let until_next = CALM_PAUSE - Duration::from_millis(replica.now_ms() % (CALM_PAUSE.as_secs() * 1000));
+    let _due_or_changed = tokio::time::timeout(if is_calm { until_next } else { usual }, changed).await;
+}
+
+/// The registered hosts outside of the Raft group, with their recorded absences.
+#[must_use]
+pub fn attached_hosts(replica: &StoreReplica, store: &StoreHandle) -> Vec<(HostName, PeerId, Option<PeerAbsence>)> {
+    let group: BTreeSet<_> = replica.status().members().map(|(_, member)| member.peer).collect();
+    store.read(|keyspace| {
+        let are_attached = keyspace.feature_level() >= LEVEL_ATTACHED;
+        let hosts = keyspace.hosts().filter(|(_, peer, _)| are_attached && !group.contains(peer));
+        hosts.map(|(host, peer, _)| (host.clone(), peer, keyspace.absence(host))).collect()
+    })
+}
+
+/// Sends requests to attached hosts through their feeders, and returns the answers that came in time.
+///
+/// # Errors
+/// A request is too long.
+pub async fn send_to_attached(
+    replica: &StoreReplica,
+    requests: &[(PeerId, MemberRequest)],
+    timeout: Duration,
+) -> Result<BTreeMap<PeerId, MemberResponse>, MessageError> {
+    let is_shared = requests
+        .iter()
+        .all(|(_, request)| matches!(request, MemberRequest::Query(PeerQuery::Standing {} | PeerQuery::Status {})));
+    let messages: Result<_, MessageError> =
+        requests.iter().map(|(peer, request)| Ok(PeerMessage(*peer, request.encode()?))).collect();
+    let answers = replica.gather(messages?, is_shared, timeout).await;
+    let decode =
+        |answer: &[u8]| MemberResponse::decode(answer).unwrap_or_else(|error| MemberResponse::unsupported(&error));
+    Ok(answers.into_iter().map(|(peer, answer)| (peer, decode(&answer))).collect())
+}
 
 /// Connects a store client to this replica.
 #[must_use]

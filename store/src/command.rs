@@ -21,9 +21,9 @@ use mgmt_consensus::PeerId;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::Key;
-use crate::model::limits::LEVEL_SHARES;
+use crate::model::limits::{LEVEL_ATTACHED, LEVEL_SHARES};
 use crate::model::outcome::{CommandOutcome, PeerRole, numbered};
-use crate::model::record::{FeatureLevels, PeerRecord, TokenRecord};
+use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
 
 pub use codec::DecodeError;
@@ -142,6 +142,8 @@ pub enum CommandBody {
     PeerJoin { token: Arc<str>, host: HostName, peer: PeerRecord, proof: [u8; 64] },
     /// Stores a token that a majority of the masters has approved; the leader sends this.
     TokenGrant { id: Arc<str>, token: TokenRecord },
+    /// Records that a host is absent, or that it is back. Only the leader sends it.
+    PeerAbsent { host: HostName, absence: Option<PeerAbsence> },
 }
 
 impl CommandBody {
@@ -174,6 +176,7 @@ impl CommandBody {
             | Self::SessionOpen
             | Self::SessionClose { .. } => 0,
             Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
+            Self::PeerAbsent { .. } => LEVEL_ATTACHED,
         }
     }
 }

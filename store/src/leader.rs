@@ -86,6 +86,9 @@ impl LeaderService {
     /// the feature level when every member supports it.
     pub async fn run<G: Platform, M: StateMachine>(self: Arc<Self>, replica: Replica<G, M>) {
         self.own_peer.get_or_init(|| replica.identity().peer);
+        // An earlier replica of this host had another clock.
+        self.presence().demote();
+        *self.command_clock.lock().unwrap_or_else(PoisonError::into_inner) = CommandClock::default();
         let (mut term, mut rising, mut looks) = (None, FeatureLevelTracker::default(), 0_u64);
         while !replica.has_stopped() {
             let leads = replica.leading_term();
@@ -169,7 +172,8 @@ impl LeaderService {
     /// The request does not enter the log.
     pub fn authorize(&self, from: &RaftMember, request: &[u8], time: LeaderTime) -> Result<Bytes, Rejected> {
         let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
-        let origin = Origin { host, peer: from.peer, role: (self.role)(from) };
+        let origin =
+            Origin { host, peer: from.peer, role: if from.is_relayed() { PeerRole::Agent } else { (self.role)(from) } };
         let at_ms = self.at_ms(time);
         let command = Command::attest(request, &origin, at_ms);
         let command = command.map_err(|refusal| Rejected::Refused(refusal.to_string()))?;
@@ -202,9 +206,11 @@ impl LeaderService {
     /// The refusal that the state machine would return, as far as the leader can foresee it.
     fn early_refusal(&self, origin: &Origin, at_ms: u64, request: &[u8]) -> Option<Rejected> {
         let request = StoreRequest::decode(request).ok()?;
-        // Only the leader itself knows which leases were not renewed, and what the masters have approved.
-        let foreign = matches!(request.body, CommandBody::LeaseExpire { .. } | CommandBody::TokenGrant { .. })
-            && self.own_peer.get() != Some(&origin.peer);
+        // Only the leader itself knows which leases were not renewed, which hosts are absent, and what the masters have approved.
+        let foreign = matches!(
+            request.body,
+            CommandBody::LeaseExpire { .. } | CommandBody::PeerAbsent { .. } | CommandBody::TokenGrant { .. }
+        ) && self.own_peer.get() != Some(&origin.peer);
         // Before this member has taken over, it may not know everything that earlier leaders have committed.
         let knows = self.presence().leads();
         self.shared.read(|keyspace| {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use mgmt_consensus::identity::{self, IdentityFile};
 use mgmt_consensus::log_store::inspect;
-use mgmt_consensus::wire;
 use mgmt_consensus::wire::envelope::checksum;
+use mgmt_consensus::wire::feed::{FedLog, FeedAnswer};
+use mgmt_consensus::wire::{self, WireAnswer};
 
 /// Bytes of a frame before its payload. The last four are the checksum of the others.
 const HEADER: usize = 60;
@@ -36,11 +37,22 @@ pub fn wire_request(bytes: &[u8]) {
     }
 }
 
+/// The entries in the answer of a feeder, which are decoded in a second step.
+fn block_in(answer: &WireAnswer) -> Option<&[u8]> {
+    let WireAnswer::Feed(FeedAnswer::Fed(update)) = answer else { return None };
+    let FedLog::Entries(block) = &update.log else { return None };
+    Some(block)
+}
+
 /// A readable answer survives encoding.
 pub fn wire_answer(bytes: &[u8]) {
     for bytes in original_and_sealed(bytes) {
         let Ok((envelope, answer)) = wire::decode_answer(&bytes) else { continue };
         let again = wire::encode_answer(&envelope, &answer).expect("what was read is within all bounds");
+        if let Some(Ok(entries)) = block_in(&answer).map(wire::decode_block) {
+            let block = wire::encode_block(entries.clone()).expect("what was read is within all bounds");
+            assert_eq!(wire::decode_block(&block), Ok(entries));
+        }
         assert_eq!(wire::decode_answer(&again), Ok((envelope, answer)));
         assert!(wire::decode_request(&bytes).is_err(), "an answer must not decode as a request");
     }
@@ -107,7 +119,7 @@ pub fn read_request(bytes: &[u8]) -> Box<dyn FnOnce()> {
 
 pub fn read_answer(bytes: &[u8]) -> Box<dyn FnOnce()> {
     let bytes = Bytes::copy_from_slice(bytes);
-    Box::new(move || drop(wire::decode_answer(&bytes)))
+    Box::new(move || drop(wire::decode_answer(&bytes).map(|(_, answer)| block_in(&answer).map(wire::decode_block))))
 }
 
 pub fn read_meta(bytes: &[u8]) -> Box<dyn FnOnce()> {

@@ -36,7 +36,7 @@ impl std::ops::Sub for HostResourceUse {
 }
 
 /// The CPU time of a process, from the scheduler's statistics.
-fn cpu(pid: u32) -> Duration {
+pub(crate) fn cpu(pid: u32) -> Duration {
     let tasks = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("task")).unwrap();
     let of = |task: &Path| {
         let stat = fs::read_to_string(task.join("schedstat")).unwrap_or_default();
@@ -46,7 +46,7 @@ fn cpu(pid: u32) -> Duration {
 }
 
 /// The resident memory of a process, in KiB.
-fn memory_kib(pid: u32) -> u64 {
+pub(crate) fn memory_kib(pid: u32) -> u64 {
     crate::tools::process::ProcFolder::new(pid).resources().memory_kib
 }
 

@@ -35,6 +35,7 @@ mod exchange_many_hosts;
 mod failing_commands;
 mod file_power_cuts;
 mod file_systems;
+mod fleet;
 mod full_disks;
 mod hostile_peers;
 mod installation;

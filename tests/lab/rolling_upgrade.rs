@@ -198,15 +198,67 @@ fn hosts_of_both_versions_join() {
     check_outcome("two versions, newcomers of both", &outcome);
 }
 
-/// `.ci/upgrade` builds the first release and runs this test.
+/// Turns a recipe into one with the first release, which `.ci/upgrade` builds.
+fn first_release() -> Option<impl Fn(HostRecipe) -> HostRecipe> {
+    let Ok(program) = std::env::var("MGMT_FIRST_RELEASE") else {
+        requirements::print_result("not run: the upgrade from the first release needs .ci/upgrade");
+        return None;
+    };
+    let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
+    Some(move |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe })
+}
+
+#[test]
+fn the_first_release_has_its_agents_attached_after_the_upgrade() {
+    needs!(&[Requirement::Root]);
+    let Some(first) = first_release() else { return };
+    let mut field = TestMesh::machine();
+    for (host, masters, learners) in [("p1", 1, 0), ("p2", 1, 1), ("p3", 3, 0)] {
+        let recipe = first(field.local(host));
+        field.peers.start(recipe);
+        field.peers.wait_until_formed(masters, learners);
+    }
+    let (token, status) = (field.token(&["--uses", "3"]), field.admin().status().unwrap());
+    for host in ["a1", "a2", "a3"] {
+        let recipe = HostRecipe::new(&field.scratch.path(host), host).with_args(&[
+            "--seeds",
+            status["mesh"]["address"].as_str().unwrap(),
+            "--token",
+            &token,
+        ]);
+        field.peers.start(first(recipe));
+    }
+    field.peers.wait_until_formed(3, 3);
+    field.allow_test_keys();
+    let peers = field.recipes();
+    let attached = || -> Vec<_> {
+        peers
+            .iter()
+            .filter(|peer| peer.status().is_some_and(|status| status["mesh"]["feed"]["from"].is_string()))
+            .map(|peer| peer.host.as_str())
+            .collect()
+    };
+    let outcome = clients::run(&peers, ClientLoad::light(), |progress| {
+        for host in ["a1", "p1", "a2", "p2", "p3", "a3"] {
+            assert!(attached().is_empty(), "while {host} has the first release");
+            restart_with_version(&mut field, host, old);
+            field.peers.wait_until_formed(3, 3);
+        }
+        assert!(wait_within(WAIT_MAX, || attached() == ["a1", "a2", "a3"]).is_some(), "{}", field.peers.describe());
+        field.peers.wait_until_formed(3, 3);
+        assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
+        progress.stop();
+    });
+    check_outcome("from the first release, with agents in the group", &outcome);
+    let before = identity(&peers[0]);
+    restart_with_version(&mut field, "a1", &first);
+    expect_outdated_exit(&mut field, "a1", &before, "level");
+}
+
 #[test]
 fn the_first_release_is_upgraded_in_both_orders_under_load() {
     needs!(&[Requirement::Root]);
-    let Ok(program) = std::env::var("MGMT_FIRST_RELEASE") else {
-        return requirements::print_result("not run: the upgrade from the first release needs .ci/upgrade");
-    };
-    let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
-    let first = |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe };
+    let Some(first) = first_release() else { return };
     for leader_first in [true, false] {
         let mut field = TestMesh::machine();
         let mut order = ["p1", "p2", "p3"];
@@ -229,7 +281,7 @@ fn the_first_release_is_upgraded_in_both_orders_under_load() {
                 assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
             }
             wait_for_level(&mut field, OLD);
-            restart_with_version(&mut field, "p3", first);
+            restart_with_version(&mut field, "p3", &first);
             expect_outdated_exit(&mut field, "p3", &before[2], "level");
             assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
             progress.stop();

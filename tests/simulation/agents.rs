@@ -12,15 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use mgmt::exchange::state::VersionedExports;
 use mgmt::exchange::{ExchangeState, ExchangeSync, ExportCache, PublishState, persist_changes};
 use mgmt::graph::assemble::KnownExports;
-use mgmt_consensus::RaftMember;
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_consensus::replica::request_handler::{LeaderTime, Rejected, RequestHandler};
-use mgmt_store::command::{Command, Origin};
-use mgmt_store::{ExportView, HostName, PeerRole, ReplicaProposer, ReplicatedStoreClient, StoreHandle, StoreWatches};
+use mgmt_store::{ExportView, HostName, ReplicaProposer, ReplicatedStoreClient, StoreHandle, StoreWatches};
 use openraft::AsyncRuntime as _;
 
 use crate::checks::{RuleResult, Violation};
@@ -372,20 +368,6 @@ impl ExportCache for SimAgentState {
         let kept = &mut self.state().kept;
         kept.known = (*exports.known).clone();
         kept.newer = kept.newer.filter(|newer| *newer > exports.version);
-    }
-}
-
-/// Adds origin and time to requests of hosts, as the leader does. Requests of clients have both already.
-pub(crate) struct SimRequestHandler;
-
-impl RequestHandler for SimRequestHandler {
-    fn authorize(&self, from: &RaftMember, request: Bytes, time: LeaderTime) -> Result<Bytes, Rejected> {
-        if Command::decode(&request).is_ok() {
-            return Ok(request);
-        }
-        let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
-        let origin = Origin { host, peer: from.peer, role: PeerRole::Agent };
-        Command::attest(&request, &origin, time.unix_ms).map_err(|refusal| Rejected::Refused(refusal.to_string()))
     }
 }
 

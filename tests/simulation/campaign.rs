@@ -28,12 +28,15 @@ pub(crate) enum SimulationScope {
     Group,
     /// Hosts that also have agents, with exports, collected files and engines.
     WithAgents,
+    /// A small group, and hosts that are attached to it.
+    Attached,
 }
 
 impl SimulationScope {
     fn plan(self, seed: u64) -> SimulationPlan {
         match self {
             Self::Group => SimulationPlan::from_seed(seed),
+            Self::Attached => SimulationPlan::with_attached_hosts(seed),
             Self::WithAgents => SimulationPlan::with_agents(seed),
         }
     }
@@ -42,13 +45,20 @@ impl SimulationScope {
     const fn flag(self) -> &'static str {
         match self {
             Self::Group => "",
+            Self::Attached => " --attached",
             Self::WithAgents => " --whole",
         }
     }
 
     /// The simulation in which a defect shows.
     fn of(mutant: Mutant) -> Self {
-        if Mutant::EXCHANGE_MUTANTS.contains(&mutant) { Self::WithAgents } else { Self::Group }
+        if Mutant::EXCHANGE_MUTANTS.contains(&mutant) {
+            Self::WithAgents
+        } else if Mutant::FEED_MUTANTS.contains(&mutant) {
+            Self::Attached
+        } else {
+            Self::Group
+        }
     }
 }
 
@@ -59,6 +69,8 @@ pub(crate) enum CampaignCommand {
     Default,
     /// One seed, with its trace.
     Seed { world: SimulationScope, seed: u64, mutant: Option<Mutant> },
+    /// The scripts for attached hosts, each also with its deliberate defects.
+    Scripts { from: u64, seeds: u64 },
     /// Many seeds.
     Campaign { world: SimulationScope, from: u64, seeds: u64 },
     /// Every deliberate defect, each with seeds until it is caught.
@@ -87,11 +99,14 @@ pub(crate) fn parse_arguments(arguments: &[String]) -> Result<CampaignCommand, S
     let from = number("--from")?.unwrap_or(0);
     let world = if arguments.iter().any(|argument| argument == "--whole") {
         SimulationScope::WithAgents
+    } else if arguments.iter().any(|argument| argument == "--attached") {
+        SimulationScope::Attached
     } else {
         SimulationScope::Group
     };
     Ok(match arguments.first().map(String::as_str) {
         Some("campaign") => CampaignCommand::Campaign { world, from, seeds: number("--seeds")?.unwrap_or(500) },
+        Some("scripts") => CampaignCommand::Scripts { from, seeds: number("--seeds")?.unwrap_or(10) },
         Some("mutants") => CampaignCommand::Mutants { from, limit: number("--limit")?.unwrap_or(600), only: chosen },
         _ => match number("--seed")? {
             Some(seed) => CampaignCommand::Seed { world, seed, mutant: chosen },
@@ -104,7 +119,8 @@ impl CampaignCommand {
     /// Runs the order. The exit code tells whether all rules held.
     pub(crate) fn execute(self) -> ExitCode {
         let kept = match self {
-            Self::Default => run_default_seeds(),
+            Self::Default => crate::scripts::run_all(0..1, false) && run_default_seeds(),
+            Self::Scripts { from, seeds } => crate::scripts::run_all(from..from + seeds, true),
             Self::Seed { world, seed, mutant } => run_seed(world, seed, mutant),
             Self::Campaign { world, from, seeds } => campaign(world, from, seeds),
             Self::Mutants { from, limit, only } => mutants(from, limit, only),
@@ -154,12 +170,16 @@ fn has_same_trace_twice(world: SimulationScope, seed: u64) -> Option<bool> {
 
 fn run_default_seeds() -> bool {
     let all = |(world, seeds)| (0..seeds).all(|seed| has_same_trace_twice(world, seed) == Some(true));
-    let kept = [(SimulationScope::Group, DEFAULT_SEEDS), (SimulationScope::WithAgents, DEFAULT_AGENT_SEEDS)]
-        .into_iter()
-        .all(all);
+    let kept = [
+        (SimulationScope::Group, DEFAULT_SEEDS),
+        (SimulationScope::WithAgents, DEFAULT_AGENT_SEEDS),
+        (SimulationScope::Attached, DEFAULT_AGENT_SEEDS),
+    ]
+    .into_iter()
+    .all(all);
     if kept {
         println!(
-            "simulation: {DEFAULT_SEEDS} seeds of the group and {DEFAULT_AGENT_SEEDS} of whole nodes, each twice with the same trace; no rule broken"
+            "simulation: {DEFAULT_SEEDS} seeds of the group and {DEFAULT_AGENT_SEEDS} each of whole nodes and attached hosts, all twice with the same trace; no rule broken"
         );
     }
     kept
@@ -227,6 +247,7 @@ fn campaign(world: SimulationScope, from: u64, seeds: u64) -> bool {
     println!("faults: {}", tally.faults.values().sum::<u64>());
     tally.faults.iter().for_each(|(fault, count)| println!("  {count:>8} {fault:?}"));
     println!("leaders {}, changes of voters {}", tally.leaders, tally.steps);
+    println!("changes of role {}", tally.role_changes);
     println!(
         "operations: {} acknowledged, {} unknown, {} in the log more than once",
         tally.acknowledged, tally.unknown, tally.repeated

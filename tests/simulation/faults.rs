@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mgmt_consensus::disk::{Disk as _, DiskFile as _};
-use mgmt_consensus::identity::RaftId;
-use mgmt_consensus::identity::{self, IdentityFile};
+use mgmt_consensus::identity::{self, IdentityFile, RaftId};
 use mgmt_consensus::log_store::inspect::{self, JournalSummary};
 use mgmt_consensus::mutant;
 use mgmt_consensus::transport::memory::PathProperties;
@@ -430,7 +429,8 @@ impl FaultInjector {
             return false;
         }
         let draining = self.stage.site().names().draining.clone();
-        let stay = |host: &&SimHost| !host.gone && !draining.contains(&host.number);
+        let stay =
+            |host: &&SimHost| !host.gone && !draining.contains(&host.number) && self.stage.site().may_lead(host.number);
         if self.stage.all().iter().filter(stay).count() < 2 {
             return false;
         }
@@ -499,20 +499,21 @@ impl FaultInjector {
         let voters: Vec<RaftId> = asked.replica.status().voters().into_iter().flatten().collect();
         let to = self.chance.pick(&voters);
         self.say(None, format_args!("{to} is asked to lead"));
-        drop(asked.life.run(async move { asked.replica.transfer_leadership(to).await }));
+        drop(asked.life.run(async move { Some(asked.replica.group()?.transfer_leadership(to).await) }));
         true
     }
 
     fn purge(&mut self) -> bool {
         let Some(host) = self.pick(SimHost::is_running) else { return false };
         let Some(asked) = self.stage.running_host(host) else { return false };
+        let Some(group) = asked.replica.group() else { return false };
         self.say(Some(host), "takes a snapshot and purges");
         drop(asked.life.run(async move {
-            if asked.replica.snapshot().await.is_ok() {
+            if group.snapshot().await.is_ok() {
                 SimRuntime::sleep(Duration::from_millis(100)).await;
                 let applied = asked.replica.status().applied.unwrap_or_default();
                 // The result does not matter: a stopped replica purges nothing.
-                let _stopped = asked.replica.purge(applied).await;
+                let _stopped = group.purge(applied).await;
             }
         }));
         true

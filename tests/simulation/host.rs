@@ -2,29 +2,33 @@
 //! It does what the real program does at its start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mgmt::exchange::ExchangeState;
 use mgmt_consensus::autopilot::{ChangeKind, ClusterView, MasterProfile, MastersPolicy, MembershipChange, check_ready};
 use mgmt_consensus::disk::simulated::DiskImage;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
 use mgmt_consensus::log_store::{self, LogStoreOptions};
+use mgmt_consensus::participant::AttachOptions;
+use mgmt_consensus::replica::MembershipError;
 use mgmt_consensus::replica::autopilot::{AutopilotHooks, run_autopilot};
-use mgmt_consensus::replica::request_handler::RequestHandler;
+use mgmt_consensus::replica::request_handler::{HostRegistration, LeaderTime, Rejected, RequestHandler};
 use mgmt_consensus::replica::settings::RaftSettings;
 use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
-use mgmt_consensus::replica::{MembershipError, Replica};
 use mgmt_consensus::transport::memory::MemoryNetwork;
 use mgmt_consensus::types::RaftMember;
-use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_store::{StoreHandle, StoreMachine};
+use mgmt_consensus::{ClusterId, Participant, PeerId};
+use mgmt_store::command::{Command, Origin};
+use mgmt_store::{HostName, PeerRole, StoreHandle, StoreMachine};
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
-use crate::agents::{SimAgents, SimRequestHandler};
+use crate::agents::SimAgents;
+use crate::checks::Violation;
 use crate::checks::history::Nanos;
 use crate::checks::invariants::{SimObservation, VoterChange as Decided};
 use crate::host_runtime::{SimHostRuntime, SimProcessTasks};
@@ -35,7 +39,7 @@ use crate::run::InterruptedLinks;
 use crate::run_record::RunRecord;
 
 /// The replica that runs on a host.
-pub(crate) type SimReplica = Replica<SimHostPlatform, ReportingStateMachine>;
+pub(crate) type SimReplica = Participant<SimHostPlatform, ReportingStateMachine>;
 
 /// The id of the cluster. Hosts know it before they join, because a token contains it.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x51);
@@ -57,6 +61,7 @@ pub(crate) struct SimEnvironment {
     pub(crate) policy: MastersPolicy,
     /// The agents and exports of the hosts, if this run has them.
     pub(crate) agents: Option<Arc<SimAgents>>,
+    pub(crate) eligible: Option<usize>,
     history_events: usize,
     ideal: AtomicUsize,
     observer: MessageObserver,
@@ -98,6 +103,7 @@ impl SimEnvironment {
             settings,
             policy,
             agents: whole,
+            eligible: plan.eligible,
             history_events: plan.history_events,
             ideal: AtomicUsize::new(plan.ideal),
             observer: ear,
@@ -106,6 +112,10 @@ impl SimEnvironment {
             seen: Mutex::default(),
             parts: Mutex::default(),
         })
+    }
+
+    pub(crate) fn may_lead(&self, host: usize) -> bool {
+        self.eligible.is_none_or(|eligible| host < eligible)
     }
 
     pub(crate) fn ideal(&self) -> usize {
@@ -159,7 +169,7 @@ impl SimEnvironment {
         self.names.lock().expect("held for a moment only")
     }
 
-    fn host_of(&self, peer: PeerId) -> Option<usize> {
+    pub(crate) fn host_of(&self, peer: PeerId) -> Option<usize> {
         self.names().peers.iter().find(|(_, other)| **other == peer).map(|(host, _)| *host)
     }
 }
@@ -291,10 +301,7 @@ impl SimProcess {
     /// Starts the replica as the program does.
     async fn start_replica(&mut self) -> Result<(SimReplica, Arc<StoreHandle>), StartupError> {
         let end = ObservedTransport::new(self.site.network.join(self.peer), self.site.observer.clone());
-        let request_handler: Arc<dyn RequestHandler> = match self.site.agents {
-            Some(_) => Arc::new(SimRequestHandler),
-            None => Arc::new(()),
-        };
+        let request_handler = Arc::new(SimRequestHandler(self.site.clone()));
         let peer = ReplicaStartup::<SimHostPlatform> {
             settings: self.site.settings.clone(),
             log_options: self.options(),
@@ -306,6 +313,7 @@ impl SimProcess {
         let seeds = self.site.names().peers.values().copied().collect();
         let otherwise = match self.founds {
             true => NewMemberMode::Bootstrap(CLUSTER),
+            false if !self.site.may_lead(self.number) => NewMemberMode::Attach(CLUSTER),
             false => NewMemberMode::Join { cluster: CLUSTER, seeds, timeout: JOIN_TIME_MAX },
         };
         // A new member begins with an empty state, in the same process.
@@ -317,7 +325,21 @@ impl SimProcess {
             *shared.lock().expect("held for a moment only") = Some(store.shared());
             ReportingStateMachine::new(store, self.number, life, self.site.book.clone())
         };
-        let replica = peer.start(otherwise, machine).await?;
+        let (number, book, shadows) = (self.number, self.site.book.clone(), AtomicU64::new(1));
+        let shadow = move || {
+            ReportingStateMachine::new(
+                StoreMachine::new(),
+                number,
+                life + (shadows.fetch_add(1, Ordering::Relaxed) << 32),
+                book.clone(),
+            )
+        };
+        let options = AttachOptions {
+            is_candidate: self.site.may_lead(number),
+            calls_leader: number % 5 == 4,
+            is_transient: false,
+        };
+        let replica = Participant::start(peer, otherwise, options, machine, shadow).await?;
         let shared = shared.into_inner().expect("held for a moment only").expect("the part has a machine");
         Ok((replica, shared))
     }
@@ -331,33 +353,20 @@ impl SimProcess {
     /// Serves until the replica stops or is removed. Then its log is moved aside, and the host can join as a new
     /// member.
     async fn serve(&self, replica: SimReplica, shared: Arc<StoreHandle>, board: Option<&ExchangeState>) {
-        let id = replica.id();
-        // It answers from now on, and a leader may count on it before the next periodic check.
-        self.site.record_alive(self.number, id, self.site.book.trace().now());
-        // The term from its disk is in the first metrics, which are reported after the start.
-        SimHostRuntime::sleep(Duration::from_millis(1)).await;
-        let (incarnation, term) = (replica.identity().incarnation.0, Some(replica.status().term));
-        self.say(format_args!("is member {id} in term {term:?}"));
-        self.site.book.observe(&SimObservation::MessageSent { id, incarnation, term });
-        // It does not remember membership changes that it had started before a restart.
-        self.site.book.observe(&SimObservation::ChangeEnded { leader: id });
-        let roster = Arc::new(SimAutopilotHooks {
-            site: self.site.clone(),
-            host: self.number,
-            id,
-            last_reason: Mutex::default(),
-        });
-        drop(SimHostRuntime::spawn(run_autopilot(replica.clone(), roster, self.site.policy.clone())));
-        self.site.parts().insert(id, (self.number, replica.clone()));
         *self.face.lock().expect("held for a moment only") =
             HostHandles { replica: Some(replica.clone()), shared: Some(shared.clone()) };
         let why = tokio::select! {
             biased;
             why = self.wait_for_stop(&replica) => why,
+            never = self.serve_in_group(&replica) => match never {},
             () = self.exchange(&replica, shared, board) => "its exchange ended".to_owned(),
         };
         if let Some(board) = board {
             board.set_offline();
+        }
+        let id = replica.id();
+        if why.contains("went back") {
+            self.site.book.report_violation(Violation { rule: "a host never goes back", evidence: why.clone() });
         }
         self.say(format_args!("stops as {id}: {why}"));
         *self.face.lock().expect("held for a moment only") = HostHandles::default();
@@ -367,6 +376,41 @@ impl SimProcess {
         match log_store::quarantine(&self.disk).await {
             Ok(folder) => self.say(format_args!("its log was moved to {folder}")),
             Err(error) => self.say(format_args!("its log cannot be moved: {error}")),
+        }
+    }
+
+    /// Runs the autopilot whenever the host is in the group.
+    async fn serve_in_group(&self, replica: &SimReplica) -> std::convert::Infallible {
+        loop {
+            let was_attached = replica.feed().is_some();
+            let group = replica.wait_for_group().await;
+            if was_attached {
+                self.site.book.role_change();
+            }
+            let id = replica.id();
+            // It answers from now on, and a leader may count on it before the next periodic check.
+            self.site.record_alive(self.number, id, self.site.book.trace().now());
+            // The term from its disk is in the first metrics, which are reported after the start.
+            SimHostRuntime::sleep(Duration::from_millis(1)).await;
+            let (incarnation, term) = (replica.identity().incarnation.0, Some(replica.status().term));
+            self.say(format_args!("is member {id} in term {term:?}"));
+            self.site.book.observe(&SimObservation::MessageSent { id, incarnation, term });
+            // It does not remember membership changes that it had started before a restart.
+            self.site.book.observe(&SimObservation::ChangeEnded { leader: id });
+            let roster = Arc::new(SimAutopilotHooks {
+                site: self.site.clone(),
+                host: self.number,
+                id,
+                last_reason: Mutex::default(),
+            });
+            drop(SimHostRuntime::spawn(run_autopilot(group.clone(), roster, self.site.policy.clone())));
+            self.site.parts().insert(id, (self.number, replica.clone()));
+            while replica.id() == id {
+                replica.changed().await;
+            }
+            self.say("is attached");
+            self.site.book.role_change();
+            self.site.parts().remove(&id);
         }
     }
 
@@ -381,7 +425,7 @@ impl SimProcess {
             if standing.removed {
                 return "removed".to_owned();
             }
-            if replica.time_without_leader() > LEADER_SILENCE_MAX {
+            if let Some(replica) = replica.group().filter(|group| group.time_without_leader() > LEADER_SILENCE_MAX) {
                 let seeds: Vec<PeerId> = self.site.names().peers.values().copied().collect();
                 replica.check_membership(&seeds).await;
             }
@@ -412,7 +456,10 @@ impl AutopilotHooks for SimAutopilotHooks {
             let host = self.site.host_of(member.peer);
             let names = self.site.names();
             MasterProfile {
-                eligible: Some(true),
+                // As in the program, a host reports that it is eligible once it has its new role.
+                eligible: (self.site.eligible.is_none()
+                    || self.site.seen.lock().expect("held for a moment only").contains_key(&id))
+                .then_some(true),
                 draining: host.is_some_and(|host| names.draining.contains(&host)),
                 lost_data: names.lost.contains(&id),
                 ..MasterProfile::default()
@@ -462,5 +509,35 @@ impl AutopilotHooks for SimAutopilotHooks {
         if step.kind.changes_membership() && !matches!(step.kind, ChangeKind::RemoveLearners { .. }) {
             self.site.book.observe(&SimObservation::ChangeEnded { leader: self.id });
         }
+    }
+}
+
+/// Adds origin and time to requests of hosts, as the leader does. Requests of clients have both already.
+pub(crate) struct SimRequestHandler(Arc<SimEnvironment>);
+
+impl RequestHandler for SimRequestHandler {
+    fn authorize(&self, from: &RaftMember, request: Bytes, time: LeaderTime) -> Result<Bytes, Rejected> {
+        if Command::decode(&request).is_ok() {
+            return Ok(request);
+        }
+        let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
+        let origin = Origin { host, peer: from.peer, role: PeerRole::Agent };
+        Command::attest(&request, &origin, time.unix_ms).map_err(|refusal| Rejected::Refused(refusal.to_string()))
+    }
+
+    fn group_size_max(&self) -> Option<usize> {
+        self.0.eligible.map(|_| 2 * self.0.ideal())
+    }
+
+    fn registration(&self, peer: PeerId) -> Option<HostRegistration> {
+        self.0.host_of(peer).map(|host| HostRegistration { host: name_of(host), may_lead: self.0.may_lead(host) })
+    }
+
+    fn may_feed(&self, peer: PeerId) -> bool {
+        self.registration(peer).is_some_and(|host| host.may_lead)
+    }
+
+    fn possible_feeders(&self) -> Vec<PeerId> {
+        self.0.names().peers.iter().filter(|(host, _)| self.0.may_lead(**host)).map(|(_, peer)| *peer).collect()
     }
 }

@@ -6,12 +6,15 @@
 //! cargo test --release --test simulation -- --seed 17 [--mutant NAME]   one seed, with its trace
 //! cargo test --release --test simulation -- campaign --seeds 500 [--from 0]
 //! cargo test --release --test simulation -- campaign --whole --seeds 150     hosts with exports, collects and engines
+//! cargo test --release --test simulation -- campaign --attached --seeds 150  a small group with attached hosts
+//! cargo test --release --test simulation -- scripts [--seeds 10]        attached hosts in situations that chance seldom gives
 //! cargo test --release --test simulation -- mutants [--limit 600]       every deliberate defect must be caught
 //! ```
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test program prints its results")]
 
 mod agents;
+mod attached;
 mod campaign;
 #[allow(unused_imports, reason = "tests/checkers.rs runs its tests")]
 mod checks;
@@ -26,6 +29,7 @@ mod plan;
 mod platform;
 mod run;
 mod run_record;
+mod scripts;
 mod trace;
 mod translate;
 mod watcher;

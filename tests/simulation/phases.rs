@@ -9,11 +9,12 @@ use std::time::Duration;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::replica::settings::RaftSettings;
 use mgmt_consensus::transport::memory::{MemoryNetwork, PathProperties};
-use mgmt_consensus::wire::RaftRole;
+use mgmt_consensus::wire::{NO_RAFT_ID, RaftRole};
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::agents::{self, GraphEditor, SimAgents};
+use crate::attached;
 use crate::checks::Violation;
 use crate::checks::invariants::SimObservation;
 use crate::client::SimClient;
@@ -77,7 +78,7 @@ pub(crate) fn run(plan: SimulationPlan, aloud: bool) -> RunResult {
 }
 
 /// A fast policy, so that a run has many changes. The proportions are those of [`Policy::LAN`].
-fn policy() -> MastersPolicy {
+pub(crate) fn policy() -> MastersPolicy {
     MastersPolicy {
         check_interval_ms: 200,
         caught_up_ms_min: 300,
@@ -156,7 +157,7 @@ fn not_reached(law: &'static str, stage: &SimulationRun) -> Violation {
         Some(part) => {
             let standing = part.status();
             format!(
-                "h{} id {} {:?} term {} leader {:?} voters {:?} members {:?} last {:?} applied {:?} {:?}",
+                "h{} id {} {:?} term {} leader {:?} voters {:?} members {:?} last {:?} applied {:?} {:?} {:?}",
                 host.number,
                 standing.id,
                 standing.role,
@@ -166,7 +167,8 @@ fn not_reached(law: &'static str, stage: &SimulationRun) -> Violation {
                 standing.members().map(|(id, _)| id).collect::<Vec<_>>(),
                 standing.last,
                 standing.applied,
-                standing.fault
+                standing.fault,
+                part.feed()
             )
         }
     };
@@ -223,6 +225,9 @@ async fn run_phases(stage: &SimulationRun, chance: &mut SimRandom) -> Result<u64
     if !stage.wait(SERVE_TIME_MAX, SimulationRun::watchers_ended).await {
         return Err(not_reached("watches receive everything", stage));
     }
+    if plan.eligible.is_some() {
+        attached::check_rest(stage).await?;
+    }
     Ok(until)
 }
 
@@ -233,12 +238,13 @@ fn is_stable(stage: &SimulationRun) -> bool {
     let present: Vec<&SimHost> = hosts.iter().filter(|host| !host.gone).collect();
     let parts: Vec<_> = present.iter().filter_map(|host| host.replica()).collect();
     let standings: Vec<_> = parts.iter().map(|part| part.status()).collect();
-    let ids: BTreeSet<u64> = standings.iter().map(|standing| standing.id).collect();
+    let ids: BTreeSet<u64> = standings.iter().map(|standing| standing.id).filter(|id| *id != NO_RAFT_ID).collect();
+    let eligible = present.iter().filter(|host| stage.site().may_lead(host.number)).count();
     let mut leaders = standings.iter().filter(|standing| standing.role == RaftRole::Leader);
     let (Some(leader), None) = (leaders.next(), leaders.next()) else { return false };
     let voters = leader.voters();
     let members: BTreeSet<u64> = leader.members().map(|(id, _)| id).collect();
-    let most = stage.site().ideal().min(present.len());
+    let most = stage.site().ideal().min(eligible);
     let wanted = if most % 2 == 1 { most } else { most - 1 };
     let lost: BTreeSet<u64> = voters.iter().flatten().filter(|id| !ids.contains(id)).copied().collect();
     let wanted = if wanted == 1 && lost.len() == 1 { 3 } else { wanted };
@@ -248,9 +254,10 @@ fn is_stable(stage: &SimulationRun) -> bool {
         && stage.site().names().draining.is_empty()
         && settled
         && members == known
+        && (stage.site().eligible.is_none() || ids.len() == eligible.min(2 * stage.site().ideal()))
         && voters.len() == 1
         && voters[0].len() == wanted
-        && lost.len() <= usize::from(wanted == 3 && present.len() == 2)
+        && lost.len() <= usize::from(wanted == 3 && eligible == 2)
         && standings.iter().all(|standing| standing.leader == Some(leader.id))
 }
 
@@ -270,7 +277,8 @@ async fn compare_states(stage: &SimulationRun) -> Result<(), Violation> {
         let Some(asked) = stage.running_host(host) else { continue };
         let (revision, found) = crate::translate::read(&asked.shared, "");
         states.insert(host, (revision, found));
-        let frozen = asked.life.run(async move { asked.replica.snapshot().await }).await;
+        let Some(group) = asked.replica.group() else { continue };
+        let frozen = asked.life.run(async move { group.snapshot().await }).await;
         if !matches!(frozen, Some(Ok(()))) {
             return Err(not_reached("a healed group takes snapshots", stage));
         }
@@ -300,6 +308,10 @@ async fn monitor(stage: SimulationRun) {
                     stage.book().report_violation(Violation { rule: "nothing panics", evidence: what });
                 }
                 let Some(part) = host.replica().filter(|_| host.is_running()) else { continue };
+                if let Some(feed) = part.feed() {
+                    attached::check_age(stage.book(), host.number, part.status().applied, feed.age);
+                    continue;
+                }
                 let standing = part.status();
                 stage.site().record_alive(host.number, standing.id, now);
                 if standing.role == RaftRole::Leader {
@@ -337,7 +349,7 @@ async fn remove_drained_hosts(stage: &SimulationRun, leader: usize) {
         if ids.iter().any(|id| votes.contains(id)) {
             continue;
         }
-        let part = asked.replica.clone();
+        let Some(part) = asked.replica.group() else { return };
         let at = standing.membership.log_id().as_ref().map_or(0, |id| id.index);
         let done = ids.is_empty() || {
             let removed = asked.life.run(async move { part.remove_learners(ids, at).await });

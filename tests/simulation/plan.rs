@@ -205,6 +205,8 @@ pub(crate) struct SimulationPlan {
     pub(crate) history_events: usize,
     /// The longest time between two edits of a host's exports. `None`: hosts have no agent and export nothing.
     pub(crate) edit_pause_max: Option<Duration>,
+    /// Only this many hosts may lead, and those that the group does not need are attached. `None`: all are in the group.
+    pub(crate) eligible: Option<usize>,
 }
 
 impl SimulationPlan {
@@ -255,7 +257,19 @@ impl SimulationPlan {
             value_bytes_max: chance.pick(&[8, 64, 600, 6_000]),
             history_events: chance.pick(&[16, 100, 65_536]),
             edit_pause_max: None,
+            eligible: None,
         }
+    }
+
+    /// The plan of a seed with a group of three and attached hosts. In every fourth one, hosts have agents.
+    pub(crate) fn with_attached_hosts(seed: u64) -> Self {
+        let mut chance = SimRandom::from_seed(seed ^ 0xfeed);
+        let mut plan = if seed % 4 == 3 { Self::with_agents(seed) } else { Self::from_seed(seed) };
+        let hosts = 5 + chance.below(5);
+        let eligible = chance.pick(&[3, 3, 4, hosts]);
+        // The number of masters decides which hosts enter and leave the group.
+        plan.faults.extend(vec![FaultKind::Resize; eligible - 3]);
+        Self { hosts, ideal: 3, eligible: Some(eligible), ..plan }
     }
 
     /// The plan of a seed in which hosts have agents and exports. Other activity is reduced, so that it stays fast.

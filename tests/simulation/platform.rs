@@ -13,6 +13,7 @@ use openraft::AsyncRuntime as _;
 use openraft::async_runtime::Instant as _;
 use openraft_rt_sim::{SimInstant, SimRuntime};
 
+use crate::checks::Violation;
 use crate::checks::invariants::SimObservation;
 use crate::client::EPOCH_MS;
 use crate::host_runtime::SimHostRuntime;
@@ -63,6 +64,15 @@ impl ReportingStateMachine {
         Self { store, host, life, book, at: 0 }
     }
 
+    fn check_forward(&self, index: u64) {
+        if index < self.at {
+            self.book.report_violation(Violation {
+                rule: "a host never goes back",
+                evidence: format!("h{} from {} to {index}", self.host, self.at),
+            });
+        }
+    }
+
     /// Reports a hash of the state, which the book compares with those of other hosts at the same index.
     fn compare(&self) {
         let digest = state_hash(&self.store);
@@ -84,6 +94,7 @@ impl StateMachine for ReportingStateMachine {
     type Frozen = <StoreMachine as StateMachine>::Frozen;
 
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
+        self.check_forward(index - 1);
         let outcome = self.store.apply(index, command)?;
         let (host, life) = (self.host, self.life);
         let (entry, outcome_hash) = (hash_of(command), hash_of(&outcome));
@@ -108,6 +119,7 @@ impl StateMachine for ReportingStateMachine {
     }
 
     fn restore(&mut self, applied: u64, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
+        self.check_forward(applied);
         self.store.restore(applied, chunks)?;
         let (host, life) = (self.host, self.life);
         self.book.trace().line(Some(host), format_args!("restored a snapshot up to {applied}"));

@@ -29,6 +29,8 @@ struct Inner {
     invariants: Invariants,
     /// Each applied command with the first host's outcome. An invariant checks that all outcomes are equal.
     log: BTreeMap<Index, (Bytes, Bytes)>,
+    /// When each command was first applied.
+    applied_at: BTreeMap<Index, u64>,
     operations: Vec<SimOperation>,
     watchers: Vec<WatcherRecord>,
     /// The memberships in the log.
@@ -56,6 +58,8 @@ pub(crate) struct RunStatistics {
     pub(crate) leaders: u64,
     /// Changes of the voters.
     pub(crate) steps: u64,
+    /// Running hosts that entered or left the group.
+    pub(crate) role_changes: u64,
     /// Virtual time, in nanoseconds.
     pub(crate) nanos: u64,
 }
@@ -72,6 +76,7 @@ impl RunStatistics {
         self.watched += other.watched;
         self.leaders += other.leaders;
         self.steps += other.steps;
+        self.role_changes += other.role_changes;
         self.nanos += other.nanos;
     }
 }
@@ -114,6 +119,7 @@ impl RunRecord {
     /// Records a command that a host has applied.
     pub(crate) fn applied(&self, index: Index, command: &[u8], outcome: &Bytes) {
         let mut inner = self.inner();
+        inner.applied_at.entry(index).or_insert(self.trace.now());
         inner.log.entry(index).or_insert_with(|| (Bytes::copy_from_slice(command), outcome.clone()));
     }
 
@@ -156,6 +162,16 @@ impl RunRecord {
     /// Records a watcher that has ended.
     pub(crate) fn watcher(&self, watcher: WatcherRecord) {
         self.inner().watchers.push(watcher);
+    }
+
+    /// When the first command after this index was first applied.
+    pub(crate) fn next_applied_at(&self, index: Index) -> Option<u64> {
+        self.inner().applied_at.range(index + 1..).next().map(|(_, at)| *at)
+    }
+
+    /// Counts a running host that enters or leaves the group.
+    pub(crate) fn role_change(&self) {
+        self.inner().tally.role_changes += 1;
     }
 
     /// Counts a fault.

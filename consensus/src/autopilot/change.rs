@@ -82,9 +82,9 @@ impl MembershipChange {
             ChangeKind::Shrink { leave } => format!("{} become learners", names(leave)),
             ChangeKind::Transfer { to } => format!("{} is asked to lead", name(to)),
             ChangeKind::RemoveLearners { leave } if leave.len() == 1 => {
-                format!("{} is no longer a member", names(leave))
+                format!("{} leaves the Raft group", names(leave))
             }
-            ChangeKind::RemoveLearners { leave } => format!("{} are no longer members", names(leave)),
+            ChangeKind::RemoveLearners { leave } => format!("{} leave the Raft group", names(leave)),
         };
         format!("{kind}: {}", self.reason)
     }

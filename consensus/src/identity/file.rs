@@ -30,7 +30,7 @@ const NEW_FILE: &str = "peer.toml.new";
 const HEAD: &str = "# Who this peer is. Written by mgmt; a copy of it on another host is nobody.\n";
 /// The format that this version writes and reads.
 const FORMAT: &str = "1";
-/// Value of `raft` before the cluster has admitted the peer.
+/// Value of `raft` for an attached host.
 const NONE: &str = "none";
 
 /// What was found of the file.

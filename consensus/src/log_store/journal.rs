@@ -37,6 +37,7 @@ use frame::JournalFrameKind;
 use recover::{JournalSlots, LogOpenError, RecoveredJournal};
 use slots::SlotCreator;
 
+pub(crate) use slots::discard;
 pub(super) use slots::{FOLDER, create_reserve};
 pub use slots::{quarantine, quarantine_folder};
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -29,6 +30,9 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(rustl
 
 const TLS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 const TLS13_SUPPORTED: &str = "ring supports TLS 1.3";
+
+/// Time without received data after which the connection of a quiet transport is lost: two polls of an attached host.
+const QUIET_IDLE: Duration = Duration::from_secs(12);
 
 /// Verified credentials in the form that rustls needs.
 #[derive(Debug, Clone)]
@@ -165,26 +169,37 @@ fn client_config(options: &QuicOptions, mut tls: rustls::ClientConfig, protocol:
     tls.enable_early_data = false;
     let tls = QuicClientConfig::try_from(tls).map_err(invalid)?;
     let mut config = ClientConfig::new(Arc::new(tls));
-    let mut transport = quinn_transport_config(options);
-    // The server opens no streams.
-    transport.max_concurrent_bidi_streams(VarInt::from_u32(0));
-    transport.receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
+    let mut transport = client_transport_config(options);
+    transport.max_idle_timeout(Some(idle_timeout(options.idle))).keep_alive_interval(Some(options.keep_alive));
     config.transport_config(Arc::new(transport));
     Ok(config)
 }
 
+/// The settings of a client that sends no keep-alive packets.
+pub(super) fn client_transport_config(options: &QuicOptions) -> TransportConfig {
+    let mut transport = quinn_transport_config(options);
+    // The server opens no streams.
+    transport.max_concurrent_bidi_streams(VarInt::from_u32(0));
+    transport.receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
+    transport
+}
+
+fn idle_timeout(time: Duration) -> IdleTimeout {
+    IdleTimeout::try_from(time).unwrap_or_else(|_| VarInt::MAX.into())
+}
+
+/// A connection has the shorter idle time of its two ends, so the client chooses it, and keeps the connection alive.
 fn quinn_transport_config(options: &QuicOptions) -> TransportConfig {
     let mut transport = TransportConfig::default();
     // Calls are answered soon, so an answer or the next call can carry the acknowledgement. Separate packets for every
     // second one would double the packets of sequential calls.
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
-    let idle = IdleTimeout::try_from(options.idle).unwrap_or_else(|_| VarInt::MAX.into());
+
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
     transport
-        .max_idle_timeout(Some(idle))
-        .keep_alive_interval(Some(options.keep_alive))
+        .max_idle_timeout(Some(idle_timeout(options.idle.max(QUIET_IDLE))))
         .initial_rtt(options.initial_rtt)
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
@@ -223,7 +238,7 @@ impl ConnectionIdGenerator for RandomConnectionIds {
         ID_BYTES
     }
 
-    fn cid_lifetime(&self) -> Option<std::time::Duration> {
+    fn cid_lifetime(&self) -> Option<Duration> {
         None
     }
 }

@@ -29,6 +29,8 @@ pub(crate) struct QuicTransportInner {
     /// The only place that holds the credentials of this peer for TLS.
     pub(crate) tls: Mutex<TransportTls>,
     pub(crate) peers: Mutex<BTreeMap<PeerId, Arc<PeerConnection>>>,
+    /// The settings for new connections, while the transport is quiet.
+    pub(super) quiet: Mutex<Option<Arc<quinn::TransportConfig>>>,
     pub(crate) is_closed: AtomicBool,
     /// Wakes all tasks that wait for the end of the transport.
     pub(super) closed: Notify,

@@ -91,7 +91,10 @@ impl PeerConnection {
     /// Connects to the peer. If the peer connects to this one meanwhile, it has just started, so the attempt begins
     /// again.
     async fn dial(&self, shared: &QuicTransportInner) -> Result<quinn::Connection, dial::DialError> {
-        let config = shared.tls().client;
+        let mut config = shared.tls().client;
+        if let Some(quiet) = shared.quiet.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+            config.transport_config(quiet);
+        }
         let authorizer = &*shared.authorizer;
         let _heard_before = self.peer_contact.notified().now_or_never();
         let began_to_listen = async {

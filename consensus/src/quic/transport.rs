@@ -155,6 +155,7 @@ impl QuicTransport {
             log: throttled_log,
             tls: Mutex::new(tls),
             peers: Mutex::default(),
+            quiet: Mutex::default(),
             is_closed: AtomicBool::new(false),
             closed: Notify::new(),
         };
@@ -203,6 +204,16 @@ impl Transport for QuicTransport {
 
     async fn accept(&self) -> Option<InboundMessage<Self::Reply>> {
         self.shared.inbox.accept().await
+    }
+
+    fn set_quiet(&self, is_quiet: bool) {
+        let config = is_quiet.then(|| Arc::new(configs::client_transport_config(&self.endpoint.0.options)));
+        let before = std::mem::replace(&mut *self.shared.quiet.lock().unwrap_or_else(PoisonError::into_inner), config);
+        if before.is_some() != is_quiet {
+            for open in self.shared.peers().iter().filter_map(|peer| peer.open().clone()) {
+                CloseReason::Replaced.close(&open.connection, "the next connection has other settings");
+            }
+        }
     }
 
     fn close(&self) {

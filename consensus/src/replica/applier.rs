@@ -24,6 +24,26 @@ pub struct Applier<G: Platform, M: StateMachine> {
     membership: StoredMembership,
     current: NewestSnapshot<G>,
     commands: Arc<AtomicU64>,
+    progress: Arc<AppliedLog<G>>,
+}
+
+/// How far the log is applied, for other tasks.
+pub(crate) struct AppliedLog<G: Platform> {
+    meta: Mutex<SnapshotMeta>,
+    snapshot: NewestSnapshot<G>,
+    /// Notified after each batch.
+    pub(crate) changed: tokio::sync::Notify,
+}
+
+impl<G: Platform> AppliedLog<G> {
+    /// The last applied entry, and the membership at that point.
+    pub(crate) fn meta(&self) -> MutexGuard<'_, SnapshotMeta> {
+        self.meta.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn snapshot(&self) -> Option<SnapshotFile<G::Disk>> {
+        self.snapshot.get().clone()
+    }
 }
 
 /// The newest snapshot, shared with the tasks that write one.
@@ -92,7 +112,13 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
             machine.batch_applied(index);
         }
         let current = NewestSnapshot(Arc::new(Mutex::new(newest)));
-        Ok(Self { machine, snapshots, applied, membership, current, commands: Arc::default() })
+        let meta = Mutex::new(SnapshotMeta { last_log_id: applied, last_membership: membership.clone() });
+        let progress = Arc::new(AppliedLog { meta, snapshot: current.clone(), changed: tokio::sync::Notify::new() });
+        Ok(Self { machine, snapshots, applied, membership, current, commands: Arc::default(), progress })
+    }
+
+    pub(crate) fn progress(&self) -> Arc<AppliedLog<G>> {
+        self.progress.clone()
     }
 
     /// The last applied entry.
@@ -123,6 +149,13 @@ impl<G: Platform, M: StateMachine> Applier<G, M> {
 
     fn publish_state(&mut self) {
         self.machine.batch_applied(self.applied.as_ref().map_or(0, |id| id.index));
+        let mut meta = self.progress.meta();
+        meta.last_log_id = self.applied;
+        if meta.last_membership.log_id() != self.membership.log_id() {
+            meta.last_membership = self.membership.clone();
+        }
+        drop(meta);
+        self.progress.changed.notify_waiters();
     }
 }
 

@@ -16,6 +16,8 @@ use tokio::sync::Notify;
 use crate::autopilot::{
     ChangeKind, ClusterView, HealthTracker, MasterProfile, MastersPolicy, MembershipChange, next_change,
 };
+use crate::feeder::census::HostCensus;
+use crate::feeder::locked;
 use crate::identity::RaftId;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
@@ -81,6 +83,7 @@ fn run_once<G: Platform, M: StateMachine>(
     let Some(seen) = replica.leader_observation() else {
         health_tracker.reset();
         preparation.clear();
+        *locked(&replica.0.feeder.census) = HostCensus::default();
         return;
     };
     let mut profiles = hooks.profiles(&seen.members);
@@ -92,7 +95,8 @@ fn run_once<G: Platform, M: StateMachine>(
         profiles.entry(replica.id()).or_default().disk_low = true;
     }
     let view = health_tracker.observe(&seen, &profiles, hooks.target_masters());
-    let step = next_change(&view, health_tracker.policy());
+    let release = replica.review_attached_hosts(&view, health_tracker.policy());
+    let step = next_change(&view, health_tracker.policy()).or(release);
     hooks.on_observation(&view, step.as_ref());
     let Some(step) = step else { return };
     let newcomers = new_voters(&step, &view, &seen.members);

@@ -21,6 +21,7 @@ use crate::platform::Platform;
 use crate::replica::{Replica, Runtime};
 use crate::types::{LogId, RaftMember, RaftTypes};
 use crate::wire::WireAnswer;
+use crate::wire::feed::FeedAnswer;
 
 /// How long to wait for a change before reporting it as unknown. The change continues, because it cannot be revoked.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
@@ -169,6 +170,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 return self.reserved_answer(id);
             }
         }
+        if self.belongs_outside(member) {
+            return WireAnswer::Feed(FeedAnswer::Attach);
+        }
         if let Err(why) = self.make_room(member) {
             return WireAnswer::unavailable(why);
         }
@@ -184,6 +188,14 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
     }
 
+    /// Whether a host is to be attached: it cannot become a master, or the group has enough spares.
+    fn belongs_outside(&self, member: &RaftMember) -> bool {
+        let handler = &self.0.request_handler;
+        let Some(size_max) = handler.group_size_max() else { return false };
+        let others = self.members().values().filter(|other| other.host != member.host).count();
+        others >= size_max || handler.registration(member.peer).is_none_or(|host| !host.may_lead)
+    }
+
     /// Checks that a host may take a place now, and returns its former places, which it gives up. One that still votes
     /// stays until it is replaced.
     fn make_room(&self, member: &RaftMember) -> Result<BTreeSet<RaftId>, String> {
@@ -197,7 +209,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             .map(|(id, _)| *id)
             .collect();
         if members.len() - own.len() >= self.0.settings.members_max {
-            return Err(format!("the group already has {} members", members.len()));
+            return Err("there is no room for more hosts until all hosts are upgraded".to_owned());
         }
         let is_given_up = |id: &RaftId| !self.0.shared.voters.contains(*id) && !mutant::is(Mutant::FormerPlaceKept);
         Ok(own.into_iter().filter(is_given_up).collect())
@@ -250,6 +262,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let behind = standing.membership.log_id().as_ref().is_some_and(|id| id.index > raft_id);
         if !mutant::is(Mutant::IdReused) && (behind || standing.last.is_none_or(|last| last < raft_id)) {
             return WireAnswer::refused(format!("the reservation of id {raft_id} is void; reserve another one"));
+        }
+        if self.belongs_outside(member) {
+            return WireAnswer::refused("the group has filled up meanwhile");
         }
         let former = match self.make_room(member) {
             Ok(former) => former,

@@ -9,10 +9,13 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver as _;
 
+use crate::feeder::locked;
 use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::{Replica, Runtime};
+use crate::transport::Transport as _;
+use crate::types::SnapshotMeta;
 
 /// Without a leader, a member asks the voters at this interval whether it is still a member.
 const LEADERLESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,6 +63,43 @@ pub(super) async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, 
 }
 
 impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// Stops the replica. After this has returned it receives, sends and writes nothing.
+    pub async fn stop(&self) {
+        self.0.shared.transport.close();
+        self.stop_raft().await;
+        self.stop_log().await;
+    }
+
+    /// Stops all but the log and the transport. Returns how far the log was applied.
+    pub(crate) async fn stop_raft(&self) -> SnapshotMeta {
+        self.0.stopping.store(true, Ordering::Relaxed);
+        self.0.stopped.notify_waiters();
+        locked(&self.0.feeder.hosts).wake_before(u64::MAX);
+        if let Err(error) = self.0.raft.shutdown().await {
+            tracing::error!(?error, "cannot shut down the Raft task cleanly");
+        }
+        self.0.applied.meta().clone()
+    }
+
+    pub(crate) async fn stop_log(&self) {
+        if let Err(fault) = self.0.log.stop().await {
+            tracing::error!(%fault, "the log stopped with a fault");
+        }
+    }
+
+    /// Runs a future until it ends or the replica stops.
+    pub async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let stopped = self.0.stopped.notified();
+        if self.has_stopped() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            () = stopped => None,
+            result = work => Some(result),
+        }
+    }
+
     /// Waits until this replica has stopped because of a fault, and returns the fault. Never returns after a normal
     /// stop. Cancel safe.
     pub async fn wait_for_fault(&self) -> String {

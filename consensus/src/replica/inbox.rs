@@ -38,7 +38,7 @@ pub(super) async fn serve_requests<G: Platform, M: StateMachine>(replica: Replic
     let room = || Arc::new(tokio::sync::Semaphore::new(REQUESTS_MAX));
     let (group, clients) = (room(), room());
     let transport = replica.0.shared.transport.clone();
-    while let Some(incoming) = transport.accept().await {
+    while let Some(Some(incoming)) = replica.until_stopped(transport.accept()).await {
         let transport::InboundMessage { from, may_lead, lane, message, reply } = incoming;
         let permit = if lane == Lane::Client {
             let Ok(permit) = clients.clone().try_acquire_owned() else {
@@ -51,22 +51,27 @@ pub(super) async fn serve_requests<G: Platform, M: StateMachine>(replica: Replic
         };
         let replica = replica.clone();
         drop(Runtime::<G>::spawn(async move {
-            if let Some(answer) = replica.handle_message(from, may_lead, &message).await {
+            if let Some(answer) = replica.handle_message((from, may_lead), message, permit).await {
                 reply.send(answer);
             }
-            drop(permit);
         }));
     }
 }
 
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     /// Answers a message; `None` if there is to be no answer.
-    async fn handle_message(&self, sender: crate::identity::PeerId, may_lead: bool, message: &[u8]) -> Option<Bytes> {
+    async fn handle_message(
+        &self,
+        (sender, may_lead): (crate::identity::PeerId, bool),
+        message: Bytes,
+        permit: tokio::sync::OwnedSemaphorePermit,
+    ) -> Option<Bytes> {
         let me = self.0.shared.me;
-        let (envelope, request) = match wire::decode_request(message) {
+        let (envelope, request) = match wire::decode_request(&message) {
             Ok(read) => read,
             Err(error) => return Some(encode_mismatch(&me, RequestMismatch::Unreadable(error.to_string()))),
         };
+        drop(message);
         let back = Envelope { to: envelope.from, ..me };
         if let Err(refusal) = self.authorize_request(&envelope, sender, &request) {
             tracing::debug!(%sender, from = envelope.from, %refusal, "rejected a message");
@@ -91,7 +96,20 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         if acts_as_leader && !self.accepts_leader(envelope.from, sender).await {
             return Some(encode(&WireAnswer::unavailable("no known voter names this leader")));
         }
-        let answer = self.answer_request(envelope.from, request).await?;
+        let answer = match request {
+            // These wait for long, and have limits of their own.
+            WireRequest::Attached { host, request } => {
+                drop(permit);
+                self.answer_attached(RaftMember { peer: sender, incarnation: envelope.incarnation, host }, request)
+                    .await
+            }
+            WireRequest::Gather(gather) if let Some(member) = self.find_member(envelope.from) => {
+                drop(permit);
+                self.gather_here(&member, gather).await
+            }
+            // Boxed, so that each poll that waits takes little memory.
+            request => Box::pin(self.answer_request(envelope.from, request)).await?,
+        };
         Some(encode(&answer))
     }
 
@@ -125,6 +143,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let same = envelope.cluster == self.0.identity.cluster;
         match request {
             WireRequest::Status => Ok(()),
+            WireRequest::Attached { .. } if same => Ok(()),
             WireRequest::ReserveId { peer, .. } | WireRequest::Enter { peer, .. } if same => {
                 if *peer == sender {
                     Ok(())
@@ -198,6 +217,14 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             WireRequest::Enter { raft_id, peer, incarnation, host } => {
                 self.admit_member(raft_id, &RaftMember { peer, incarnation, host }).await
             }
+            WireRequest::Relayed { peer, host, call } if let Some(feeder) = self.find_member(from) => {
+                self.answer_relayed(feeder, RaftMember::relayed(peer, host), call).await
+            }
+            WireRequest::FeederReport(hosts) if self.find_member(from).is_some() => self.record_report(hosts),
+            WireRequest::Relayed { .. }
+            | WireRequest::FeederReport(_)
+            | WireRequest::Gather(_)
+            | WireRequest::Attached { .. } => unknown_sender_answer(),
             WireRequest::Status => WireAnswer::Status(Box::new(self.member_status())),
         })
     }
@@ -316,7 +343,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 }
 
-/// Whether only a leader or a candidate sends this request.
+/// Whether only a leader, a candidate or a feeder sends this request.
 fn is_leader_request(request: &WireRequest) -> bool {
     match request {
         WireRequest::Append(_)
@@ -325,6 +352,8 @@ fn is_leader_request(request: &WireRequest) -> bool {
         | WireRequest::Transfer(_)
         | WireRequest::SnapshotOffer { .. }
         | WireRequest::SnapshotChunk { .. }
+        | WireRequest::Relayed { .. }
+        | WireRequest::FeederReport(_)
         | WireRequest::SnapshotEnd { .. } => true,
         WireRequest::Propose { .. }
         | WireRequest::AskLeader { .. }
@@ -332,6 +361,8 @@ fn is_leader_request(request: &WireRequest) -> bool {
         | WireRequest::ReserveId { .. }
         | WireRequest::Enter { .. }
         | WireRequest::Status
+        | WireRequest::Attached { .. }
+        | WireRequest::Gather(_)
         | WireRequest::AskMember { .. } => false,
     }
 }

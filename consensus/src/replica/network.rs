@@ -102,6 +102,17 @@ pub(crate) enum MemberRequestError {
     VoteRejected(#[from] VoteRejected),
 }
 
+impl MemberRequestError {
+    /// The refusal that says whether the request may have been handled.
+    pub(crate) fn into_answer(self) -> WireAnswer {
+        match self {
+            Self::Call(TransportError::TooLarge(_)) | Self::Wire(_) => WireAnswer::refused(self.to_string()),
+            Self::Mismatch(_) => WireAnswer::unavailable(self.to_string()),
+            _ => WireAnswer::unknown(self.to_string()),
+        }
+    }
+}
+
 impl<T: crate::transport::Transport> ReplicaNetwork<T> {
     /// The shared state of a replica that sends as `weak_self`.
     pub(crate) fn new(transport: T, me: Envelope, append_deadline: Duration) -> Self {

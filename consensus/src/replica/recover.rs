@@ -102,7 +102,7 @@ pub async fn salvage_state<G: Platform, M: StateMachine>(
 ) -> Result<SalvagedState<M>, SalvageError> {
     let identity = match identity::load(&disk)? {
         IdentityFile::Valid(identity) if identity.raft.is_some() => identity,
-        IdentityFile::Valid(_) => return Err(SalvageError::NoIdentity("this host was never admitted".to_owned())),
+        IdentityFile::Valid(identity) => return read_attached_state::<G, M>(disk, identity, machine),
         IdentityFile::Missing => return Err(SalvageError::NoIdentity(format!("there is no {}", identity::FILE))),
         IdentityFile::Damaged(why) => {
             return Err(SalvageError::DamagedIdentity(format!("{} is damaged: {why}", identity::FILE)));
@@ -114,6 +114,20 @@ pub async fn salvage_state<G: Platform, M: StateMachine>(
         tracing::warn!(%fault, "the log stopped with a fault after it was read");
     }
     read
+}
+
+/// An attached host has only its last snapshot, all of which is committed.
+fn read_attached_state<G: Platform, M: StateMachine>(
+    disk: G::Disk,
+    identity: PeerIdentity,
+    mut machine: M,
+) -> Result<SalvagedState<M>, SalvageError> {
+    let newest = SnapshotStore::<G>::attached(disk).newest(None)?;
+    let newest = newest.ok_or_else(|| UnusableSnapshot::Missing { needed: 0, damaged: Vec::new() })?;
+    let SnapshotMeta { last_log_id: last, last_membership: membership } = newest.meta().clone();
+    machine.restore(index(last.as_ref()), &mut newest.chunks())?;
+    let term = last.map_or(0, |id| id.leader_id.term);
+    Ok(SalvagedState { identity, machine, snapshot: last, committed: last, last, membership, term })
 }
 
 async fn read_state<G: Platform, M: StateMachine>(

@@ -6,6 +6,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
+use crate::identity::PeerId;
 use crate::types::RaftMember;
 
 /// A future answer, which may wait for a disk.
@@ -30,6 +31,15 @@ pub struct LeaderTime {
     pub unix_ms: u64,
 }
 
+/// A host in the registry of the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostRegistration {
+    /// Its host name.
+    pub host: String,
+    /// Whether it may be a master.
+    pub may_lead: bool,
+}
+
 /// Handles the requests of members.
 pub trait RequestHandler: Send + Sync + 'static {
     /// On the leader: turns a member's request into the command for the log, and adds the sender's identity and the
@@ -52,6 +62,32 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// state of this host, and the new one may replace it.
     fn owns_host_name(&self, _newcomer: &RaftMember) -> bool {
         false
+    }
+
+    /// The members that the group should have at most. All other hosts are attached. `None` while some hosts do not
+    /// support that, and all are in the group.
+    fn group_size_max(&self) -> Option<usize> {
+        None
+    }
+
+    /// A peer in the registry, as far as this host has applied the log. Called for each request of an attached host.
+    fn registration(&self, _peer: PeerId) -> Option<HostRegistration> {
+        None
+    }
+
+    /// The zone of a peer in the registry.
+    fn zone(&self, _peer: PeerId) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Whether the certificate that a peer has shown allows it to lead. Only such peers may feed this host.
+    fn may_feed(&self, _peer: PeerId) -> bool {
+        false
+    }
+
+    /// Peers to try if none of the known members of the group feeds this host.
+    fn possible_feeders(&self) -> Vec<PeerId> {
+        Vec::new()
     }
 
     /// Answers a request that does not enter the log. If it was sent to the leader, this member leads. It may wait for

@@ -87,7 +87,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
     }
 
-    pub(super) async fn ask_membership(&self, seeds: &[PeerId]) {
+    pub(crate) async fn ask_membership(&self, seeds: &[PeerId]) {
         for peer in seeds.iter().filter(|peer| **peer != self.0.identity.peer) {
             let answer = self
                 .0
@@ -104,8 +104,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         }
     }
 
+    /// Whether this replica votes, as far as it knows.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.0.shared.voters.contains(self.id())
+    }
+
     /// The peers that vote, as far as this replica knows.
-    pub(super) fn voter_peers(&self) -> Vec<PeerId> {
+    pub(crate) fn voter_peers(&self) -> Vec<PeerId> {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();

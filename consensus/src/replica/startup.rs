@@ -5,16 +5,13 @@
 //! kept: at the limit, all earlier ones are deleted first.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftLogStorage as _;
-use openraft::{AsyncRuntime, Instant as _, Raft};
+use openraft::{AsyncRuntime, Instant as _};
 use rand::Rng as _;
-use tokio::sync::Notify;
 
 use crate::disk::Disk as _;
 use crate::identity::life::{LogCondition, ResumeDecision};
@@ -24,83 +21,16 @@ use crate::identity::{
 use crate::log_store::{self, LogOpenError, LogStore, LogStoreOptions};
 use crate::machine::StateMachine;
 use crate::platform::Platform;
-use crate::replica::applier::Applier;
-use crate::replica::network::{MemberConnections, ReplicaNetwork};
+use crate::replica::network::ReplicaNetwork;
 use crate::replica::request_handler::RequestHandler;
 use crate::replica::settings::RaftSettings;
-use crate::replica::shares::MemberShares;
-use crate::replica::stored_state::{cut_conflicting_tail, find_newer_file};
-use crate::replica::{
-    Replica, ReplicaInner, ReplicaStartError, Runtime, housekeeping, inbox, sender_check, startup_election,
-};
-use crate::snapshots::SnapshotStore;
+use crate::replica::stored_state::find_newer_file;
+use crate::replica::{Replica, ReplicaStartError};
+use crate::snapshots::{ATTACHED_FOLDER, SnapshotStore};
 use crate::transport::{Lane, Transport as _};
 use crate::wire::envelope::Envelope;
+use crate::wire::feed::FeedAnswer;
 use crate::wire::{NO_RAFT_ID, WireAnswer, WireRequest};
-
-impl<G: Platform, M: StateMachine> Replica<G, M> {
-    /// Starts the replica of this identity: restores the state, and accepts messages.
-    ///
-    /// # Errors
-    /// [`ReplicaStartError`].
-    pub async fn start(
-        settings: RaftSettings,
-        identity: PeerIdentity,
-        disk: G::Disk,
-        transport: G::Transport,
-        mut log: LogStore<G>,
-        machine: M,
-        request_handler: Arc<dyn RequestHandler>,
-    ) -> Result<Self, ReplicaStartError> {
-        let id = identity.raft.ok_or(ReplicaStartError::NoId)?;
-        let snapshots = SnapshotStore::<G>::new(disk);
-        let purged = openraft::storage::RaftLogStorage::get_log_state(&mut log).await?.last_purged_log_id;
-        let applier = Applier::open(snapshots.clone(), machine, purged.as_ref())?;
-        cut_conflicting_tail(&mut log, applier.applied()).await?;
-        let commands = applier.commands();
-        let me = Envelope { cluster: identity.cluster, from: id, incarnation: identity.incarnation, to: NO_RAFT_ID };
-        let shared = Arc::new(ReplicaNetwork::new(transport, me, settings.append_deadline()));
-        let config = settings.to_openraft().validate().map_err(|error| ReplicaStartError::Raft(error.to_string()))?;
-        let raft = Raft::new(id, Arc::new(config), MemberConnections::<G>(shared.clone()), log.clone(), applier);
-        let raft = raft.await.map_err(|error| ReplicaStartError::Raft(error.to_string()))?;
-        let metrics = raft.server_metrics();
-        shared.voters.set(move |id| {
-            let metrics = metrics.borrow_watched();
-            sender_check::is_voter_in(&metrics.membership_config, id)
-                || sender_check::is_voter_in(&metrics.committed_membership_config, id)
-        });
-        let replica = Self(Arc::new(ReplicaInner {
-            raft,
-            identity,
-            shared,
-            log,
-            snapshots,
-            request_handler,
-            settings,
-            incoming_snapshot: tokio::sync::Mutex::new(None),
-            change_lock: tokio::sync::Mutex::new(()),
-            current_reservation: Mutex::new(None),
-            shares: MemberShares::default(),
-            confirmed_leader: Mutex::new(None),
-            confirmation_lock: tokio::sync::Mutex::new(()),
-            started: <Runtime<G> as AsyncRuntime>::Instant::now(),
-            commands,
-            stopping: AtomicBool::new(false),
-            fault: Mutex::new(None),
-            leader_heard_ms: AtomicU64::new(0),
-            heard_leader: AtomicBool::new(false),
-            disk_full: AtomicBool::new(false),
-            failed: Notify::new(),
-            missed_entries: AtomicBool::new(false),
-            unauthorized_leader_logged_ms: AtomicU64::new(0),
-            removed_by_seed: AtomicBool::new(false),
-        }));
-        drop(Runtime::<G>::spawn(inbox::serve_requests(replica.clone())));
-        drop(Runtime::<G>::spawn(housekeeping::housekeep(replica.clone())));
-        drop(Runtime::<G>::spawn(startup_election::run_startup_election(replica.clone())));
-        Ok(replica)
-    }
-}
 
 /// How long to wait for the answer to a join request. Reserving an id and entering need a quorum.
 const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,6 +66,8 @@ pub struct ReplicaStartup<G: Platform> {
 pub enum NewMemberMode {
     /// Creates a new group.
     Bootstrap(ClusterId),
+    /// Stays outside of the group.
+    Attach(ClusterId),
     /// Asks the seeds until one of them admits it, or the time is over.
     Join {
         /// The group.
@@ -168,6 +100,9 @@ pub enum StartupError {
     /// The identity on disk belongs to another group.
     #[error("this directory belongs to cluster {0}")]
     OtherCluster(ClusterId),
+    /// This host is to be attached instead.
+    #[error("this host has no place in the Raft group")]
+    OutsideGroup,
     /// No member has admitted this host in time.
     #[error("no member has admitted {host} within {timeout:?}; the last answer was: {last}")]
     NotAdmitted {
@@ -211,6 +146,7 @@ impl<G: Platform> ReplicaStartup<G> {
             PriorState::Nothing(old) => old,
         };
         match otherwise {
+            NewMemberMode::Attach(_) => Err(StartupError::OutsideGroup),
             NewMemberMode::Bootstrap(cluster) => self.bootstrap(cluster, &machine).await,
             NewMemberMode::Join { cluster, seeds, timeout } => self.join(cluster, &seeds, timeout, old, &machine).await,
         }
@@ -271,7 +207,10 @@ impl<G: Platform> ReplicaStartup<G> {
         let empty = state.last_log_id.is_none() && state.last_purged_log_id.is_none();
         if empty && id != FOUNDER_ID {
             // The id was stored, but it is unknown whether the host has entered the group with it.
-            let NewMemberMode::Join { seeds, timeout, .. } = otherwise else { return Ok(Err(Some(id))) };
+            let NewMemberMode::Join { seeds, timeout, .. } = otherwise else {
+                stop_log(log).await;
+                return Ok(Err(Some(id)));
+            };
             if !self.enter_until(&identity, id, seeds, *timeout).await? {
                 stop_log(log).await;
                 self.archive_state(false).await?;
@@ -323,7 +262,7 @@ impl<G: Platform> ReplicaStartup<G> {
         Ok(())
     }
 
-    fn new_identity(&self, cluster: ClusterId) -> PeerIdentity {
+    pub(crate) fn new_identity(&self, cluster: ClusterId) -> PeerIdentity {
         let incarnation = Incarnation::draw(|| G::Runtime::thread_rng().next_u64());
         PeerIdentity { cluster, peer: self.transport.local_peer(), incarnation, raft: None, host: self.host.clone() }
     }
@@ -342,7 +281,7 @@ impl<G: Platform> ReplicaStartup<G> {
         Ok(replica)
     }
 
-    async fn join<M: StateMachine>(
+    pub(crate) async fn join<M: StateMachine>(
         &self,
         cluster: ClusterId,
         seeds: &[PeerId],
@@ -363,12 +302,15 @@ impl<G: Platform> ReplicaStartup<G> {
                     save(&self.disk, &identity).await?;
                     let log = self.create_log(&identity).await?;
                     let left = until.max(now::<G>()) - now::<G>();
-                    if self.enter_until(&identity, raft_id, seeds, left).await? {
+                    let entered = self.enter_until(&identity, raft_id, seeds, left).await;
+                    if matches!(entered, Ok(true)) {
                         return Ok(self.start_replica(identity, log, machine).await?);
                     }
                     stop_log(log).await;
+                    entered?;
                     self.archive_state(false).await?;
                 }
+                Some(WireAnswer::Feed(FeedAnswer::Attach)) => return Err(StartupError::OutsideGroup),
                 Some(answer) => last = answer_text(answer),
                 None => {}
             }
@@ -458,6 +400,9 @@ pub async fn archive_old_state<G: Platform>(disk: &G::Disk, keep: bool) -> std::
     }
     let folder = log_store::quarantine(disk).await?;
     SnapshotStore::<G>::new(disk.clone()).archive(&folder).await?;
+    if keep && !disk.list(ATTACHED_FOLDER)?.is_empty() {
+        SnapshotStore::<G>::attached(disk.clone()).archive(&folder).await?;
+    }
     if !keep {
         empty(&folder)?;
     }
@@ -479,9 +424,9 @@ async fn stop_log<G: Platform>(log: LogStore<G>) {
 }
 
 impl NewMemberMode {
-    fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         match self {
-            Self::Bootstrap(cluster) | Self::Join { cluster, .. } => *cluster,
+            Self::Bootstrap(cluster) | Self::Attach(cluster) | Self::Join { cluster, .. } => *cluster,
         }
     }
 }

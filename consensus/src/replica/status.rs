@@ -76,6 +76,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         DiskHealth { sync_p99_ms: ms(self.0.log.sync_p99()), disk_space: self.0.log.disk_space().ok() }
     }
 
+    pub(crate) fn applied_membership_id(&self) -> Option<crate::types::LogId> {
+        *self.0.applied.meta().last_membership.log_id()
+    }
+
     /// Whether its disk is full.
     pub(crate) fn is_full(&self) -> bool {
         self.0.disk_full.load(Ordering::Relaxed)
@@ -106,7 +110,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Whether a trusted peer has answered that this host is no longer a member. Trusted are the voters that this host
     /// knows, and the seeds that the caller has named. Answers of other members do not count.
-    fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let known = [&metrics.membership_config, &metrics.committed_membership_config];
@@ -219,7 +223,7 @@ fn quorum_ack_age<G: Platform>(metrics: &RaftMetrics<RaftTypes<G>>) -> Option<Du
     metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
 }
 
-fn ms(time: Duration) -> u64 {
+pub(crate) fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::disk::{Disk as _, DiskFile as _};
 use crate::platform::Platform;
-use crate::snapshots::{SnapshotFile, SnapshotStore, file, snapshot_path};
+use crate::snapshots::{SnapshotFile, SnapshotStore, file};
 use crate::types::SnapshotMeta;
 
 /// A snapshot that is being received. There is at most one; a new one replaces it.
@@ -28,7 +28,7 @@ impl<G: Platform> IncomingSnapshot<G> {
         if bytes > bytes_max {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("a snapshot of {bytes} bytes")));
         }
-        let temporary = snapshot_path(INCOMING_FILE);
+        let temporary = snapshots.path(INCOMING_FILE);
         snapshots.disk.remove(&temporary)?;
         let file = snapshots.disk.create(&temporary, 0)?;
         Ok(Self { snapshots: snapshots.clone(), meta, bytes, file, received: 0 })
@@ -77,9 +77,9 @@ impl<G: Platform> IncomingSnapshot<G> {
         });
         let file = Arc::into_inner(file).expect("the verification has dropped its handle");
         match verified {
-            Ok(()) => self.snapshots.finish(file, &snapshot_path(INCOMING_FILE), self.meta).await,
+            Ok(()) => self.snapshots.finish(file, &self.snapshots.path(INCOMING_FILE), self.meta).await,
             Err(error) => {
-                self.snapshots.disk.remove(&snapshot_path(INCOMING_FILE))?;
+                self.snapshots.disk.remove(&self.snapshots.path(INCOMING_FILE))?;
                 Err(error)
             }
         }

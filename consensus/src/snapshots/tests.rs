@@ -61,6 +61,10 @@ fn newest(disk: &SimulatedDisk<SimRuntime>, purged: Option<u64>) -> Result<Optio
     }))
 }
 
+fn snapshot_path(name: &str) -> String {
+    format!("{FOLDER}/{name}")
+}
+
 #[test]
 fn a_written_snapshot_survives_a_crash() {
     run(async {

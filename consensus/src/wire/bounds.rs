@@ -1,11 +1,13 @@
 //! The limits of messages. They are checked before sending and after receiving.
 
 use crate::limits::{
-    APPEND_ENTRIES_MAX, COMMAND_BYTES_MAX, CONFIGS_MAX, HOST_NAME_BYTES_MAX, MEMBERS_MAX, REASON_BYTES_MAX,
-    SNAPSHOT_CHUNK_BYTES_MAX, TERM_AND_INDEX_MAX, ZONE_BYTES_MAX, ZONE_DEPTH_MAX,
+    APPEND_ENTRIES_MAX, COMMAND_BYTES_MAX, CONFIGS_MAX, FEEDER_HOSTS_MAX, GATHER_HOSTS_MAX, HOST_NAME_BYTES_MAX,
+    HOST_QUESTIONS_MAX, MEMBERS_MAX, QUESTION_BYTES_MAX, REASON_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX,
+    TERM_AND_INDEX_MAX, ZONE_BYTES_MAX, ZONE_DEPTH_MAX,
 };
 use crate::types::{LogEntry, LogId, Membership, Payload, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::wire::envelope::{WireError, check_limit};
+use crate::wire::feed::{FedLog, FeedAnswer, FeedRequest, FeedUpdate, GatherRequest};
 use crate::wire::message::{
     AppendMessage, AppendReply, MemberStatus, RequestMismatch, TransferReply, WireAnswer, WireRequest,
 };
@@ -15,10 +17,9 @@ impl WireRequest {
     pub(super) fn check(&self) -> Result<(), WireError> {
         match self {
             Self::Append(AppendMessage { vote, prev, entries, commit }) => {
-                check_limit("entries in a message", entries.len(), APPEND_ENTRIES_MAX as usize)?;
                 check_vote(vote)?;
                 check_ids([prev, commit])?;
-                entries.iter().try_for_each(check_entry)
+                check_entries(entries)
             }
             Self::Vote(ballot) | Self::PreVote(ballot) => {
                 check_vote(&ballot.vote)?;
@@ -36,10 +37,12 @@ impl WireRequest {
                 check_limit("bytes in a piece of a snapshot", piece.len(), SNAPSHOT_CHUNK_BYTES_MAX)
             }
             Self::Propose { command, .. } => check_limit("bytes in a command", command.len(), COMMAND_BYTES_MAX),
-            Self::AskLeader { message } | Self::AskMember { message } => {
-                check_limit("bytes in a message", message.len(), COMMAND_BYTES_MAX)
-            }
+            Self::AskLeader { message } | Self::AskMember { message } => check_message(message),
             Self::ReserveId { host, .. } | Self::Enter { host, .. } => check_host(host),
+            Self::Attached { host, request } => check_host(host).and(request.check()),
+            Self::Relayed { host, call, .. } => check_host(host).and(check_message(&call.message)),
+            Self::Gather(gather) => gather.check(),
+            Self::FeederReport(hosts) => check_limit("hosts in a report", hosts.len(), FEEDER_HOSTS_MAX),
             Self::SnapshotEnd { .. } | Self::ReadIndex | Self::Status => Ok(()),
         }
     }
@@ -73,15 +76,57 @@ impl WireAnswer {
                 TransferReply::VoteChanged { expected, actual } => check_vote(expected).and(check_vote(actual)),
                 TransferReply::LogNotFlushed { expected, actual } => check_ids([expected, actual]),
             },
+            Self::Feed(FeedAnswer::Fed(update)) => update.check(),
             Self::SnapshotDone { vote } => check_vote(vote),
             Self::ReadAt { index } => check_number("log index", *index),
             Self::SnapshotNext { .. }
             | Self::SnapshotUnknown
             | Self::NotLeader { .. }
             | Self::IdReserved { .. }
+            | Self::Feed(_)
             | Self::Mismatch(_) => Ok(()),
         }
     }
+}
+
+impl FeedRequest {
+    fn check(&self) -> Result<(), WireError> {
+        match self {
+            Self::Poll(poll) => check_ids([&poll.position]),
+            Self::Relay(call) | Self::Direct(call) => check_message(&call.message),
+            Self::AskMember(message) | Self::Answer(_, message) => check_message(message),
+            Self::Gather(gather) => gather.check(),
+            Self::Piece { .. } | Self::ReadIndex | Self::Leave { .. } => Ok(()),
+        }
+    }
+}
+
+impl GatherRequest {
+    fn check(&self) -> Result<(), WireError> {
+        check_limit("hosts to ask", self.questions.len(), GATHER_HOSTS_MAX)?;
+        self.questions
+            .iter()
+            .try_for_each(|question| check_limit("bytes in a question", question.1.len(), QUESTION_BYTES_MAX))
+    }
+}
+
+impl FeedUpdate {
+    fn check(&self) -> Result<(), WireError> {
+        if let FedLog::Purged(meta, _) = &self.log {
+            check_meta(meta)?;
+        }
+        check_limit("questions", self.questions.len(), HOST_QUESTIONS_MAX)?;
+        check_members(self.questions.iter().map(|question| &question.from))
+    }
+}
+
+fn check_message(message: &[u8]) -> Result<(), WireError> {
+    check_limit("bytes in a message", message.len(), COMMAND_BYTES_MAX)
+}
+
+pub(super) fn check_entries(entries: &[LogEntry]) -> Result<(), WireError> {
+    check_limit("entries in a message", entries.len(), APPEND_ENTRIES_MAX as usize)?;
+    entries.iter().try_for_each(check_entry)
 }
 
 impl MemberStatus {

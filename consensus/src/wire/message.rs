@@ -11,6 +11,7 @@ use crate::autopilot::MasterProfile;
 use crate::identity::{ClusterId, Incarnation, PeerId, RaftId};
 use crate::limits::REASON_BYTES_MAX;
 use crate::types::{LogEntry, LogId, RaftMember, SnapshotMeta, Vote};
+use crate::wire::feed::{FeedAnswer, FeedRequest, GatherRequest, HostSighting, LeaderCall};
 use crate::wire::fields::{MasterProfileV1, SnapshotMetaV1, VoteV1, deadline_ms, log_entries, optional_log_id};
 use crate::wire::raw;
 
@@ -108,6 +109,27 @@ pub enum WireRequest {
         #[serde(with = "raw::bytes")]
         message: Bytes,
     },
+    /// From an attached host to a feeder. The incarnation in the envelope is drawn at each start.
+    Attached {
+        /// The host name.
+        host: String,
+        /// The request, which names its answers.
+        request: FeedRequest,
+    },
+    /// From a feeder to the leader, for an attached host. → as for [`WireRequest::Propose`] or
+    /// [`WireRequest::AskLeader`]
+    Relayed {
+        /// The peer id of the host.
+        peer: PeerId,
+        /// The host name.
+        host: String,
+        /// Its request.
+        call: LeaderCall,
+    },
+    /// From a member to a feeder. → [`FeedAnswer::Gathered`]
+    Gather(GatherRequest),
+    /// From a feeder to the leader: its hosts. → [`FeedAnswer::Orders`]
+    FeederReport(#[serde(deserialize_with = "raw::deserialize_list")] Vec<HostSighting>),
 }
 
 /// An answer. [`WireAnswer::NotLeader`], [`WireAnswer::Unavailable`], [`WireAnswer::Unknown`] and
@@ -200,6 +222,8 @@ pub enum WireAnswer {
         #[serde(with = "raw::bytes")]
         answer: Bytes,
     },
+    /// About attached hosts.
+    Feed(FeedAnswer),
 }
 
 /// openraft's append-entries request.

@@ -263,6 +263,9 @@ pub struct ClusterRecoverArgs {
     /// Confirm: the old mesh must never be started again
     #[arg(long)]
     pub yes: bool,
+    /// Keep the CA and the attached hosts, which return by themselves; only on a master
+    #[arg(long)]
+    pub keep_hosts: bool,
     /// The host whose data is used.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

@@ -251,6 +251,9 @@ fn mesh_line(mesh: &Value) -> Option<String> {
         Some(leader) => format!("follows {}", Printable(leader)),
         None => "knows no leader".to_owned(),
     };
+    let feeder =
+        mesh["feed"]["from"].as_str().filter(|feeder| mesh["leader"].as_str().is_some_and(|leader| leader != *feeder));
+    let leader = feeder.map_or(leader.clone(), |feeder| format!("{leader} through {}", Printable(feeder)));
     let quorum = match (mesh["quorum"].as_bool(), mesh["age_ms"].as_u64()) {
         (Some(true), _) => "quorum".to_owned(),
         (_, Some(age)) => {

@@ -120,14 +120,17 @@ fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit
 fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     if !args.yes {
         let why = "this creates another mesh from this host's data. The old mesh must never run again, and its other \
-                   hosts have to join the new one. If most masters can still be started, start them instead. If they \
+                   hosts have to join the new one (but see --keep-hosts). If most masters can still be started, start them instead. If they \
                    are lost for good, confirm with --yes";
         return Err(Failure::new(Exit::Usage, why));
     }
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let state = LockedHostDir::acquire(&host_dir, None)?;
     check_formats(state.directory())?;
-    let report = block_on(recovery::recover(state.directory()))?;
+    let report = match args.keep_hosts {
+        true => block_on(recovery::recover_with_hosts(state.directory()))?,
+        false => block_on(recovery::recover(state.directory()))?,
+    };
     let report = report.map_err(|error| {
         let exit = if error.is_no_member() { Exit::Unavailable } else { Exit::Disk };
         Failure::new(exit, error)

@@ -38,6 +38,9 @@ fn text(members: &Value) -> String {
         if member["host"] == members["leader"] && members["leader"].is_string() {
             row[1] = "master, leads".to_owned();
         }
+        if member["away"] == true {
+            row[2] += ", away";
+        }
         if member["state"] == "up" {
             row[columns.len() - 1] = "now".to_owned();
         }
@@ -67,12 +70,12 @@ mod tests {
     fn members_are_a_table() {
         let members = json!({"leader": "a", "may_fail": 0, "members": [
             {"admin": true, "host": "a", "peer": "0f", "role": "master", "state": "up", "address": "10.0.0.1:6468", "zone": "eu/1", "revision": 7},
-            {"host": "b", "peer": "1e", "role": "learner", "state": "down", "address": null, "zone": "", "revision": null},
+            {"host": "b", "peer": "1e", "role": "learner", "state": "down", "address": null, "zone": "", "revision": null, "away": true},
         ]});
         expect![[r#"
-            HOST  ROLE           STATE  ADDRESS        ZONE  REVISION  PEER  ADMIN  LAST SEEN
-            a     master, leads  up     10.0.0.1:6468  eu/1  7         0f    admin  now
-            b     learner        down   -              -     -         1e    -      -
+            HOST  ROLE           STATE       ADDRESS        ZONE  REVISION  PEER  ADMIN  LAST SEEN
+            a     master, leads  up          10.0.0.1:6468  eu/1  7         0f    admin  now
+            b     learner        down, away  -              -     -         1e    -      -
             0 masters may fail before writes stop.
             There is only one admin: see `mgmt doctor`.
         "#]]

@@ -319,9 +319,14 @@ pub async fn restore(state_dir: &Path, path: &Path) -> Result<RestoreReport, Bac
     if !other_hosts.is_empty() {
         return Err(BackupError::NotAlone(other_hosts.join(", ")));
     }
-    let (first_revision, old_files) =
-        recovery::replace_log(state_dir, &existing, PortableState::from_state(&keyspace), header.revision, None)
-            .await?;
+    let (first_revision, old_files) = recovery::replace_log(
+        state_dir,
+        &existing,
+        PortableState::from_state(&keyspace),
+        header.revision,
+        recovery::NextMesh::Same,
+    )
+    .await?;
     Ok(RestoreReport { header, first_revision, old_files })
 }
 

@@ -4,28 +4,32 @@
 //! has changed. After it, [`finish_recovery`] moves the files to their places, and can be repeated after any
 //! interruption. Each start calls it first. The old files are moved aside, never deleted.
 
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
-use mgmt_consensus::ClusterId;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{Incarnation, PeerIdentity};
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
+use mgmt_consensus::pki::CertificateClaims;
 use mgmt_consensus::platform::{NativePlatform, random_u64};
 use mgmt_consensus::replica::recover::{self, NewGroupError, SalvageError, SalvagedState};
+use mgmt_consensus::snapshots::ATTACHED_FOLDER;
+use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_resources::system::files::{
     Durability, create_private_directory, ignore_missing, replace_file, sync_directory,
 };
 use mgmt_store::command::DecodeError;
 use mgmt_store::state::portable_state::PortableState;
 use mgmt_store::state::snapshot::FrozenStore;
-use mgmt_store::{Revision, StoreMachine};
+use mgmt_store::{PeerRole, Revision, StoreMachine};
 
-use crate::mesh::credentials::member_credentials::{CredentialsError, MemberCredentials};
+use crate::common::time::unix_ms;
+use crate::mesh::credentials::member_credentials::{CredentialsError, MemberCredentials, load_ca};
+use crate::mesh::members::removed_peers::RemovedPeers;
 use crate::mesh::state_dir::{MeshStateDir, StateFile};
 
 /// The directory in which files are prepared. It is ignored until it is renamed.
@@ -37,7 +41,7 @@ const OLD_FILES_PREFIX: &str = "before-recovery";
 /// Limit for those directories. Each recovery adds one.
 const OLD_FILES_DIRS_MAX: u32 = 100;
 /// The files of a member. The identity goes last: without it, the host is not a member.
-const MEMBER_FILES: [&str; 4] = ["journal", "snapshots", "mesh", "peer.toml"];
+const MEMBER_FILES: [&str; 5] = ["journal", "snapshots", ATTACHED_FOLDER, "mesh", "peer.toml"];
 /// The index is rebuilt from the journal if it does not match.
 const INDEX_DIR: &str = "index";
 
@@ -63,7 +67,18 @@ pub struct RecoveryReport {
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { old_cluster, new_cluster, committed_index, last_index, first_revision, hosts, old_files } = self;
-        writeln!(f, "cluster {new_cluster} replaces {old_cluster}; this host is its only master, and its CA is new")?;
+        if old_cluster == new_cluster {
+            writeln!(
+                f,
+                "cluster {new_cluster} continues with this host as its only master; its attached hosts return by themselves"
+            )?;
+            writeln!(f, "the former masters have the CA key: run `mgmt cluster rotate-ca` when the hosts are back")?;
+        } else {
+            writeln!(
+                f,
+                "cluster {new_cluster} replaces {old_cluster}; this host is its only master, and its CA is new"
+            )?;
+        }
         writeln!(
             f,
             "kept: everything up to log index {last_index}; it is known to be committed up to index {committed_index}"
@@ -99,6 +114,9 @@ pub enum RecoveryError {
     /// The new credentials cannot be created.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    /// The hosts would not trust this one.
+    #[error("--keep-hosts needs the CA key, which only masters have: run it on a master, or leave it out")]
+    NoCaKey,
     /// A file or directory cannot be used.
     #[error("cannot use {path}: {source}")]
     Disk {
@@ -110,9 +128,9 @@ pub enum RecoveryError {
 }
 
 impl RecoveryError {
-    /// Whether this host was never a member of a mesh.
+    /// Whether this host was never a member of a mesh, or not the master that is needed.
     pub const fn is_no_member(&self) -> bool {
-        matches!(self, Self::Salvage(SalvageError::NoIdentity(_)))
+        matches!(self, Self::Salvage(SalvageError::NoIdentity(_)) | Self::NoCaKey)
     }
 }
 
@@ -155,11 +173,103 @@ pub async fn recover(state_dir: &Path) -> Result<RecoveryReport, RecoveryError> 
         let others = keyspace.peers().map(|(host, _)| host.as_str().to_owned());
         (PortableState::from_state(keyspace), others.filter(|host| *host != existing.identity.host).collect())
     });
-    let index = |log_id: Option<mgmt_consensus::types::LogId>| log_id.map_or(0, |log_id| log_id.index);
-    let (old_cluster, new_cluster) = (existing.identity.cluster, ClusterId::draw(random_u64));
-    let (committed_index, last_index) = (index(existing.committed).min(index(existing.last)), index(existing.last));
-    let (first_revision, old_files) = replace_log(state_dir, &existing, portable, 0, Some(new_cluster)).await?;
-    Ok(RecoveryReport { old_cluster, new_cluster, committed_index, last_index, first_revision, hosts, old_files })
+    let cluster = ClusterId::draw(random_u64);
+    let replaced = replace_log(state_dir, &existing, portable, 0, NextMesh::New(cluster)).await?;
+    Ok(RecoveryReport::new(&existing, cluster, hosts, replaced))
+}
+
+/// Makes this master the only one of its mesh, and an admin. The CA and the attached hosts stay. The other members of
+/// the Raft group are removed, so that no host follows them again.
+///
+/// # Errors
+/// [`RecoveryError`]; nothing has changed then.
+pub async fn recover_with_hosts(state_dir: &Path) -> Result<RecoveryReport, RecoveryError> {
+    let existing = read_existing_state(state_dir).await?;
+    let (store, own) = (existing.machine.shared(), &existing.identity);
+    let others: BTreeSet<_> =
+        existing.membership.nodes().map(|(_, member)| member.peer).filter(|peer| *peer != own.peer).collect();
+    let (removed, mut kept): (BTreeMap<_, _>, _) =
+        store.read(|keyspace| keyspace.peers().partition(|(_, record)| others.contains(&record.peer)));
+    kept.values_mut().find(|record| record.peer == own.peer).ok_or(RecoveryError::NoCaKey)?.role = PeerRole::Admin;
+    let portable = store.read(PortableState::from_state).with_registry(kept);
+    let replaced = replace_log(state_dir, &existing, portable, 0, NextMesh::Without(others)).await?;
+    Ok(RecoveryReport::new(&existing, own.cluster, removed.keys().map(ToString::to_string).collect(), replaced))
+}
+
+impl RecoveryReport {
+    fn new(
+        existing: &SalvagedState<StoreMachine>,
+        new_cluster: ClusterId,
+        hosts: Vec<String>,
+        (first_revision, old_files): (u64, PathBuf),
+    ) -> Self {
+        let [committed, last_index] = [existing.committed, existing.last].map(|id| id.map_or(0, |id| id.index));
+        Self {
+            old_cluster: existing.identity.cluster,
+            new_cluster,
+            committed_index: committed.min(last_index),
+            last_index,
+            first_revision,
+            hosts,
+            old_files,
+        }
+    }
+}
+
+/// The mesh that a new log belongs to.
+pub(super) enum NextMesh {
+    /// The same one, with the same credentials.
+    Same,
+    /// The same one without these peers, and with this host as an admin.
+    Without(BTreeSet<PeerId>),
+    /// Another one, with a new CA.
+    New(ClusterId),
+}
+
+/// Prepares the credentials for the next mesh, and returns its id.
+fn prepare_credentials(
+    state_dir: &Path,
+    own: &PeerIdentity,
+    next: NextMesh,
+    revision: u64,
+) -> Result<ClusterId, RecoveryError> {
+    let preparing = state_dir.join(PREPARING_DIR);
+    let old = MeshStateDir::open(state_dir).map_err(disk_error(state_dir))?;
+    let new = || MeshStateDir::open(&preparing).map_err(disk_error(&preparing));
+    // Other hosts know the address that this host listens at.
+    let (cluster, kept) = match next {
+        NextMesh::Same => return Ok(own.cluster),
+        NextMesh::New(cluster) => {
+            MemberCredentials::create_for_founder(&new()?, cluster, own.peer, &own.host)?;
+            (cluster, &[StateFile::ListenAddress][..])
+        }
+        NextMesh::Without(removed) => {
+            let credentials = MemberCredentials::load(&old)?.ok_or(RecoveryError::NoCaKey)?;
+            let authority = load_ca(&old, &credentials)?.ok_or(RecoveryError::NoCaKey)?;
+            let claims = CertificateClaims { role: PeerRole::Admin, ..credentials.claims()? };
+            let certificate = authority
+                .issue(&claims, &credentials.key.public_key(), unix_ms() / 1000)
+                .map_err(|error| CredentialsError::Create(error.to_string()))?;
+            MemberCredentials { certificate, ..credentials }.save(&new()?).map_err(disk_error(&preparing))?;
+            RemovedPeers::load(&old).save_with(removed, revision, &new()?).map_err(disk_error(&preparing))?;
+            (
+                own.cluster,
+                &[
+                    StateFile::ListenAddress,
+                    StateFile::CaKey,
+                    StateFile::FeatureLevel,
+                    StateFile::UsedTokens,
+                    StateFile::ResetSecret,
+                ][..],
+            )
+        }
+    };
+    for file in kept {
+        if let Some(text) = old.load(*file).map_err(disk_error(state_dir))? {
+            new()?.save(*file, &text).map_err(disk_error(&preparing))?;
+        }
+    }
+    Ok(cluster)
 }
 
 /// Replaces the existing log by one that begins with this state, in a new cluster or in the same one. Returns the first
@@ -169,7 +279,7 @@ pub(super) async fn replace_log(
     existing: &SalvagedState<StoreMachine>,
     portable: PortableState,
     revision_min: u64,
-    cluster: Option<ClusterId>,
+    next: NextMesh,
 ) -> Result<(u64, PathBuf), RecoveryError> {
     let first_revision = recover::new_group_index(existing, revision_min.max(portable.revision().0));
     let keyspace = portable.restore_at(Revision(first_revision))?;
@@ -177,18 +287,8 @@ pub(super) async fn replace_log(
     ignore_missing(fs::remove_dir_all(&preparing)).map_err(disk_error(&preparing))?;
     create_private_directory(preparing.clone()).map_err(disk_error(&preparing))?;
     let PeerIdentity { peer, host, .. } = existing.identity.clone();
-    if let Some(cluster) = cluster {
-        let (old_mesh_dir, new_mesh_dir) = (MeshStateDir::open(state_dir), MeshStateDir::open(&preparing));
-        let (old_mesh_dir, new_mesh_dir) =
-            (old_mesh_dir.map_err(disk_error(state_dir))?, new_mesh_dir.map_err(disk_error(&preparing))?);
-        MemberCredentials::create_for_founder(&new_mesh_dir, cluster, peer, &host)?;
-        // Other hosts know the address that this host listens at.
-        if let Some(port) = old_mesh_dir.load(StateFile::ListenAddress).map_err(disk_error(state_dir))? {
-            new_mesh_dir.save(StateFile::ListenAddress, &port).map_err(disk_error(&preparing))?;
-        }
-    }
     let identity = PeerIdentity {
-        cluster: cluster.unwrap_or(existing.identity.cluster),
+        cluster: prepare_credentials(state_dir, &existing.identity, next, first_revision)?,
         peer,
         incarnation: Incarnation::draw(random_u64),
         raft: Some(first_revision),
@@ -206,6 +306,10 @@ pub(super) async fn replace_log(
         frozen,
     )
     .await?;
+    if existing.identity.raft.is_none() {
+        // An empty one, so that the snapshots of the attached host are moved aside.
+        create_private_directory(preparing.join(ATTACHED_FOLDER)).map_err(disk_error(&preparing))?;
+    }
     let commit = || {
         fs::rename(&preparing, state_dir.join(PREPARED_DIR))?;
         sync_directory(state_dir)

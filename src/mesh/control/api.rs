@@ -85,7 +85,7 @@ impl MeshControl {
         self.mesh_handle.mesh().as_ref().map_or(Value::Null, mesh_status)
     }
 
-    /// The status of all members, each asked directly; an empty list without a mesh.
+    /// The status of all members, as each reports it; an empty list without a mesh.
     pub async fn peers(&self) -> Value {
         match self.mesh_handle.mesh() {
             Some(mesh) => peers::list_peers(&mesh).await,
@@ -246,8 +246,8 @@ impl MeshControl {
         {
             return store.clone();
         }
-        let replica = node.replica.clone();
-        let leader = Box::new(move || members::leader_index(&replica.status()));
+        let (replica, state) = (node.replica.clone(), node.store.clone());
+        let leader = Box::new(move || members::leader_index(&replica, &state));
         let store = Arc::new(pipe::PipeStore {
             client: node.client.with_more_sessions(),
             local_state: node.store.clone(),

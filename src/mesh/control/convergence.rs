@@ -21,6 +21,7 @@ use crate::mesh::control::handle::MeshHandle;
 use crate::mesh::messages::peer_query::{ConvergenceReport, PeerQuery, PeerQueryAnswer};
 use crate::mesh::node::Node;
 use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_members};
+use crate::mesh::replica::attached_hosts;
 use crate::mesh::state::{Mesh, MeshState};
 
 /// Pause between two queries while the mesh is not converged.
@@ -109,8 +110,9 @@ async fn check_convergence(
     if let Some(why) = pending_reason(&own_report(), 0) {
         return MeshConvergence::NotConverged(format!("this host {why}"));
     }
-    // A new member does not know the others yet. It knows them once the membership contains itself.
-    if !node.replica.status().members().any(|(id, _)| id == node.replica.id()) {
+    // A new member does not know the others yet. It knows them once the membership contains itself, or it has caught up.
+    let is_listed = || node.replica.status().members().any(|(id, _)| id == node.replica.id());
+    if !node.replica.feed().map_or_else(is_listed, |feed| feed.age.is_some()) {
         return MeshConvergence::NotConverged("this host does not know the members of the mesh yet".to_owned());
     }
     if let Some(last) = last_blocker.as_deref() {
@@ -128,14 +130,27 @@ async fn check_convergence(
 
 /// The reports of the selected members, without this host.
 async fn member_reports(mesh: &Mesh, node: &Node, is_selected: impl Fn(&str) -> bool) -> Vec<(String, PeerReport)> {
-    let own_id = node.replica.id();
-    let is_selected = |id, member: &RaftMember| id != own_id && is_selected(&member.host);
+    let is_selected = |_, member: &RaftMember| member.peer != node.host.peer && is_selected(&member.host);
     let results =
-        query_members(mesh.runtime(), &node.replica, is_selected, &PeerQuery::Standing {}, REPORT_TIMEOUT).await;
+        query_members(mesh.runtime(), node.members(), is_selected, &PeerQuery::Standing {}, REPORT_TIMEOUT).await;
     let is_silent = |result: &MemberQueryResult| matches!(result.answer, Err(QueryError::NoAnswer(_)));
     let down_hosts: BTreeSet<String> = if results.iter().any(is_silent) {
         let views = node.member_views().await.unwrap_or_default();
-        views.into_iter().filter(|view| view.silent_ms > DOWN_MS).map(|view| view.host).collect()
+        // Attached hosts can neither be asked nor get anything new once the runs of all feeders have ended.
+        let has_feeder = node
+            .replica
+            .status()
+            .members()
+            .any(|(_, member)| member.peer == node.host.peer || !mesh.query_server().has_ended(member));
+        let absent = attached_hosts(&node.replica, &node.store)
+            .into_iter()
+            .filter(|(.., absence)| absence.is_some() || !has_feeder);
+        views
+            .into_iter()
+            .filter(|view| view.silent_ms > DOWN_MS)
+            .map(|view| view.host)
+            .chain(absent.map(|(host, ..)| host.to_string()))
+            .collect()
     } else {
         BTreeSet::new()
     };

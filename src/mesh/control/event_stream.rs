@@ -2,13 +2,15 @@
 //!
 //! This host asks every member for events after the last one it has seen. The member answers as soon as there is one,
 //! or after some seconds. So an event arrives within a round trip. An idle mesh costs one query for each member every
-//! few seconds, and only while a client reads the stream. Each event appears once, in the order of its host; lost
+//! few seconds, and only while a client reads the stream. Attached hosts are asked in rounds, through their feeders.
+//! Each event appears once, in the order of its host; lost
 //! events are reported. This module must not depend on how events are shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_consensus::RaftMember;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -19,8 +21,8 @@ use crate::common::event_log::{EventHistory, EventPage, EventPosition, EventReco
 use crate::control::EventLines;
 use crate::control::event_lines::EventLine;
 use crate::mesh::messages::peer_query::{EventSelection, PeerQuery, PeerQueryAnswer};
-use crate::mesh::queries::server::{QueryError, query_member};
-use crate::mesh::replica::StoreReplica;
+use crate::mesh::queries::server::{QueryError, query_attached, query_member};
+use crate::mesh::replica::{StoreReplica, attached_hosts};
 use crate::mesh::state::Mesh;
 
 /// Limit for lines that wait for the reader. With a slow reader, hosts keep their events and later report lost ones.
@@ -29,6 +31,8 @@ const EVENT_LINES_MAX: usize = 256;
 const HOST_EVENTS_MAX: usize = 1024;
 /// Limit for past events that are shown in total.
 const PAST_EVENTS_MAX: usize = 4096;
+/// Attached hosts whose past events are in memory at once.
+const PAST_HOSTS_MAX: usize = 128;
 /// Time limit for the past events of a host.
 const PAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may wait for a new event before it answers.
@@ -39,6 +43,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const UNSUPPORTED_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two checks of the membership.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two rounds of questions to the attached hosts …
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// … is longer by this for each of them.
+const ROUND_PAUSE_PER_HOST: Duration = Duration::from_millis(3);
 /// The position before all events, for a host that has just joined: all its events are shown.
 const BEFORE_ALL_EVENTS: EventPosition = EventPosition { run: 0, seen: 0 };
 
@@ -73,6 +81,7 @@ impl MeshEventFollower {
         if self.send_past_events().await.is_ok() && follow {
             let mut tasks = JoinSet::new();
             tasks.spawn(self.clone().follow_own_events());
+            tasks.spawn(self.clone().follow_attached());
             self.follow_members(tasks).await;
         }
     }
@@ -105,6 +114,94 @@ impl MeshEventFollower {
         Some((replica, members))
     }
 
+    /// The other attached hosts, and whether each is expected to run.
+    fn attached(&self) -> Vec<(RaftMember, bool)> {
+        let hosts = self.mesh.node().into_iter().flat_map(|node| attached_hosts(&node.replica, &node.store));
+        let others = hosts.filter(|(host, ..)| host.as_str() != self.own_name());
+        others
+            .map(|(host, peer, absence)| {
+                (RaftMember::relayed(peer, host.to_string()), absence.is_none_or(|absence| !absence.is_planned))
+            })
+            .collect()
+    }
+
+    /// The next page of each of these hosts. One that is between two batch runs has no result.
+    async fn pages_of(&self, hosts: &[(RaftMember, bool)]) -> Vec<(String, Result<EventPage, QueryError>)> {
+        let Some(node) = self.mesh.node() else { return Vec::new() };
+        let last = u32::try_from(self.last.min(HOST_EVENTS_MAX)).unwrap_or(u32::MAX);
+        let query = |host: &str| {
+            PeerQuery::Events(EventSelection { after: self.positions().get(host).copied(), last, wait_ms: 0 })
+        };
+        let queries = hosts.iter().map(|(member, _)| (member.clone(), query(&member.host))).collect();
+        let results = query_attached(&node.replica, queries, PAST_TIMEOUT).await.into_iter().zip(hosts);
+        results
+            .filter_map(|(result, (_, is_expected))| match result.answer {
+                Ok(PeerQueryAnswer::Events(page)) => Some((result.member.host, Ok(page))),
+                other => is_expected.then(|| (result.member.host, Err(other.err().unwrap_or(QueryError::Unsupported)))),
+            })
+            .collect()
+    }
+
+    /// Adds the past events of the attached hosts, and keeps the newest of all.
+    async fn add_attached_past(&self, all: &mut Vec<EventRecord>) -> Result<(), ReaderGone> {
+        for batch in self.attached().chunks(PAST_HOSTS_MAX) {
+            let (mut open, mut received) = (batch.to_vec(), BTreeMap::<String, usize>::new());
+            while !open.is_empty() {
+                let mut have_more = BTreeSet::new();
+                for (host, page) in self.pages_of(&open).await {
+                    let page = match page {
+                        Ok(page) => page,
+                        Err(why) => {
+                            self.send_note(&host, why.to_string()).await?;
+                            continue;
+                        }
+                    };
+                    self.positions().insert(host.clone(), page.next);
+                    all.extend(page.events.iter().map(|event| with_host_name(event, &host)));
+                    let count = received.entry(host.clone()).or_default();
+                    *count += page.events.len();
+                    have_more.extend(
+                        (page.more && !page.events.is_empty() && *count < self.last.min(HOST_EVENTS_MAX))
+                            .then_some(host),
+                    );
+                }
+                open.retain(|(member, _)| have_more.contains(&member.host));
+                self.keep_newest(all);
+            }
+        }
+        Ok(())
+    }
+
+    fn keep_newest(&self, all: &mut Vec<EventRecord>) {
+        // RFC 3339 times sort as text. The sort is stable, so events of one host and time stay in order.
+        all.sort_by(|a, b| (&a.time, &a.host).cmp(&(&b.time, &b.host)));
+        all.drain(..all.len().saturating_sub(self.last.min(PAST_EVENTS_MAX)));
+    }
+
+    /// Sends new events of the attached hosts.
+    async fn follow_attached(self) {
+        let (mut silent, first): (BTreeSet<_>, BTreeSet<_>) =
+            (BTreeSet::new(), self.attached().into_iter().map(|(member, _)| member.host).collect());
+        loop {
+            let hosts = self.attached();
+            for (member, _) in hosts.iter().filter(|(member, _)| !first.contains(&member.host)) {
+                self.positions().entry(member.host.clone()).or_insert(BEFORE_ALL_EVENTS);
+            }
+            let asked = self.positions().clone();
+            for (host, page) in self.pages_of(&hosts).await {
+                let sent = match page {
+                    Ok(page) => self.handle_answer(&host, asked.get(&host).copied(), silent.remove(&host), page).await,
+                    Err(why) if silent.insert(host.clone()) => self.send_note(&host, why.to_string()).await,
+                    Err(_) => Ok(()),
+                };
+                if sent.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(ROUND_PAUSE + ROUND_PAUSE_PER_HOST.mul_f64(hosts.len() as f64)).await;
+        }
+    }
+
     /// Sends the past events of all hosts, sorted by time.
     async fn send_past_events(&self) -> Result<(), ReaderGone> {
         let own = self.own_past_events();
@@ -131,10 +228,9 @@ impl MeshEventFollower {
                 Err(error) => tracing::error!(%error, "mesh: the task that queries a member has failed"),
             }
         }
-        // RFC 3339 times sort as text. The sort is stable, so events of one host and time stay in order.
-        all.sort_by(|a, b| (&a.time, &a.host).cmp(&(&b.time, &b.host)));
-        let skipped = all.len().saturating_sub(self.last.min(PAST_EVENTS_MAX));
-        for event in all.into_iter().skip(skipped) {
+        self.add_attached_past(&mut all).await?;
+        self.keep_newest(&mut all);
+        for event in all {
             self.send_line(EventLine::Told(event)).await?;
         }
         Ok(())
@@ -164,13 +260,14 @@ impl MeshEventFollower {
 
     /// Sends a page of events and records its position.
     async fn send_page(&self, host: &str, page: EventPage) -> Result<(), ReaderGone> {
+        self.positions().insert(host.to_owned(), page.next);
         if page.missed > 0 {
             self.send_line(EventLine::Lost { host: host.to_owned(), missed: page.missed }).await?;
         }
         for event in &page.events {
             self.send_line(EventLine::Told(with_host_name(event, host))).await?;
         }
-        self.positions().insert(host.to_owned(), page.next);
+
         Ok(())
     }
 
@@ -178,15 +275,20 @@ impl MeshEventFollower {
     async fn follow_members(self, mut tasks: JoinSet<()>) {
         let mut followers: BTreeMap<RaftId, (String, AbortHandle)> = BTreeMap::new();
         let mut hosts: Option<BTreeSet<String>> = None;
-        let mut own_id = None;
+        let mut own_node = std::sync::Weak::new();
         while !self.lines.is_closed() {
             while tasks.try_join_next().is_some() {}
             if let Some((replica, members)) = self.members() {
                 // After a new start of this member, the old replica cannot be used any more.
-                if own_id.replace(replica.id()) != Some(replica.id()) {
+                let node = self.mesh.node().as_ref().map(Arc::downgrade).unwrap_or_default();
+                if !std::mem::replace(&mut own_node, node).ptr_eq(&own_node) {
                     std::mem::take(&mut followers).into_values().for_each(|(_, task)| task.abort());
                 }
-                let current: BTreeSet<_> = members.values().cloned().collect();
+                let current: BTreeSet<_> = members
+                    .values()
+                    .cloned()
+                    .chain(self.attached().into_iter().map(|(member, _)| member.host))
+                    .collect();
                 if self.report_member_changes(hosts.as_ref(), &current).await.is_err() {
                     return;
                 }
@@ -271,6 +373,10 @@ impl MeshEventFollower {
         was_silent: bool,
         page: EventPage,
     ) -> Result<(), ReaderGone> {
+        // A host that enters or leaves the Raft group may be asked in both ways for a moment.
+        if self.positions().get(host).copied() != position {
+            return Ok(());
+        }
         let was_restarted =
             position.is_some_and(|position| position.run != BEFORE_ALL_EVENTS.run && position.run != page.next.run);
         if was_restarted {

@@ -33,7 +33,7 @@ use crate::mesh::messages::ca::{CaRequest, CaResponse};
 use crate::mesh::messages::join::{IssuedCredentials, RejectionKind};
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
 use crate::mesh::messages::{HexBlob, printable};
-use crate::mesh::replica::{Recipient, StoreClient, StoreReplica, send_request};
+use crate::mesh::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request};
 
 use policy::{CaRequesterRights, KeyNeedTracker};
 
@@ -307,6 +307,7 @@ impl CaKeyManager {
             certificate: HexBlob(certificate.der().to_vec()),
             authorities: encode_certificates(&self.keyring.credentials().ca_certificates),
             members: Vec::new(),
+            level: None,
         })
     }
 
@@ -322,7 +323,7 @@ impl CaKeyManager {
                 policy::KeyAction::Fetch => self.fetch_key().await,
                 policy::KeyAction::Delete => self.delete_key().await,
             }
-            tokio::time::sleep(KEY_CHECK_INTERVAL).await;
+            check_pause(&self.replica, KEY_CHECK_INTERVAL).await;
         }
     }
 

@@ -36,6 +36,8 @@ const REFERRALS_MAX: usize = 64;
 /// The result of joining.
 #[derive(Debug)]
 pub struct JoinResult {
+    /// The feature level of the mesh, if the master has named it.
+    pub level: Option<u32>,
     /// The credentials of this host. They are not saved yet.
     pub credentials: MemberCredentials,
     /// Some of the members, masters first.
@@ -331,5 +333,5 @@ pub(super) fn check_credentials(
         return Err("no CA that this host trusts has signed the certificate".to_owned());
     }
     let credentials = MemberCredentials { key: key.clone(), certificate, ca_certificates: authorities };
-    Ok(JoinResult { credentials, members: issued.members.clone() })
+    Ok(JoinResult { credentials, members: issued.members.clone(), level: issued.level })
 }

@@ -10,6 +10,7 @@ use mgmt_consensus::identity::{self, IdentityFile};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
+use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::time::unix_ms;
@@ -165,7 +166,7 @@ fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
     }
     let aside = create_private_directory(former(1))?;
     // The identity goes last: after an interruption, the host must not look like one that may found a mesh.
-    for name in ["mesh", "journal", "snapshots", identity::FILE] {
+    for name in ["mesh", "journal", "snapshots", ATTACHED_FOLDER, identity::FILE] {
         ignore_missing(fs::rename(state_dir.join(name), aside.join(name)))?;
     }
     ignore_missing(fs::remove_dir_all(state_dir.join("index")))?;

@@ -27,7 +27,7 @@ use crate::mesh::join::client::{self, JoinResult};
 use crate::mesh::members::address_book::AddressBook;
 use crate::mesh::messages::HexBytes;
 use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::replica::StoreReplica;
+use crate::mesh::replica::{StoreReplica, check_pause};
 use crate::mesh::state_dir::StateFile;
 
 /// Pause between two checks of the clock, which may be changed.
@@ -99,7 +99,7 @@ pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<R
         tokio::select! {
             biased;
             Some(reply) = requests.recv() => drop(reply.send(member.renew_certificate().await)),
-            () = tokio::time::sleep(CLOCK_CHECK_INTERVAL) => {}
+            () = check_pause(&member.replica, CLOCK_CHECK_INTERVAL) => {}
         }
         if Instant::now() >= next_ca_check {
             member.update_trusted_cas().await;
@@ -120,6 +120,8 @@ pub struct RenewalContext {
     pub address_book: Arc<AddressBook>,
     /// The transport between members.
     pub quic: QuicTransport,
+    /// Notified when this host has new credentials.
+    pub renewed: Arc<tokio::sync::Notify>,
     /// The socket, for requests without a valid certificate.
     pub endpoint: Endpoint,
 }
@@ -130,7 +132,15 @@ impl RenewalContext {
         let status = self.replica.status();
         let voters = status.voters().into_iter().flatten();
         let others = voters.filter(|id| *id != status.id && Some(*id) != status.leader);
-        status.leader.into_iter().filter(|id| *id != status.id).chain(others).collect()
+        let mut masters: Vec<_> = status.leader.into_iter().filter(|id| *id != status.id).chain(others).collect();
+        if let Some(feed) = self.replica.feed() {
+            // Attached hosts spare the leader, and prefer the connection that they have.
+            let feeder = status.members().find(|(_, member)| Some(member.peer) == feed.feeder).map(|(id, _)| id);
+            masters.sort_by_cached_key(|id| {
+                (Some(*id) != feeder, Some(*id) == status.leader, mgmt_consensus::platform::random_u64())
+            });
+        }
+        masters
     }
 
     async fn ask_masters(&self, request: &CaRequest) -> Result<CaResponse, String> {
@@ -170,6 +180,7 @@ impl RenewalContext {
         match self.quic.set_credentials(&self.keyring.credentials().transport_credentials()) {
             Ok(false) => {}
             Ok(true) => {
+                self.renewed.notify_one();
                 if let Err(error) = [StateFile::LocalToken, StateFile::BootstrapToken]
                     .into_iter()
                     .try_for_each(|file| self.keyring.update_token(file))

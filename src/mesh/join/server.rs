@@ -308,7 +308,8 @@ impl<P: Proposer> JoinServer<P> {
         let issued = IssuedCredentials {
             certificate: HexBlob(certificate.der().to_vec()),
             authorities: authorities.iter().map(|authority| HexBlob(authority.der().to_vec())).collect(),
-            members: self.members_for_answer(&facts.masters),
+            members: self.members_for_answer(facts),
+            level: Some(self.store.read(mgmt_store::Keyspace::feature_level)),
         };
         JoinServerReply::Joined(issued)
     }
@@ -326,10 +327,11 @@ impl<P: Proposer> JoinServer<P> {
         JoinServerReply::Elsewhere { addresses }
     }
 
-    /// Members with their addresses, masters first; only as many as fit into an answer.
-    fn members_for_answer(&self, masters: &[PeerId]) -> Vec<MemberAddresses> {
+    /// Members of the Raft group with their addresses, masters first; only as many as fit into an answer.
+    fn members_for_answer(&self, facts: &JoinServerFacts) -> Vec<MemberAddresses> {
+        let masters = &facts.masters;
         let mut members = self.member_addresses(|peer| masters.contains(&peer));
-        members.extend(self.member_addresses(|peer| !masters.contains(&peer)));
+        members.extend(self.member_addresses(|peer| !masters.contains(&peer) && facts.members.contains(&peer)));
         let mut bytes = 0;
         let fits = |member: &MemberAddresses| {
             bytes += 100 + member.host.len() + member.addresses.len() * 60;
@@ -341,7 +343,10 @@ impl<P: Proposer> JoinServer<P> {
     /// The registered addresses of these peers, up to a limit.
     fn member_addresses(&self, is_selected: impl Fn(PeerId) -> bool) -> Vec<MemberAddresses> {
         self.store.read(|keyspace| {
-            let peers = keyspace.peers().filter(|(_, peer)| is_selected(peer.peer));
+            let peers = keyspace
+                .hosts()
+                .filter(|(_, peer, _)| is_selected(*peer))
+                .filter_map(|(host, ..)| Some((host.clone(), keyspace.peer(host)?)));
             let member = |(host, peer): (HostName, PeerRecord)| MemberAddresses {
                 peer: peer.peer.into(),
                 host: host.to_string(),

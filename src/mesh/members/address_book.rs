@@ -1,29 +1,30 @@
 //! The address book: keeps this host's registry entry current, and knows the addresses of the other members.
 //!
-//! Addresses are in the registry, not in the Raft membership. Each member publishes its own and saves all others to
-//! disk. After a shutdown of the whole mesh, its members find each other again if one saved address is still valid.
+//! Addresses are in the registry, not in the Raft membership. Each member publishes its own and saves those of the Raft
+//! group and of some hosts that may enter it. After a shutdown of the whole mesh, its members find each other again if one saved address is still valid.
 
 #[cfg(test)]
 mod certificate_tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_consensus::types::LogId;
+use mgmt_store::{Key, Keyspace, PeerRole};
 use serde::{Deserialize, Serialize};
 
 use mgmt_consensus::pki::{Certificate, CertificateClaims};
 use mgmt_consensus::quic::{AuthenticatedPeer, PeerAuthorizer};
 use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
 
 use crate::common::time::unix_ms;
 use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::members::own_host::OwnHost;
 use crate::mesh::members::removed_peers::RemovedPeers;
-use crate::mesh::replica::StoreClient;
+use crate::mesh::replica::{StoreClient, StoreReplica, check_pause};
 use crate::mesh::state_dir::{MeshStateDir, StateFile};
 
 /// Pause between two reads of a registry that changes.
@@ -34,6 +35,9 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit for the addresses that are tried for one peer.
 const ADDRESSES_MAX: usize = mgmt_store::model::limits::ADDRESSES_MAX;
+
+/// Hosts outside of the Raft group whose addresses are saved, because they may be in it at the next start.
+const OUTSIDE_PEERS_MAX: usize = 16;
 
 /// The addresses of all members, and the peers that are rejected.
 pub struct AddressBook {
@@ -124,16 +128,25 @@ impl AddressBook {
         self.state().peers.clone()
     }
 
-    /// Applies the registry at this revision. Returns whether addresses have changed, and whether removals have.
-    fn apply_registry(&self, registry: &BTreeMap<PeerId, PeerAddresses>, revision: u64) -> (bool, bool) {
+    /// The peers in the address book, and other ones that were found and may be masters.
+    #[must_use]
+    pub fn possible_feeders(&self) -> Vec<PeerId> {
+        let peers: Vec<_> = {
+            let state = self.state();
+            state.peers.keys().chain(state.last_reached.keys()).copied().collect()
+        };
+        peers
+            .into_iter()
+            .filter(|peer| self.member_health.record(*peer).is_none_or(|record| record.role >= PeerRole::Master))
+            .collect()
+    }
+
+    /// Applies the registry. Returns whether addresses have changed, and whether removals have.
+    fn apply_registry(&self, registry: RegistryExtract) -> (bool, bool) {
         let mut state = self.state();
-        let has_removals = state.removed.follow(registry.keys().copied().collect(), revision, unix_ms());
-        let is_changed = state.peers != *registry;
-        if is_changed {
-            state.peers.clone_from(registry);
-            state.last_reached.retain(|peer, _| registry.contains_key(peer));
-        }
-        (is_changed, has_removals)
+        state.last_reached.retain(|peer, _| registry.peers.contains(peer));
+        let has_removals = state.removed.follow(registry.peers, registry.revision, unix_ms());
+        (std::mem::replace(&mut state.peers, registry.addresses) != state.peers, has_removals)
     }
 
     fn save(&self, mesh_dir: &MeshStateDir, with_removals: bool) {
@@ -164,7 +177,7 @@ impl PeerAuthorizer for AddressBook {
             return Err(format!("the certificate of {host} has another key than the registry"));
         }
         self.member_health.record_role(peer, role);
-        Ok(AuthenticatedPeer { peer, may_lead: role >= mgmt_store::PeerRole::Master })
+        Ok(AuthenticatedPeer { peer, may_lead: role >= PeerRole::Master })
     }
 
     fn addresses(&self, peer: PeerId) -> Vec<SocketAddr> {
@@ -180,37 +193,70 @@ impl PeerAuthorizer for AddressBook {
 
     fn report_reached(&self, peer: PeerId, address: SocketAddr) {
         let mut state = self.state();
-        // Only peers in the address book are recorded, which bounds the map.
-        if state.peers.contains_key(&peer) {
+        if state.peers.contains_key(&peer) || state.last_reached.len() <= mgmt_store::model::limits::PEERS_MAX {
             state.last_reached.insert(peer, address);
         }
     }
 }
 
-/// All peers in the registry, and its revision.
-fn registered_peers(store: &StoreHandle) -> (BTreeMap<PeerId, PeerAddresses>, u64) {
-    store.read(|keyspace| {
-        let entry = |(host, peer): (HostName, PeerRecord)| {
-            let addresses = peer.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-            (peer.peer, PeerAddresses { host: host.as_str().to_owned(), addresses })
+/// The part of the registry that the address book needs.
+struct RegistryExtract {
+    revision: u64,
+    peers: BTreeSet<PeerId>,
+    addresses: BTreeMap<PeerId, PeerAddresses>,
+}
+
+impl RegistryExtract {
+    fn of(keyspace: &Keyspace, group: &BTreeSet<PeerId>) -> Self {
+        let inside = keyspace.hosts().filter(|(_, peer, _)| group.contains(peer));
+        let outside = keyspace.hosts().filter(|(_, peer, role)| *role >= PeerRole::Master && !group.contains(peer));
+        let entry = |(host, peer, _): (&HostName, PeerId, _)| {
+            let addresses = keyspace.peer(host)?.addresses.iter().filter_map(|address| address.parse().ok()).collect();
+            Some((peer, PeerAddresses { host: host.to_string(), addresses }))
         };
-        (keyspace.peers().map(entry).collect(), keyspace.revision().0)
-    })
+        Self {
+            revision: keyspace.revision().0,
+            peers: keyspace.hosts().map(|(_, peer, _)| peer).collect(),
+            addresses: inside.chain(outside.take(OUTSIDE_PEERS_MAX)).filter_map(entry).collect(),
+        }
+    }
+}
+
+/// Waits until the registry may have changed after a revision, or the Raft group after this membership.
+async fn wait_for_member_change(
+    replica: &StoreReplica,
+    store: &StoreHandle,
+    (mut seen, group): (Revision, Option<LogId>),
+) {
+    loop {
+        store.changed_since(seen).await;
+        match store.scan(seen, |mut events, through| {
+            (&mut events).all(|event| !event.key.as_str().starts_with(Key::PEERS)).then_some(through)
+        }) {
+            Ok(Some(through)) if replica.membership_id() == group => seen = through,
+            _ => return,
+        }
+    }
 }
 
 /// Applies registry changes to the address book until dropped. Calls `on_removal` when a peer was removed.
 pub async fn run_registry_follower(
     address_book: Arc<AddressBook>,
-    store: Arc<StoreHandle>,
+    (replica, store): (StoreReplica, Arc<StoreHandle>),
     mesh_dir: MeshStateDir,
     on_removal: impl Fn(),
 ) {
-    let mut revision = Revision(0);
+    // The saved state of an attached host may be older than its address book.
+    while replica.feed().is_some_and(|feed| feed.age.is_none()) {
+        check_pause(&replica, ADDRESS_CHECK_INTERVAL).await;
+    }
     loop {
-        let (registry, registry_revision) = registered_peers(&store);
+        let (revision, status) = (store.revision(), replica.status());
+        let group = status.members().map(|(_, member)| member.peer).collect();
+        let registry = store.read(|keyspace| RegistryExtract::of(keyspace, &group));
         // An empty registry means that no log entry was applied yet.
-        if !registry.is_empty() {
-            let (is_changed, has_removals) = address_book.apply_registry(&registry, registry_revision);
+        if !registry.peers.is_empty() {
+            let (is_changed, has_removals) = address_book.apply_registry(registry);
             if has_removals {
                 on_removal();
             }
@@ -224,7 +270,7 @@ pub async fn run_registry_follower(
                 }
             }
         }
-        revision = store.changed_since(revision).await;
+        wait_for_member_change(&replica, &store, (revision, *status.membership.log_id())).await;
         tokio::time::sleep(REGISTRY_PAUSE).await;
     }
 }
@@ -235,7 +281,7 @@ pub async fn run_entry_publisher(
     host: OwnHost,
     (listen, key_hash): (SocketAddr, [u8; 32]),
     address_book: Arc<AddressBook>,
-    store: Arc<StoreHandle>,
+    (replica, store): (StoreReplica, Arc<StoreHandle>),
     client: StoreClient,
 ) {
     loop {
@@ -253,8 +299,10 @@ pub async fn run_entry_publisher(
             if let Err(error) = client.call(update, UPDATE_TIMEOUT).await {
                 tracing::debug!(%error, "cannot publish the addresses of this host yet");
             }
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        } else {
+            check_pause(&replica, ADDRESS_CHECK_INTERVAL).await;
         }
-        tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Health and roles of the members, for the leader and its autopilot. Roles come from certificates and the registry,
 //! health comes from reports of the members. Every member keeps this table in memory, but only the leader uses it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +11,7 @@ use mgmt_consensus::pki::PeerRole;
 use mgmt_consensus::replica::MembershipError;
 use mgmt_consensus::types::RaftMember;
 use mgmt_consensus::{Incarnation, PeerId};
+use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{HostName, Keyspace, StoreHandle};
 
 use crate::common::hex::hex;
@@ -61,7 +62,10 @@ pub struct MemberHealthTable {
 struct MemberHealthState {
     /// Roles from the certificates of peers that have connected.
     roles: BTreeMap<PeerId, PeerRole>,
-    health: BTreeMap<(PeerId, Incarnation), HealthReport>,
+    /// The last report of each host, by whether it was relayed. A feeder must not replace that of a member.
+    health: BTreeMap<(PeerId, bool), (Incarnation, HealthReport)>,
+    /// The attached hosts that are expected to run, if this member leads.
+    attached_views: Vec<LeaderMemberView>,
     /// How far the clock of each member is ahead of this host's, in milliseconds.
     clock_offsets: BTreeMap<PeerId, i64>,
     cluster_view: Option<ClusterView>,
@@ -105,11 +109,19 @@ impl MemberHealthTable {
     /// The addresses of a peer in the registry.
     #[must_use]
     pub fn addresses(&self, peer: PeerId) -> Vec<SocketAddr> {
-        self.store.read(|keyspace| {
-            let entry = keyspace.peers().map(|(_, entry)| entry).find(|entry| entry.peer == peer);
-            let addresses = entry.iter().flat_map(|entry| entry.addresses.iter());
-            addresses.filter_map(|address| address.parse().ok()).collect()
-        })
+        let addresses = self.record(peer).into_iter().flat_map(|entry| entry.addresses);
+        addresses.filter_map(|address| address.parse().ok()).collect()
+    }
+
+    /// The registry record of a peer.
+    #[must_use]
+    pub fn record(&self, peer: PeerId) -> Option<PeerRecord> {
+        self.store.read(|keyspace| keyspace.peer(keyspace.host_of(peer)?.0))
+    }
+
+    /// Sets the state of the attached hosts, for the list of members.
+    pub fn set_attached_views(&self, views: Vec<LeaderMemberView>) {
+        self.state().attached_views = views;
     }
 
     /// The latest view of the cluster, if this member leads.
@@ -122,7 +134,7 @@ impl MemberHealthTable {
     #[must_use]
     pub fn is_signed_by(&self, peer: PeerId, key_hash: &[u8; 32]) -> bool {
         let signer = hex(key_hash);
-        self.state().health.iter().any(|((other, _), health)| *other == peer && health.signer == signer)
+        self.state().health.range((peer, false)..=(peer, true)).any(|(_, (_, health))| health.signer == signer)
     }
 
     /// How far the clock of a peer was ahead of this host's at its last report, in milliseconds.
@@ -135,9 +147,9 @@ impl MemberHealthTable {
     #[must_use]
     pub fn has_other_key(&self, host: &str, peer: PeerId, key_hash: [u8; 32]) -> bool {
         self.store.read(|keyspace| {
-            keyspace
-                .peers()
-                .any(|(name, entry)| entry.peer == peer && (name.as_str(), entry.key_hash) != (host, key_hash))
+            keyspace.host_of(peer).is_some_and(|(name, _)| {
+                name.as_str() != host || keyspace.peer(name).is_some_and(|entry| entry.key_hash != key_hash)
+            })
         })
     }
 
@@ -153,7 +165,7 @@ impl MemberHealthTable {
     }
 
     /// The registry record of a member; `None` if the registry has no such host, or another peer under its name.
-    pub(crate) fn registered(&self, member: &RaftMember) -> Option<mgmt_store::model::record::PeerRecord> {
+    pub(crate) fn registered(&self, member: &RaftMember) -> Option<PeerRecord> {
         let host = HostName::parse(&member.host).ok()?;
         self.store.read(|keyspace| keyspace.peer(&host)).filter(|peer| peer.peer == member.peer)
     }
@@ -163,7 +175,7 @@ impl MemberHealthTable {
         if let Some(other_ms) = health.unix_ms {
             state.clock_offsets.insert(from.peer, other_ms.wrapping_sub(unix_ms()).cast_signed());
         }
-        state.health.insert((from.peer, from.incarnation), health);
+        state.health.insert((from.peer, from.is_relayed()), (from.incarnation, health));
         let has_no_quorum = |view: &ClusterView| {
             view.quorum_ack_ms.is_none_or(|ms| ms > QUORUM_LOSS_MS) && view.leading_ms > QUORUM_LOSS_MS
         };
@@ -201,11 +213,11 @@ impl MemberHealthTable {
             silent_ms: health.silent_ms,
             revision: health.behind.map(|behind| revision.saturating_sub(behind)),
         });
-        LeaderResponse::Seen(views.collect())
+        LeaderResponse::Seen(views.chain(self.state().attached_views.clone()).collect())
     }
 
     fn request_transfer(&self, from: &RaftMember, target: Option<&str>) -> LeaderResponse {
-        if self.role(from.peer) < PeerRole::Admin {
+        if from.is_relayed() || self.role(from.peer) < PeerRole::Admin {
             return LeaderResponse::No("only an admin may transfer leadership".into());
         }
         let Some(view) = self.cluster_view() else {
@@ -235,18 +247,18 @@ impl MemberHealthTable {
     /// What matters for choosing masters, for each of these members. Unknown members are left out.
     pub fn profiles(&self, members: &BTreeMap<RaftId, RaftMember>) -> BTreeMap<RaftId, MasterProfile> {
         let revision = self.store.revision().0;
-        let is_registry_empty = self.store.read(|keyspace| keyspace.peers().next().is_none());
-        let mut state = self.state();
-        state.health.retain(|key, _| members.values().any(|member| (member.peer, member.incarnation) == *key));
-        state.clock_offsets.retain(|peer, _| members.values().any(|member| member.peer == *peer));
-        let health = state.health.clone();
-        drop(state);
+        let registry: BTreeSet<_> = self.store.read(|keyspace| keyspace.hosts().map(|(_, peer, _)| peer).collect());
+        let is_known = |peer: &PeerId| registry.contains(peer) || members.values().any(|member| member.peer == *peer);
+        self.state().health.retain(|(peer, _), _| is_known(peer));
+        self.state().clock_offsets.retain(|peer, _| is_known(peer));
         let profile = |(id, member): (&RaftId, &RaftMember)| {
-            let report = health.get(&(member.peer, member.incarnation));
+            let last = self.state().health.get(&(member.peer, false)).cloned();
+            let report =
+                last.as_ref().filter(|(incarnation, _)| *incarnation == member.incarnation).map(|(_, report)| report);
             let Some(registered) = self.registered(member) else {
                 // An admitted host is in the registry before it gets a member id. So a host that is missing at this
                 // revision was removed.
-                let is_removed = !is_registry_empty && revision >= *id;
+                let is_removed = !registry.is_empty() && revision >= *id;
                 // A removed master gives up its vote at once. One that was replaced waits for its successor.
                 let draining = HostName::parse(&member.host)
                     .is_ok_and(|host| self.store.read(|keyspace| keyspace.peer(&host)).is_none());

@@ -51,6 +51,18 @@ impl RemovedPeers {
         mesh_dir.save(StateFile::RemovedPeers, &serde_json::to_string(self)?)
     }
 
+    /// Adds peers that are not in the registry from this revision on, and saves the list in a mesh directory.
+    pub(crate) fn save_with(
+        mut self,
+        peers: BTreeSet<PeerId>,
+        revision: u64,
+        mesh_dir: &MeshStateDir,
+    ) -> io::Result<()> {
+        self.registered = peers;
+        self.follow(BTreeSet::new(), revision, crate::common::time::unix_ms());
+        self.save(mesh_dir)
+    }
+
     pub(super) fn contains(&self, peer: PeerId) -> bool {
         self.peers.contains_key(&peer.to_string())
     }

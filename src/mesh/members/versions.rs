@@ -14,8 +14,7 @@ use crate::common::failure::{Exit, Failure};
 use crate::mesh::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
 /// The feature levels that this program supports.
-pub const SUPPORTED_LEVELS: FeatureLevels =
-    FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_ANNOUNCEMENTS };
+pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_ATTACHED };
 
 /// The message on a host whose program does not support the feature level of its mesh.
 #[must_use]
@@ -74,11 +73,12 @@ pub fn check_formats(state_dir: &std::path::Path) -> Result<(), Failure> {
 
 /// Saves the feature level whenever it rises, until dropped.
 pub async fn run_level_saver(store: Arc<StoreHandle>, mesh_dir: MeshStateDir) {
-    let (mut saved, mut revision) = (None, Revision(0));
+    // An unreadable file is replaced. The level in a readable one stays while the log is applied from its start.
+    let (mut saved, mut revision) = (load_saved_level(&mesh_dir).unwrap_or(None), Revision(0));
     loop {
         revision = store.changed_since(revision).await;
         let level = store.read(Keyspace::feature_level);
-        if saved == Some(level) {
+        if saved >= Some(level) {
             continue;
         }
         if save_level(&mesh_dir, level) {

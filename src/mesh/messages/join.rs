@@ -175,6 +175,9 @@ pub struct IssuedCredentials {
     /// Some of the members, masters first.
     #[serde(default)]
     pub members: Vec<MemberAddresses>,
+    /// The feature level of the mesh, in the answer to a join request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<u32>,
 }
 
 /// A member with its addresses.

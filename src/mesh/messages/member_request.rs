@@ -23,6 +23,9 @@ const CA_REQUEST_START: &[u8] = br#"{"v":2,"request":{"ca":"#;
 /// How the answer to a query begins. It may be longer than others, too.
 const QUERY_ANSWER_START: &[u8] = br#"{"v":2,"response":{"query":"#;
 
+/// How the list of all members begins, which has the same limit.
+const MEMBER_VIEWS_START: &[u8] = br#"{"v":2,"response":{"leader":{"seen":"#;
+
 /// A request from one member to another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -106,7 +109,11 @@ impl MemberResponse {
     /// Encodes the answer, or a refusal if it is too long.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let bytes_max = if matches!(self, Self::Query(_)) { QUERY_ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX };
+        let bytes_max = if matches!(self, Self::Query(_) | Self::Leader(LeaderResponse::Seen(_))) {
+            QUERY_ANSWER_BYTES_MAX
+        } else {
+            MESSAGE_BYTES_MAX
+        };
         write_message_within(&ResponseMessage { v: Version, response: self }, bytes_max)
             .unwrap_or_else(|error| Self::Refused { why: error.to_string(), kind: RejectionKind::Other }.encode())
     }
@@ -116,8 +123,8 @@ impl MemberResponse {
     /// # Errors
     /// [`MessageError`].
     pub fn decode(message: &[u8]) -> Result<Self, MessageError> {
-        let is_query_answer = message.starts_with(QUERY_ANSWER_START);
-        let bytes_max = if is_query_answer { QUERY_ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX };
+        let may_be_long = message.starts_with(QUERY_ANSWER_START) || message.starts_with(MEMBER_VIEWS_START);
+        let bytes_max = if may_be_long { QUERY_ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX };
         read_message_within::<ResponseMessage<Self>>(message, bytes_max).map(|message| message.response)
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use mgmt_consensus::RaftId;
+use mgmt_consensus::platform::random_u64;
 use mgmt_store::StoreHandle;
 
 use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
@@ -10,23 +12,35 @@ use crate::mesh::replica::StoreReplica;
 
 /// Pause between two comparisons.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);
+/// The longest pause on an attached host.
+const ATTACHED_INTERVAL: Duration = Duration::from_secs(600);
 /// Time limit for the answer of a master.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the store differs from those of most masters, and says so. A single master cannot stop other ones.
 pub(super) async fn wait_for_difference(replica: &StoreReplica, store: &StoreHandle) -> String {
     loop {
-        tokio::time::sleep(COMPARISON_INTERVAL).await;
-        let voters = replica.status().voters().pop().unwrap_or_default();
-        let (runtime, query) = (tokio::runtime::Handle::current(), PeerQuery::Digests {});
-        let results = query_members(&runtime, replica, |id, _| voters.contains(&id), &query, DIGEST_TIMEOUT).await;
-        let masters: Vec<_> = results
-            .into_iter()
-            .filter_map(|result| match result.answer {
-                Ok(PeerQueryAnswer::Digests(digests)) => Some((result.member.host, digests)),
-                _ => None,
-            })
-            .collect();
+        let is_attached = replica.feed().is_some();
+        tokio::time::sleep(if is_attached {
+            ATTACHED_INTERVAL - Duration::from_millis(random_u64() % 120_000)
+        } else {
+            COMPARISON_INTERVAL
+        })
+        .await;
+        let (status, feeder) = (replica.status(), replica.feed().and_then(|feed| feed.feeder));
+        let voters = status.voters().pop().unwrap_or_default();
+        if is_attached {
+            // One master of its own choice is enough, unless they differ.
+            let masters = status.members().filter(|(id, _)| voters.contains(id));
+            let chosen =
+                masters.min_by_key(|(_, master)| (Some(master.peer) == feeder, random_u64())).map(|(id, _)| id);
+            let answer = digests_of(replica, store, |id| Some(id) == chosen).await;
+            if !answer.is_empty() && compare_digests(&store.digests(), &answer, voters.len()) == DigestComparison::Equal
+            {
+                continue;
+            }
+        }
+        let masters = digests_of(replica, store, |id| voters.contains(&id)).await;
         match compare_digests(&store.digests(), &masters, voters.len()) {
             DigestComparison::Equal => {}
             DigestComparison::Differs(host) => tracing::error!("mesh: the stores of this host and of {host} differ"),
@@ -35,6 +49,22 @@ pub(super) async fn wait_for_difference(replica: &StoreReplica, store: &StoreHan
             }
         }
     }
+}
+
+async fn digests_of(
+    replica: &StoreReplica,
+    store: &StoreHandle,
+    is_selected: impl Fn(RaftId) -> bool,
+) -> Vec<(String, Vec<(u64, u64)>)> {
+    let (runtime, query) = (tokio::runtime::Handle::current(), PeerQuery::Digests {});
+    let results = query_members(&runtime, (replica, store), |id, _| is_selected(id), &query, DIGEST_TIMEOUT).await;
+    results
+        .into_iter()
+        .filter_map(|result| match result.answer {
+            Ok(PeerQueryAnswer::Digests(digests)) => Some((result.member.host, digests)),
+            _ => None,
+        })
+        .collect()
 }
 
 #[derive(Debug, PartialEq, Eq)]

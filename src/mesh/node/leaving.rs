@@ -3,13 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, PeerRole, Space};
 
+use crate::common::time::unix_ms;
 use crate::mesh::messages::leader::{LeaderRequest, LeaderResponse};
 use crate::mesh::messages::peer_query::PeerQuery;
 use crate::mesh::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
 use crate::mesh::queries::server::{MemberQueryResult, query_all_members};
+use crate::mesh::replica::attached_hosts;
 use crate::mesh::state_dir::StateFile;
 
 /// Time limit for telling other members that this run ends: one round trip and some reserve.
@@ -54,7 +58,7 @@ impl Node {
                 return Err(LeaveError::LastHost(host));
             }
             tracing::warn!("mesh: {host} is the last host of cluster {}; the mesh ends", self.host.cluster);
-            self.left.store(true, Ordering::Relaxed);
+            self.set_left();
             return Ok(());
         }
         if self.is_only_admin() {
@@ -64,7 +68,7 @@ impl Node {
         if let LeaderResponse::No(why) = response {
             return Err(LeaveError::Refused(why));
         }
-        self.draining.store(true, Ordering::Relaxed);
+        self.set_draining(true);
         let result = tokio::time::timeout(LEAVE_TIMEOUT, async {
             while self.is_master() {
                 self.report_health(false).await;
@@ -74,7 +78,7 @@ impl Node {
         });
         match result.await {
             Ok(Ok(())) => {
-                self.left.store(true, Ordering::Relaxed);
+                self.set_left();
                 Ok(())
             }
             Ok(Err(why)) => Err(LeaveError::Refused(why)),
@@ -84,7 +88,19 @@ impl Node {
                 Err(LeaveError::Refused(why))
             }
         }
-        .inspect_err(|_| self.draining.store(false, Ordering::Relaxed))
+        .inspect_err(|_| self.set_draining(false))
+    }
+
+    fn set_left(&self) {
+        self.left.store(true, Ordering::Relaxed);
+        self.has_left.notify_one();
+    }
+
+    fn set_draining(&self, is_draining: bool) {
+        self.draining.store(is_draining, Ordering::Relaxed);
+        if let Some(group) = self.replica.group() {
+            group.set_draining(is_draining);
+        }
     }
 
     async fn unregister(&self, limit: Duration) -> Result<(), String> {
@@ -92,11 +108,20 @@ impl Node {
         self.client.call(remove, limit).await.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Whether no other host is left in the registry or in the Raft group. The group alone decides if the registry
-    /// still lists hosts that are long gone.
+    /// Whether no other host is left. Hosts that are long gone, or between two batch runs, do not count.
     fn is_last_host(&self) -> bool {
-        let is_alone = self.store.read(|keyspace| keyspace.peers().all(|(_, peer)| peer.peer == self.host.peer));
-        is_alone || self.replica.status().members().count() == 1
+        let is_alone = self.store.read(|keyspace| keyspace.hosts().all(|(_, peer, _)| peer == self.host.peer));
+        let is_gone = |absence: PeerAbsence| {
+            absence.is_planned || unix_ms().saturating_sub(absence.since_ms) > MastersPolicy::LAN.learner_dead_ms
+        };
+        let Some(group) = self.replica.group() else { return false };
+        let seen = group.attached_hosts();
+        let feeds_none =
+            attached_hosts(&self.replica, &self.store).iter().all(|(_, peer, absence)| match seen.get(peer) {
+                Some(host) if host.is_up() || host.has_ended => host.has_ended,
+                _ => absence.is_some_and(is_gone),
+            });
+        is_alone || (feeds_none && group.status().members().count() == 1)
     }
 
     fn is_only_admin(&self) -> bool {
@@ -112,9 +137,9 @@ impl Node {
     pub(super) async fn announce_end(&self) {
         self.setup.query_server.set_ending();
         let runtime = tokio::runtime::Handle::current();
-        let results = query_all_members(&runtime, &self.replica, &PeerQuery::Farewell {}, ANNOUNCE_END_TIMEOUT).await;
+        let results = query_all_members(&runtime, self.members(), &PeerQuery::Farewell {}, ANNOUNCE_END_TIMEOUT).await;
         for MemberQueryResult { member, answer, .. } in
-            results.into_iter().filter(|result| result.id != self.replica.id())
+            results.into_iter().filter(|result| result.member.peer != self.host.peer)
         {
             if let Err(error) = answer {
                 tracing::debug!(%error, host = member.host, "mesh: this member was not told that the run ends");
@@ -128,17 +153,19 @@ impl Node {
         if self.is_master() {
             if self.is_disposable_mesh() {
                 tracing::info!("mesh: no other host has joined the mesh that this run founded; the mesh ends");
-                self.left.store(true, Ordering::Relaxed);
+                self.set_left();
             }
             return;
         }
         if self.joined_by_this_run.load(Ordering::Relaxed) {
             match self.unregister(LEADER_TRANSFER_TIMEOUT).await {
-                Ok(()) => return self.left.store(true, Ordering::Relaxed),
+                Ok(()) => return self.set_left(),
                 Err(error) => tracing::info!(%error, "mesh: this run stays in the registry"),
             }
         }
-        self.report_health(true).await;
+        if self.replica.group().is_some() {
+            self.report_health(true).await;
+        }
     }
 
     /// Whether this transient run founded a mesh that is useless without it: it has no other members, no tokens except

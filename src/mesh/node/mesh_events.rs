@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
-use mgmt_consensus::autopilot::ClusterView;
 use mgmt_engine::Clock;
 use mgmt_store::{HostName, PeerRole};
 
 use crate::common::event_log::EventRecord;
 use crate::common::time::{rfc3339_of_ms, rough_duration, unix_ms};
-use crate::mesh::members::member_health::{CLOCK_SKEW_MS_MAX, DOWN_MS};
+use crate::mesh::members::member_health::{CLOCK_SKEW_MS_MAX, DOWN_MS, UP_MS};
+use crate::mesh::node::attendance::HostAttendance;
 use crate::mesh::node::{HEALTH_INTERVAL, Node};
+use crate::mesh::replica::StoreGroupReplica;
 
 /// Pause between two events about the clock of one host, which that host could cause at will.
 const CLOCK_EVENT_PAUSE_MS: u64 = 3_600_000;
@@ -26,18 +27,34 @@ struct ReportedHost {
 
 impl Node {
     /// Reports events until dropped.
-    pub(super) async fn report_mesh_events(self: Arc<Self>) {
+    pub(super) async fn report_mesh_events(self: Arc<Self>, group: StoreGroupReplica) {
+        let mut attendance = HostAttendance::default();
         let (mut hosts, mut last_term) = (BTreeMap::new(), None);
         loop {
             let term = self.replica.leading_term();
-            if let Some(term) = term.filter(|_| term != last_term && self.replica.status().members().count() > 1) {
+            if let Some(term) =
+                term.filter(|_| term != last_term && self.store.read(|keyspace| keyspace.hosts().nth(1).is_some()))
+            {
                 report(&self, &self.host.name, "leader", format!("elected in term {term}"));
+            }
+            if term != last_term {
+                attendance = HostAttendance::default();
             }
             last_term = term;
             follow_registry(&self, &mut hosts);
+            let attached = if term.is_some() { attendance.check(&self, &group) } else { BTreeMap::new() };
             if let Some(view) = self.member_health.cluster_view() {
-                hosts.iter_mut().for_each(|(peer, host)| follow_health(&self, &view, *peer, host));
+                for (peer, host) in &mut hosts {
+                    let places = view.members.values().filter(|health| health.member.peer == *peer);
+                    let as_member = places.map(|health| (health.silent_ms, health.alive_ms.is_some())).min();
+                    if let Some(silence) =
+                        as_member.or_else(|| attached.get(peer).map(|view| (view.silent_ms, view.silent_ms <= UP_MS)))
+                    {
+                        follow_health(&self, silence, *peer, host);
+                    }
+                }
             }
+            self.member_health.set_attached_views(attached.into_values().collect());
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     }
@@ -45,7 +62,7 @@ impl Node {
 
 fn follow_registry(node: &Node, hosts: &mut BTreeMap<PeerId, ReportedHost>) {
     let registry: BTreeMap<_, _> =
-        node.store.read(|keyspace| keyspace.peers().map(|(name, peer)| (peer.peer, (name, peer.role))).collect());
+        node.store.read(|keyspace| keyspace.hosts().map(|(name, peer, role)| (peer, (name.clone(), role))).collect());
     // The first registry that a node sees is not news, unless it has just founded the mesh.
     let is_news = !hosts.is_empty() || node.founded_by_this_run.load(std::sync::atomic::Ordering::Relaxed);
     for (_, host) in hosts.extract_if(.., |peer, _| !registry.contains_key(peer)) {
@@ -61,14 +78,12 @@ fn follow_registry(node: &Node, hosts: &mut BTreeMap<PeerId, ReportedHost>) {
     }
 }
 
-fn follow_health(node: &Node, view: &ClusterView, peer: PeerId, host: &mut ReportedHost) {
-    let places = view.members.values().filter(|health| health.member.peer == peer);
-    let Some(health) = places.min_by_key(|health| health.silent_ms) else { return };
-    if !host.is_down && health.silent_ms > DOWN_MS {
+fn follow_health(node: &Node, (silent_ms, is_up): (u64, bool), peer: PeerId, host: &mut ReportedHost) {
+    if !host.is_down && silent_ms > DOWN_MS {
         host.is_down = true;
-        let since = rfc3339_of_ms(unix_ms().saturating_sub(health.silent_ms));
+        let since = rfc3339_of_ms(unix_ms().saturating_sub(silent_ms));
         report(node, &host.name, "down", format!("no answer since {since}"));
-    } else if host.is_down && health.alive_ms.is_some() {
+    } else if host.is_down && is_up {
         host.is_down = false;
         report(node, &host.name, "up", "it answers again".to_owned());
     }

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mgmt_consensus::PeerId;
+use mgmt_consensus::replica::request_handler::HostRegistration;
+use mgmt_store::model::limits::LEVEL_ATTACHED;
+use mgmt_store::{PeerRole, StoreHandle};
 
 use mgmt_consensus::autopilot::{ClusterView, MasterProfile, MembershipChange};
 use mgmt_consensus::identity::RaftId;
@@ -15,6 +19,7 @@ use mgmt_store::LeaseId;
 use mgmt_store::leader::LeaderService;
 
 use crate::mesh::credentials::ca_keys::CaKeySender;
+use crate::mesh::members::address_book::AddressBook;
 use crate::mesh::members::member_health::MemberHealthTable;
 use crate::mesh::messages::join::RejectionKind;
 use crate::mesh::messages::legacy::LegacyForm;
@@ -29,6 +34,10 @@ pub struct MemberRequestRouter {
     pub member_health: Arc<MemberHealthTable>,
     /// Answers CA requests, and sends the CA key to new masters.
     pub ca_keys: CaKeySender,
+    /// Knows the hosts that may feed this one.
+    pub address_book: Arc<AddressBook>,
+    /// Has the registry.
+    pub store: Arc<StoreHandle>,
     /// Answers queries.
     pub query_server: Arc<PeerQueryServer>,
 }
@@ -44,6 +53,9 @@ impl MemberRequestRouter {
                     MemberResponse::Refused { why, kind: RejectionKind::TryAgain }
                 }
             },
+            MemberRequest::Ca(_) | MemberRequest::Query(_) if from.is_relayed() => {
+                MemberResponse::Refused { why: "this request cannot be relayed".to_owned(), kind: RejectionKind::Other }
+            }
             // Queries have a queue of their own, so that they never delay the distribution of the CA key.
             MemberRequest::Ca(request) => MemberResponse::Ca(self.ca_keys.request(from, request).await),
             MemberRequest::Query(query) => MemberResponse::Query(self.query_server.answer(from, query).await),
@@ -62,6 +74,32 @@ impl RequestHandler for MemberRequestRouter {
 
     fn owns_host_name(&self, newcomer: &RaftMember) -> bool {
         self.check_admission(newcomer).is_ok()
+    }
+
+    fn group_size_max(&self) -> Option<usize> {
+        self.store.read(|keyspace| {
+            (keyspace.feature_level() >= LEVEL_ATTACHED).then(|| 2 * usize::from(keyspace.ideal_size()))
+        })
+    }
+
+    fn registration(&self, peer: PeerId) -> Option<HostRegistration> {
+        self.store.read(|keyspace| {
+            keyspace
+                .host_of(peer)
+                .map(|(host, role)| HostRegistration { host: host.to_string(), may_lead: role >= PeerRole::Master })
+        })
+    }
+
+    fn zone(&self, peer: PeerId) -> Vec<String> {
+        self.member_health.record(peer).iter().flat_map(|record| &record.zone).map(ToString::to_string).collect()
+    }
+
+    fn may_feed(&self, peer: PeerId) -> bool {
+        self.member_health.role(peer) >= PeerRole::Master
+    }
+
+    fn possible_feeders(&self) -> Vec<PeerId> {
+        self.address_book.possible_feeders()
     }
 
     fn answer<'a>(&'a self, from: &'a RaftMember, message: &'a [u8], time: LeaderTime) -> AnswerFuture<'a> {
@@ -120,9 +158,17 @@ mod tests {
         let (transfers, _) = tokio::sync::mpsc::channel(1);
         let (ca_keys, receiver) = CaKeySender::new();
         let own = (PeerId(1), PeerRole::Agent);
+        let member_health = Arc::new(MemberHealthTable::new(Arc::default(), own, MastersPolicy::LAN, transfers));
         let router = MemberRequestRouter {
             leader_service: Arc::new(LeaderService::new(Box::new(|_| PeerRole::Agent), Arc::default())),
-            member_health: Arc::new(MemberHealthTable::new(Arc::default(), own, MastersPolicy::LAN, transfers)),
+            address_book: Arc::new(AddressBook::new(
+                mgmt_consensus::ClusterId(1),
+                BTreeMap::new(),
+                Default::default(),
+                member_health.clone(),
+            )),
+            store: Arc::default(),
+            member_health,
             ca_keys,
             query_server: Arc::new(PeerQueryServer::new(Arc::default())),
         };

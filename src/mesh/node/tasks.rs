@@ -2,17 +2,42 @@
 
 use std::sync::Arc;
 
+use mgmt_consensus::autopilot::MastersPolicy;
+use mgmt_consensus::replica::autopilot::run_autopilot;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::mesh::bootstrap;
 use crate::mesh::credentials::ca_keys::{CaKeyManager, CaKeyReceiver};
 use crate::mesh::join::renewal::{self, RenewalContext};
 use crate::mesh::join::server::JoinServer;
+use crate::mesh::members::member_health::LeaderTransferRequest;
 use crate::mesh::members::{address_book, versions};
 use crate::mesh::messages::bootstrap::BootstrapHost;
+use crate::mesh::node::requests::MemberRequestRouter;
 use crate::mesh::node::{Node, NodeSetup, preauth_server};
 
 impl Node {
+    /// Runs the tasks of a member of the Raft group whenever this host is one, until dropped.
+    pub(super) async fn run_group_tasks(
+        self: Arc<Self>,
+        router: Arc<MemberRequestRouter>,
+        mut transfers: mpsc::Receiver<LeaderTransferRequest>,
+    ) {
+        loop {
+            let group = self.replica.wait_for_group().await;
+            let mut tasks = JoinSet::new();
+            tasks.spawn(router.leader_service.clone().run(group.clone()));
+            tasks.spawn(run_autopilot(group.clone(), router.clone(), MastersPolicy::LAN));
+            tasks.spawn(self.clone().report_mesh_events(group.clone()));
+            while let Some(Some(LeaderTransferRequest(target))) = group.until_stopped(transfers.recv()).await {
+                if let Err(error) = group.transfer_leadership(target).await {
+                    tracing::warn!(%error, "mesh: leadership was not transferred");
+                }
+            }
+        }
+    }
+
     /// Starts the tasks that distribute the CA key and renew the certificate of this host.
     pub(super) fn spawn_credential_tasks(&self, ca_key_tasks: CaKeyReceiver) {
         let (renewals, requested_renewals) = mpsc::channel(1);
@@ -25,6 +50,7 @@ impl Node {
             renewals,
         );
         let renewal = RenewalContext {
+            renewed: self.renewed.clone(),
             replica: self.replica.clone(),
             ca_keys: ca_keys.clone(),
             keyring: self.keyring.clone(),
@@ -44,14 +70,19 @@ impl Node {
         let own_entry = (endpoint.local_address(), self.keyring.credentials().certificate.key_hash());
         let (address_book, store, quic) = (self.address_book.clone(), self.store.clone(), self.quic.clone());
         self.spawn(versions::run_level_saver(store.clone(), mesh_dir.clone()));
-        self.spawn(address_book::run_registry_follower(address_book.clone(), store.clone(), mesh_dir, move || {
-            quic.recheck();
-        }));
+        self.spawn(address_book::run_registry_follower(
+            address_book.clone(),
+            (self.replica.clone(), store.clone()),
+            mesh_dir,
+            move || {
+                quic.recheck();
+            },
+        ));
         self.spawn(address_book::run_entry_publisher(
             self.host.clone(),
             own_entry,
             address_book,
-            store,
+            (self.replica.clone(), store),
             self.client.clone(),
         ));
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_consensus::wire::NO_RAFT_ID;
+use mgmt_store::StoreHandle;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -14,7 +16,7 @@ use crate::mesh::messages::join::RejectionKind;
 use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
 use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::mesh::messages::printable;
-use crate::mesh::replica::{Recipient, StoreReplica, send_request};
+use crate::mesh::replica::{Recipient, StoreReplica, attached_hosts, send_request, send_to_attached};
 
 /// Why there is no answer to a query.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +35,7 @@ pub enum QueryError {
 /// A member and its answer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MemberQueryResult {
-    /// Its Raft id.
+    /// Its Raft id; [`NO_RAFT_ID`] for an attached host.
     pub id: RaftId,
     /// The member.
     pub member: RaftMember,
@@ -52,20 +54,51 @@ pub async fn query_member(
     timeout: Duration,
 ) -> Result<PeerQueryAnswer, QueryError> {
     match send_request(replica, Recipient::Member(id), &MemberRequest::Query(query), timeout).await {
-        Ok(MemberResponse::Query(PeerQueryAnswer::Refused { why, kind }) | MemberResponse::Refused { why, kind })
-            if kind != RejectionKind::Malformed =>
-        {
-            Err(QueryError::Rejected(printable(&why)))
-        }
-        Ok(MemberResponse::Query(PeerQueryAnswer::Refused { .. })) => Err(QueryError::Unsupported),
-        Ok(MemberResponse::Query(answer)) => Ok(answer),
-        Ok(_) => Err(QueryError::Unsupported),
+        Ok(response) => answer_in(response),
         Err(error @ (ProposeError::Refused(_) | ProposeError::Stopped(_))) => {
             Err(QueryError::Rejected(error.to_string()))
         }
         Err(ProposeError::Unknown(why)) => Err(QueryError::NoAnswer(with_host_name(replica, id, &why))),
         Err(error) => Err(QueryError::NoAnswer(error.to_string())),
     }
+}
+
+fn answer_in(response: MemberResponse) -> Result<PeerQueryAnswer, QueryError> {
+    match response {
+        MemberResponse::Query(PeerQueryAnswer::Refused { why, kind }) | MemberResponse::Refused { why, kind }
+            if kind != RejectionKind::Malformed =>
+        {
+            Err(QueryError::Rejected(printable(&why)))
+        }
+        MemberResponse::Query(PeerQueryAnswer::Refused { .. }) => Err(QueryError::Unsupported),
+        MemberResponse::Query(answer) => Ok(answer),
+        _ => Err(QueryError::Unsupported),
+    }
+}
+
+/// Sends each attached host its query, through the feeders.
+pub async fn query_attached(
+    replica: &StoreReplica,
+    queries: Vec<(RaftMember, PeerQuery)>,
+    timeout: Duration,
+) -> Vec<MemberQueryResult> {
+    let (members, requests): (Vec<_>, Vec<_>) = queries
+        .into_iter()
+        .map(|(member, query)| {
+            let request = (member.peer, MemberRequest::Query(query));
+            (member, request)
+        })
+        .unzip();
+    let mut answers = send_to_attached(replica, &requests, timeout).await;
+    let result = |member: RaftMember| {
+        let answer = match answers.as_mut().map(|answers| answers.remove(&member.peer)) {
+            Ok(Some(response)) => answer_in(response),
+            Ok(None) => Err(QueryError::NoAnswer(format!("no answer from {} through any master", member.host))),
+            Err(error) => Err(QueryError::Rejected(error.to_string())),
+        };
+        MemberQueryResult { id: NO_RAFT_ID, member, answer }
+    };
+    members.into_iter().map(result).collect()
 }
 
 /// Replaces the member's peer id in a message by its host name.
@@ -79,32 +112,44 @@ fn with_host_name(replica: &StoreReplica, id: RaftId, text: &str) -> String {
 /// of the mesh, where the connections are.
 pub async fn query_all_members(
     runtime: &Handle,
-    replica: &StoreReplica,
+    mesh: (&StoreReplica, &StoreHandle),
     query: &PeerQuery,
     timeout: Duration,
 ) -> Vec<MemberQueryResult> {
-    query_members(runtime, replica, |_, _| true, query, timeout).await
+    query_members(runtime, mesh, |_, _| true, query, timeout).await
 }
 
 /// Like [`query_all_members`], but only for selected members.
 pub async fn query_members(
     runtime: &Handle,
-    replica: &StoreReplica,
+    (replica, store): (&StoreReplica, &StoreHandle),
     is_selected: impl Fn(RaftId, &RaftMember) -> bool,
     query: &PeerQuery,
     timeout: Duration,
 ) -> Vec<MemberQueryResult> {
     let mut tasks = JoinSet::new();
-    for (id, member) in replica.status().members().filter(|(id, member)| is_selected(*id, member)) {
-        let (replica, member, query) = (replica.clone(), member.clone(), query.clone());
-        let task =
-            async move { MemberQueryResult { id, answer: query_member(&replica, id, query, timeout).await, member } };
-        tasks.spawn_on(task, runtime);
+    let mut direct: Vec<_> = replica.status().members().map(|(id, member)| (id, member.clone())).collect();
+    let (own_peer, mut gathered) = (replica.identity().peer, Vec::new());
+    for (host, peer, _) in attached_hosts(replica, store) {
+        let member = RaftMember::relayed(peer, host.to_string());
+        if peer == own_peer {
+            direct.push((replica.id(), member));
+        } else if is_selected(NO_RAFT_ID, &member) {
+            gathered.push((member, query.clone()));
+        }
     }
+    for (id, member) in direct.into_iter().filter(|(id, member)| is_selected(*id, member)) {
+        let (replica, query) = (replica.clone(), query.clone());
+        tasks.spawn_on(async move { vec![MemberQueryResult { id, answer: query_member(&replica, id, query, timeout).await, member }] }, runtime);
+    }
+    let replica = replica.clone();
+    tasks.spawn_on(async move { query_attached(&replica, gathered, timeout).await }, runtime);
     let mut results = BTreeMap::new();
     while let Some(result) = tasks.join_next().await {
         match result {
-            Ok(result) => _ = results.insert((result.member.host.clone(), result.id), result),
+            Ok(more) => {
+                results.extend(more.into_iter().map(|result| ((result.member.host.clone(), result.id), result)))
+            }
             Err(error) => tracing::error!(%error, "mesh: the task that queries a member has failed"),
         }
     }

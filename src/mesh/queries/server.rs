@@ -8,15 +8,16 @@ mod limit;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use mgmt_consensus::Incarnation;
 use tokio::time::Instant;
 
+use mgmt_consensus::PeerId;
 use mgmt_consensus::types::RaftMember;
-use mgmt_consensus::{Incarnation, PeerId};
 use mgmt_store::StoreHandle;
 
 use crate::common::event_log::EventHistory;
@@ -28,7 +29,9 @@ use crate::mesh::queries::convergence_report::{ExchangeProbe, last_exports_revis
 
 use limit::ConcurrencyLimit;
 
-pub use crate::mesh::queries::client::{MemberQueryResult, QueryError, query_all_members, query_member, query_members};
+pub use crate::mesh::queries::client::{
+    MemberQueryResult, QueryError, query_all_members, query_attached, query_member, query_members,
+};
 
 /// Limit for queries that are answered at the same time.
 const QUERIES_MAX: usize = 64;
@@ -43,7 +46,7 @@ const EVENT_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a status is cached. Collecting it takes milliseconds for a large graph, and blocks the engine.
 const STATUS_AGE_MAX: Duration = Duration::from_millis(100);
 /// Limit for members that are remembered as ended.
-const ENDED_MEMBERS_MAX: usize = 1024;
+const ENDED_MEMBERS_MAX: usize = mgmt_store::model::limits::PEERS_MAX;
 
 /// Whether a host is converged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -70,9 +73,6 @@ pub trait StatusProvider: Send + Sync + 'static {
     fn forget_exports(&self, host: &str) -> bool;
 }
 
-/// A member id that changes when a member joins again.
-type MemberIncarnation = (PeerId, Incarnation);
-
 /// Answers queries from other members. It outlives each node of this process.
 pub struct PeerQueryServer {
     store: Arc<StoreHandle>,
@@ -85,7 +85,7 @@ pub struct PeerQueryServer {
     waiting_queries: Arc<ConcurrencyLimit>,
     /// The cached status. The lock is held while a new one is collected.
     status: tokio::sync::Mutex<Option<(Instant, HostStatus)>>,
-    ended_members: Mutex<BTreeSet<MemberIncarnation>>,
+    ended_members: Mutex<BTreeMap<PeerId, Incarnation>>,
     /// This run is ending.
     is_ending: AtomicBool,
 }
@@ -138,19 +138,20 @@ impl PeerQueryServer {
         self.status_provider.get().and_then(Weak::upgrade).ok_or_else(no_agent)
     }
 
-    fn ended_members(&self) -> MutexGuard<'_, BTreeSet<MemberIncarnation>> {
+    fn ended_members(&self) -> MutexGuard<'_, BTreeMap<PeerId, Incarnation>> {
         self.ended_members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this member has announced the end of its run and was not seen again.
     #[must_use]
     pub fn has_ended(&self, member: &RaftMember) -> bool {
-        self.ended_members().contains(&(member.peer, member.incarnation))
+        // The incarnation of an attached host is not known here.
+        self.ended_members().get(&member.peer).is_some_and(|ended| member.is_relayed() || *ended == member.incarnation)
     }
 
     /// Records that the member runs again: a later run may continue with the same identity.
     pub fn clear_ended(&self, member: &RaftMember) {
-        self.ended_members().remove(&(member.peer, member.incarnation));
+        self.ended_members().remove(&member.peer);
     }
 
     /// Records that this run is ending. Other hosts then stop waiting for its convergence.
@@ -214,7 +215,7 @@ impl PeerQueryServer {
             PeerQuery::Farewell {} => {
                 let mut ended_members = self.ended_members();
                 if ended_members.len() < ENDED_MEMBERS_MAX {
-                    ended_members.insert((from.peer, from.incarnation));
+                    ended_members.insert(from.peer, from.incarnation);
                 }
                 PeerQueryAnswer::Noted {}
             }

@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 
 use mgmt_consensus::platform::NativePlatform;
 use mgmt_consensus::replica::startup::archive_old_state;
+use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 use mgmt_consensus::{disk, identity};
 
 use crate::mesh::node::Node;
@@ -56,8 +57,8 @@ impl Mesh {
                 tracing::info!("mesh: archived the log of the former membership in {archive}")
             }
             Ok(archive) => {
-                let results =
-                    [&archive, "journal", "snapshots", "index"].map(|name| remove_dir_all(state_dir.join(name)));
+                let results = [&archive, "journal", "snapshots", ATTACHED_FOLDER, "index"]
+                    .map(|name| remove_dir_all(state_dir.join(name)));
                 let reserve_result = remove_file(state_dir.join("reserve"));
                 for error in results.into_iter().chain([reserve_result]).filter_map(Result::err) {
                     if error.kind() != std::io::ErrorKind::NotFound {

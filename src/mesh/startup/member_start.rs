@@ -24,6 +24,7 @@ use crate::mesh::join::client::{self, JoinError, JoinResult};
 use crate::mesh::join::fresh_token::JoinOrder;
 use crate::mesh::members::address_book::{self, PeerAddresses};
 use crate::mesh::members::own_host::OwnHost;
+use crate::mesh::members::versions;
 use crate::mesh::node::{Node, NodeError, NodeSetup};
 use crate::mesh::settings::JOIN_TIMEOUT;
 use crate::mesh::startup::founder::register_founder;
@@ -137,7 +138,10 @@ impl MemberStart<'_> {
         })?;
         tracing::info!("mesh: {} resumes as a member of cluster {}", node.host.name, node.host.cluster);
         // A founder that was stopped early has not finished its first commands.
-        if node.role == PeerRole::Admin && node.store.read(|keyspace| keyspace.peers().next().is_none()) {
+        if node.role == PeerRole::Admin
+            && node.replica.group().is_some()
+            && node.store.read(|keyspace| keyspace.peers().next().is_none())
+        {
             register_founder(&node).await.map_err(|e| MembershipAttempt::cannot("add this host to the registry", e))?;
         }
         Ok(self.announce(node))
@@ -254,9 +258,13 @@ impl MemberStart<'_> {
     ) -> Result<StartedMember, MembershipAttempt> {
         let key = load_or_create_key(&self.setup.mesh_dir).map_err(state_dir_error)?;
         let host = self.mesh.settings().own_host(token.cluster, peer_id_of_key(&key));
-        let JoinResult { credentials, members } = self.request_credentials(addresses, token, &host, &key).await?;
+        let JoinResult { credentials, members, level } =
+            self.request_credentials(addresses, token, &host, &key).await?;
         remember(&self.setup.mesh_dir).map_err(state_dir_error)?;
         credentials.save(&self.setup.mesh_dir).map_err(state_dir_error)?;
+        if let Some(level) = level {
+            versions::save_level(&self.setup.mesh_dir, level);
+        }
         self.mesh.set_admitted();
         let members: BTreeMap<PeerId, PeerAddresses> = members
             .into_iter()

@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mgmt_consensus::Participant;
 
-use mgmt_consensus::{Platform, Replica, StateMachine, replica};
+use mgmt_consensus::{Platform, StateMachine, replica};
 
 use crate::client::session::{AttemptError, Proposer};
 use crate::model::event::LeaseId;
@@ -20,13 +21,13 @@ pub type RenewalFn<R> = for<'a> fn(&'a R, LeaseId, Duration) -> RenewalFuture<'a
 
 /// Sends the requests of the client through a replica.
 pub struct ReplicaProposer<G: Platform, M: StateMachine> {
-    replica: Replica<G, M>,
-    renew: RenewalFn<Replica<G, M>>,
+    replica: Participant<G, M>,
+    renew: RenewalFn<Participant<G, M>>,
 }
 
 impl<G: Platform, M: StateMachine> ReplicaProposer<G, M> {
     /// For a client on the host of this replica.
-    pub fn new(replica: Replica<G, M>, renew: RenewalFn<Replica<G, M>>) -> Self {
+    pub fn new(replica: Participant<G, M>, renew: RenewalFn<Participant<G, M>>) -> Self {
         Self { replica, renew }
     }
 }

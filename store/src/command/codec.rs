@@ -30,6 +30,7 @@ pub(crate) enum StoreFrameKind {
     Lock = 18,
     Manifest = 19,
     Number = 20,
+    Absence = 21,
     Section = 32,
 }
 

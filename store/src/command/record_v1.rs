@@ -13,7 +13,9 @@ use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::limits::{ADDRESSES_MAX, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, ZONE_PARTS_MAX};
 use crate::model::outcome::PeerRole;
-use crate::model::record::{ExportManifest, FeatureLevels, LockClaim, LockRecord, PeerRecord, TokenRecord};
+use crate::model::record::{
+    ExportManifest, FeatureLevels, LockClaim, LockRecord, PeerAbsence, PeerRecord, TokenRecord,
+};
 use crate::model::revision::Revision;
 
 pub(crate) fn to_host(text: &str) -> Result<HostName, DecodeError> {
@@ -197,6 +199,29 @@ impl StoredRecord for ExportManifest {
         let ManifestV1 { generation, count, bytes } =
             decode_bare(open_frame(StoreFrameKind::Manifest, VERSION, bytes)?)?;
         Ok(Self { generation, count, bytes })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct AbsenceV1(u64, bool, bool);
+
+impl AbsenceV1 {
+    pub(super) const fn of(absence: PeerAbsence) -> Self {
+        Self(absence.since_ms, absence.is_planned, absence.is_away)
+    }
+
+    pub(super) const fn into_absence(self) -> PeerAbsence {
+        PeerAbsence { since_ms: self.0, is_planned: self.1, is_away: self.2 }
+    }
+}
+
+impl StoredRecord for PeerAbsence {
+    fn encode(&self) -> ValueBytes {
+        encode_frame(StoreFrameKind::Absence, VERSION, &AbsenceV1::of(*self)).into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        decode_bare(open_frame(StoreFrameKind::Absence, VERSION, bytes)?).map(AbsenceV1::into_absence)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_bare, encode_frame,
     open_frame,
 };
-use crate::command::record_v1::{PeerV1, TokenV1, texts, to_host, to_texts};
+use crate::command::record_v1::{AbsenceV1, PeerV1, TokenV1, texts, to_host, to_texts};
 use crate::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Prefix, Relation, StoreRequest, Test, Txn,
     TxnOp,
@@ -76,7 +76,7 @@ impl StoreRequest {
 /// The version of all formats in this file.
 const VERSION: u8 = 1;
 /// Number of variants of [`BodyV1`].
-const BODIES: u32 = 26;
+const BODIES: u32 = 27;
 
 #[derive(Serialize, Deserialize)]
 struct CommandV1<'a> {
@@ -125,6 +125,7 @@ enum BodyV1<'a> {
     SessionClose(u64),
     PeerJoin(&'a str, &'a str, PeerV1<'a>, BorrowedBytes<'a>),
     TokenGrant(&'a str, TokenV1<'a>),
+    PeerAbsent(&'a str, Option<AbsenceV1>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -290,6 +291,7 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
         CommandBody::PeerJoin { token, host, peer, proof } => {
             BodyV1::PeerJoin(token, host.as_str(), PeerV1::of(peer), BorrowedBytes(proof))
         }
+        CommandBody::PeerAbsent { host, absence } => BodyV1::PeerAbsent(host.as_str(), absence.map(AbsenceV1::of)),
         CommandBody::TokenGrant { id, token } => BodyV1::TokenGrant(id, TokenV1::of(token)),
     }
 }
@@ -345,6 +347,9 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
         BodyV1::PeerJoin(token, host, peer, proof) => {
             let proof = proof.0.try_into().map_err(|_| MALFORMED)?;
             CommandBody::PeerJoin { token: token.into(), host: to_host(host)?, peer: peer.into_peer()?, proof }
+        }
+        BodyV1::PeerAbsent(host, absence) => {
+            CommandBody::PeerAbsent { host: to_host(host)?, absence: absence.map(AbsenceV1::into_absence) }
         }
         BodyV1::TokenGrant(id, token) => CommandBody::TokenGrant { id: id.into(), token: token.into_token()? },
     })
@@ -440,20 +445,7 @@ mod tests {
 
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
-        let token = crate::model::record::TokenRecord {
-            public_key: [0; 32],
-            role: PeerRole::Admin,
-            host: None,
-            replace: false,
-            expires_ms: 0,
-            uses: None,
-            used: 0,
-        };
-        assert_eq!(
-            encode_bare(&BodyV1::TokenGrant("", TokenV1::of(&token)))[..4],
-            (BODIES - 1).to_le_bytes(),
-            "the last variant"
-        );
+        assert_eq!(encode_bare(&BodyV1::PeerAbsent("", None))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };

@@ -77,6 +77,8 @@ impl Space {
 impl Key {
     /// Prefix of the keys of the registry.
     pub const PEERS: &str = "_/peers/";
+    /// Prefix of the keys of absences.
+    pub const ABSENCES: &str = "_/absent/";
     /// Prefix of the keys of tokens.
     pub const TOKENS: &str = "_/tokens/";
     /// Prefix of the keys of rules.
@@ -143,6 +145,10 @@ impl Key {
     pub(crate) fn mesh_parts(&self) -> (&str, &str) {
         let rest = self.0.strip_prefix(Space::Mesh.prefix()).unwrap_or_default();
         rest.split_once('/').unwrap_or((rest, ""))
+    }
+
+    pub(crate) fn absence(host: &HostName) -> Self {
+        Self(format!("{}{host}", Self::ABSENCES).into())
     }
 
     /// The key of the manifest of a host's exports.
@@ -259,7 +265,7 @@ fn is_token(id: &str) -> bool {
 fn is_mesh(rest: &str) -> bool {
     match rest.split_once('/') {
         None => matches!(rest, "ideal" | "feature"),
-        Some(("peers", host)) => is_host(host),
+        Some(("peers" | "absent", host)) => is_host(host),
         Some(("tokens", id)) => is_token(id),
         Some(("allow", rule)) => rule.split_once('/').is_some_and(|(pattern, prefix)| {
             let is_pattern_byte =

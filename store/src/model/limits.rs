@@ -42,6 +42,8 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const LEVEL_SHARES: u32 = 2;
 /// From this feature level on, the announcements of a host are deleted when it leaves the registry.
 pub const LEVEL_ANNOUNCEMENTS: u32 = 3;
+/// From this feature level on, hosts that are not needed in the Raft group are attached, and absences are recorded.
+pub const LEVEL_ATTACHED: u32 = 4;
 
 /// Maximum size of the keys, map entries and locks that a host other than an admin has written last.
 pub const HOST_BYTES_MAX: u64 = STORE_BYTES_MAX / 4;

@@ -28,6 +28,17 @@ pub struct PeerRecord {
     pub admitted: Revision,
 }
 
+/// An attached host that does not run, as the leader has recorded it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerAbsence {
+    /// When it was last seen, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Its run has ended by itself, so it is not expected back at any time.
+    pub is_planned: bool,
+    /// It has been absent for days, and no longer holds back the feature level.
+    pub is_away: bool,
+}
+
 /// The range of feature levels that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeatureLevels {

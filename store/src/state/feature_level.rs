@@ -33,10 +33,11 @@ impl FeatureLevelTracker {
     }
 }
 
-/// The highest level that every member in the registry supports.
+/// The highest level that every member in the registry supports, but for those that are away.
 fn common_level(state: &Keyspace) -> Option<u32> {
-    let level = state.peers().map(|(_, peer)| peer.versions.max).min()?;
-    state.peers().all(|(_, peer)| peer.versions.min <= level).then_some(level)
+    let present = || state.peers().filter(|(host, _)| state.absence(host).is_none_or(|absence| !absence.is_away));
+    let level = present().map(|(_, peer)| peer.versions.max).min()?;
+    present().all(|(_, peer)| peer.versions.min <= level).then_some(level)
 }
 
 #[cfg(test)]

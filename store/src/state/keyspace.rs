@@ -160,6 +160,7 @@ impl CommandContext<'_> {
             CommandBody::PeerUpdate { host, addresses, zone, versions, key_hash } => {
                 self.peer_update(&host, addresses, zone, versions, key_hash)
             }
+            CommandBody::PeerAbsent { host, absence } => self.peer_absent(&host, absence),
             CommandBody::PeerRemove { host } => self.peer_remove(&host),
             CommandBody::PeerJoin { token, host, peer, proof } => self.peer_join(&token, &host, peer, &proof),
             CommandBody::TokenCreate { id, token } | CommandBody::TokenGrant { id, token } => {

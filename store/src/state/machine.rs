@@ -250,9 +250,12 @@ impl StateMachine for StoreMachine {
             let why = format!("a snapshot at index {applied} is older than the present revision {present}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        state.digests.clear();
+        // A host that enters the Raft group replaces its state by an equal one. Its watches must not notice that.
+        if revision != present || keyspace.digest() != state.keyspace.digest() {
+            state.digests.clear();
+            state.history.restart(revision);
+        }
         state.keyspace = keyspace;
-        state.history.restart(revision);
         state.settled = state.settled.max(revision);
         drop(state);
         self.shared.settled.notify_waiters();

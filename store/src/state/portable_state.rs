@@ -5,8 +5,14 @@
 //! locks, sessions, staged exports and rate limits, because they belong to members of the old mesh. It also excludes
 //! tokens, which are half of a secret, and the registry, which the new mesh starts with its founder.
 
+use std::collections::BTreeMap;
+
 use crate::command::DecodeError;
+use crate::command::record_v1::StoredRecord as _;
+use crate::model::event::KeyEntry;
+use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
+use crate::model::record::PeerRecord;
 use crate::model::revision::Revision;
 use crate::state::cow_map::CowMap;
 use crate::state::keyspace::command_context::Keyspace;
@@ -14,7 +20,7 @@ use crate::state::keyspace::tables::Tables;
 
 /// The portable part of a state.
 #[derive(Debug)]
-pub struct PortableState(Tables);
+pub struct PortableState(Tables, BTreeMap<HostName, PeerRecord>);
 
 /// Number of objects in a state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,7 +37,13 @@ impl PortableState {
     /// Copies a state, which is quick. The selection comes later.
     #[must_use]
     pub fn from_state(keyspace: &Keyspace) -> Self {
-        Self(keyspace.tables().clone())
+        Self(keyspace.tables().clone(), BTreeMap::new())
+    }
+
+    /// Gives the new mesh a registry with these hosts.
+    #[must_use]
+    pub fn with_registry(self, hosts: BTreeMap<HostName, PeerRecord>) -> Self {
+        Self(self.0, hosts)
     }
 
     /// The revision of the copied state.
@@ -53,6 +65,11 @@ impl PortableState {
         let mut portable = CowMap::default();
         for (key, entry) in keys.iter().filter(|(key, entry)| entry.lease.is_none() && is_portable(key)) {
             portable.insert(key.clone(), entry.clone());
+        }
+        for (key, peer) in self.1.iter().map(|(host, peer)| (Key::peer(host), peer)) {
+            if let Some(entry) = keys.get(key.as_str()) {
+                portable.insert(key, KeyEntry { value: peer.encode(), ..entry.clone() });
+            }
         }
         Keyspace::from_tables(Tables { revision, now_ms, keys: portable, ..Tables::default() })
     }
@@ -86,6 +103,6 @@ fn is_portable(key: &Key) -> bool {
     match key.space() {
         Space::Keys | Space::Maps | Space::Exports => true,
         Space::Locks => false,
-        Space::Mesh => !key.as_str().starts_with(Key::PEERS) && !key.as_str().starts_with(Key::TOKENS),
+        Space::Mesh => ![Key::PEERS, Key::ABSENCES, Key::TOKENS].iter().any(|prefix| key.as_str().starts_with(prefix)),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
 use mgmt_store::command::{Compare, ExportChange, Prefix, Relation, Test, Txn, TxnOp};
-use mgmt_store::model::record::{FeatureLevels, PeerRecord, TokenRecord};
+use mgmt_store::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use mgmt_store::{
     Command, CommandBody, CommandEffect, CommandOutcome, HostName, IdempotencyKey, Key, LeaseId, Origin, PeerRole,
     Revision, StoreRequest, ValueBytes,
@@ -114,6 +114,13 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
             },
         ),
         ("token grant", CommandBody::TokenGrant { id: "abc".into(), token: token(PeerRole::Admin) }),
+        (
+            "peer absent",
+            CommandBody::PeerAbsent {
+                host: host("web1"),
+                absence: Some(PeerAbsence { since_ms: 7, is_planned: false, is_away: true }),
+            },
+        ),
     ]
 }
 

@@ -101,7 +101,7 @@ impl LabNetwork {
     /// The first address of a host.
     pub(crate) fn address(&self, host: usize) -> Ipv4Addr {
         assert!((1..=self.hosts).contains(&host), "there are {} hosts", self.hosts);
-        Ipv4Addr::new(10, 77, 0, u8::try_from(host).unwrap())
+        Ipv4Addr::new(10, 77, u8::try_from(host / 256 * 2).unwrap(), u8::try_from(host % 256).unwrap())
     }
 
     /// The words before a command that run it on a host.

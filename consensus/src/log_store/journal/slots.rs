@@ -212,3 +212,9 @@ async fn write_slot<D: Disk>(disk: &D, slot: &str, header: segment::SegmentHeade
     disk.rename(TEMPORARY_SLOT, slot)?;
     disk.sync_folder(FOLDER).await
 }
+
+/// Deletes a journal that is not open, and frees its reserve.
+pub(crate) async fn discard(disk: &impl Disk) -> io::Result<()> {
+    disk.remove(RESERVE)?;
+    crate::disk::empty_folder(disk, FOLDER).await
+}

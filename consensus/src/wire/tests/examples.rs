@@ -11,6 +11,10 @@ use crate::limits::MEMBERS_MAX;
 use crate::types::{
     LeaderId, LogEntry, LogId, Membership, OpaqueBytes, Payload, RaftMember, SnapshotMeta, StoredMembership, Vote,
 };
+use crate::wire::feed::{
+    FedLog, FeedAnswer, FeedPoll, FeedRequest, FeedUpdate, FeederOrders, GatherRequest, HostQuestion, HostSighting,
+    LeaderCall, PeerMessage, PollPurpose,
+};
 use crate::wire::message::{
     AppendMessage, AppendReply, LeaderAddress, MemberStatus, RaftRole, RequestMismatch, TransferMessage, TransferReply,
     VoteMessage, VoteReply, WireAnswer, WireRequest,
@@ -113,6 +117,9 @@ pub(super) fn requests() -> BTreeMap<&'static str, WireRequest> {
             },
         ),
     ])
+    .into_iter()
+    .chain(feed_requests())
+    .collect()
 }
 
 fn standing(role: RaftRole, whole: bool) -> WireAnswer {
@@ -193,4 +200,86 @@ pub(super) fn answers() -> BTreeMap<&'static str, WireAnswer> {
         ("answer-mismatch-not-running", WireAnswer::Mismatch(RequestMismatch::NotRunning)),
         ("answer-mismatch-unreadable", WireAnswer::Mismatch(RequestMismatch::Unreadable(words("malformed")))),
     ])
+    .into_iter()
+    .chain(feed_answers())
+    .collect()
+}
+
+fn feed_requests() -> Vec<(&'static str, WireRequest)> {
+    let (message, deadline, peer) = (Bytes::from_static(b"message"), Duration::from_secs(2), PeerId(0xf4));
+    let call = LeaderCall { is_proposal: true, message: message.clone(), deadline };
+    let gather = GatherRequest { questions: vec![PeerMessage(peer, message.clone())], is_shared: true, deadline };
+    let attached = |request| WireRequest::Attached { host: "host4".to_owned(), request };
+    let poll = |purpose| {
+        attached(FeedRequest::Poll(FeedPoll {
+            position: Some(id(5, 1, 1000)),
+            purpose,
+            is_candidate: true,
+            uptime_ms: 7,
+        }))
+    };
+    let sighting = HostSighting {
+        peer,
+        start: Incarnation(3),
+        silent_ms: 6,
+        uptime_ms: 7,
+        applied: 1000,
+        is_candidate: true,
+        has_ended: false,
+    };
+    vec![
+        ("request-feed-follow", poll(PollPurpose::Follow)),
+        ("request-feed-catch-up", poll(PollPurpose::CatchUp)),
+        ("request-feed-probe", poll(PollPurpose::Probe)),
+        ("request-feed-piece", attached(FeedRequest::Piece { offset: 9 })),
+        ("request-feed-relay", attached(FeedRequest::Relay(call.clone()))),
+        ("request-feed-direct", attached(FeedRequest::Direct(call.clone()))),
+        ("request-feed-read-index", attached(FeedRequest::ReadIndex)),
+        ("request-feed-ask-member", attached(FeedRequest::AskMember(message.clone()))),
+        ("request-feed-gather", attached(FeedRequest::Gather(gather.clone()))),
+        ("request-feed-answer", attached(FeedRequest::Answer(8, message))),
+        ("request-feed-leave", attached(FeedRequest::Leave { has_ended: true })),
+        ("request-relayed", WireRequest::Relayed { peer, host: "host4".to_owned(), call }),
+        ("request-gather", WireRequest::Gather(gather)),
+        ("request-feeder-report", WireRequest::FeederReport(vec![sighting])),
+    ]
+}
+
+fn feed_answers() -> impl Iterator<Item = (&'static str, WireAnswer)> {
+    let (message, peer) = (Bytes::from_static(b"message"), PeerId(0xf4));
+    let question = HostQuestion { number: 8, from: member(1), message: message.clone() };
+    let fed = |log| {
+        FeedAnswer::Fed(Box::new(FeedUpdate {
+            before: Some(id(5, 1, 1000)),
+            log,
+            mark: Some((999, 6)),
+            held_ms: 7,
+            hold: Duration::from_secs(1),
+            leader: Some(1),
+            term: 5,
+            is_crowded: true,
+            is_invited: false,
+            questions: vec![question.clone()],
+        }))
+    };
+    let block = crate::wire::encode_block(vec![LogEntry { log_id: id(5, 1, 1001), payload: Payload::Blank }]).unwrap();
+    let orders = FeederOrders { hosts: 300, feeders: 4, invited: vec![peer], duplicates: vec![(peer, Incarnation(3))] };
+    let answers = [
+        ("answer-feed-entries", fed(FedLog::Entries(block))),
+        ("answer-feed-nothing", fed(FedLog::Nothing)),
+        ("answer-feed-behind", fed(FedLog::Behind)),
+        ("answer-feed-purged", fed(FedLog::Purged(meta(), 9))),
+        ("answer-feed-other", fed(FedLog::Other)),
+        ("answer-feed-piece", FeedAnswer::Piece(message.clone())),
+        ("answer-feed-noted", FeedAnswer::Noted),
+        ("answer-feed-removed", FeedAnswer::Removed),
+        ("answer-feed-duplicate", FeedAnswer::Duplicate),
+        (
+            "answer-feed-gathered",
+            FeedAnswer::Gathered { answers: vec![PeerMessage(peer, message)], omitted: vec![PeerId(0xf5)] },
+        ),
+        ("answer-feed-orders", FeedAnswer::Orders(orders)),
+        ("answer-feed-attach", FeedAnswer::Attach),
+    ];
+    answers.into_iter().map(|(name, answer)| (name, WireAnswer::Feed(answer)))
 }

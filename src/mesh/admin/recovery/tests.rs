@@ -157,7 +157,7 @@ fn interrupted_after(state_dir: &Path, steps: usize) {
     step(&|| fs::write(prepared.join(".aside.new"), "before-recovery-1"));
     step(&|| fs::rename(prepared.join(".aside.new"), prepared.join("aside")));
     step(&|| fs::create_dir(&old_files));
-    for name in MEMBER_FILES {
+    for name in MEMBER_FILES.into_iter().filter(|name| *name != ATTACHED_FOLDER) {
         step(&|| fs::rename(state_dir.join(name), old_files.join(name)));
         step(&|| fs::rename(prepared.join(name), state_dir.join(name)));
     }
@@ -177,7 +177,7 @@ async fn an_interrupted_recovery_changes_nothing_or_is_completed() {
         let state_dir = state_dir.path();
         copy(original.path(), state_dir);
         fs::create_dir(state_dir.join(PREPARED_DIR)).unwrap();
-        for name in MEMBER_FILES {
+        for name in MEMBER_FILES.into_iter().filter(|name| *name != ATTACHED_FOLDER) {
             let (from, to) = (recovered.path().join(name), state_dir.join(PREPARED_DIR).join(name));
             if from.is_dir() { copy(&from, &to) } else { fs::copy(&from, &to).map(drop).unwrap() }
         }

@@ -30,7 +30,8 @@ pub(super) async fn list_exports(mesh: &Mesh) -> Value {
     if let Some(node) = mesh.node() {
         let is_registered = |_, member: &RaftMember| node.is_registered(member);
         results =
-            query_members(mesh.runtime(), &node.replica, is_registered, &PeerQuery::Collected {}, ANSWER_TIMEOUT).await;
+            query_members(mesh.runtime(), node.members(), is_registered, &PeerQuery::Collected {}, ANSWER_TIMEOUT)
+                .await;
     }
     let stored: Vec<_> = mesh.store().read(|keyspace| {
         let entries = keyspace.prefix(Space::Exports.prefix());

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mgmt_store::StoreHandle;
 use serde_json::{Value, json};
 
 use mgmt_consensus::PeerId;
@@ -18,6 +19,7 @@ use crate::mesh::messages::leader::LeaderMemberView;
 use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::mesh::node::Node;
 use crate::mesh::queries::server::query_all_members;
+use crate::mesh::replica::{StoreReplica, attached_hosts};
 use crate::mesh::state::Mesh;
 
 /// Time limit for the answer of a member while there is no leader.
@@ -25,16 +27,19 @@ const DIRECT_QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs
 
 /// How old the local state may be: the time since a host with a quorum was last heard. `None` if that never happened.
 pub(super) fn state_age_ms(node: &Node) -> Option<u64> {
-    if let Some(observation) = node.replica.leader_observation() {
+    if let Some(observation) = node.replica.group().and_then(|group| group.leader_observation()) {
         return observation.quorum_ack_ms;
     }
     if let Some(no_quorum_ms) = node.no_quorum_ms() {
         // The leader had already been without a quorum for a while when it first reported that.
         return Some(no_quorum_ms + QUORUM_LOSS_MS + 1);
     }
+    if node.replica.feed().is_some_and(|feed| feed.age.is_none()) {
+        return None;
+    }
     let silent_ms = u64::try_from(node.replica.time_without_leader().as_millis()).unwrap_or(u64::MAX);
     // Right after the start, the silence covers the whole run: no leader was heard yet.
-    (silent_ms < node.replica.now_ms().saturating_sub(1)).then_some(silent_ms)
+    node.replica.group().is_none_or(|group| silent_ms < group.now_ms().saturating_sub(1)).then_some(silent_ms)
 }
 
 /// A member, before its output.
@@ -46,6 +51,8 @@ struct MemberRow {
     zone: String,
     is_master: bool,
     is_admin: bool,
+    is_attached: bool,
+    is_away: bool,
 }
 
 fn voters(status: &ReplicaStatus) -> BTreeSet<RaftId> {
@@ -66,9 +73,14 @@ pub(super) fn leader(status: &ReplicaStatus) -> Option<String> {
 }
 
 /// The index of the leader in the sorted names of all members; -1 without a leader.
-pub(super) fn leader_index(status: &ReplicaStatus) -> i64 {
-    let names: BTreeSet<_> = status.members().map(|(_, member)| member.host.as_str()).collect();
-    let leader = leader(status);
+pub(super) fn leader_index(replica: &StoreReplica, store: &StoreHandle) -> i64 {
+    let (status, attached) = (replica.status(), attached_hosts(replica, store));
+    let attached = attached
+        .iter()
+        .filter(|(.., absence)| absence.is_none_or(|absence| !absence.is_planned))
+        .map(|(host, ..)| host.as_str());
+    let names: BTreeSet<_> = status.members().map(|(_, member)| member.host.as_str()).chain(attached).collect();
+    let leader = leader(&status);
     let index = leader.and_then(|leader| names.iter().position(|name| *name == leader));
     index.and_then(|index| i64::try_from(index).ok()).unwrap_or(-1)
 }
@@ -92,6 +104,9 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Value 
     let masters: BTreeSet<_> =
         status.members().filter(|(id, _)| voters.contains(id)).map(|(_, member)| member.peer).collect();
     let mut members = registered_rows(mesh, &masters);
+    let attached: BTreeSet<_> =
+        attached_hosts(&node.replica, &node.store).into_iter().map(|(_, peer, _)| peer).collect();
+    members.iter_mut().for_each(|member| member.is_attached = attached.contains(&member.peer));
     if members.is_empty() {
         // The registry has not been applied here yet.
         members = status.members().map(|(_, member)| unregistered_row(&node, member, &masters)).collect();
@@ -102,7 +117,7 @@ pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Value 
 
 /// The members that answer this host.
 async fn answering_members(mesh: &Mesh, node: &Node) -> Vec<LeaderMemberView> {
-    let results = query_all_members(mesh.runtime(), &node.replica, &PeerQuery::Status {}, DIRECT_QUERY_TIMEOUT).await;
+    let results = query_all_members(mesh.runtime(), node.members(), &PeerQuery::Status {}, DIRECT_QUERY_TIMEOUT).await;
     let views = results.into_iter().filter_map(|result| match result.answer {
         Ok(PeerQueryAnswer::Status(status)) => {
             Some(LeaderMemberView { host: result.member.host, silent_ms: 0, revision: Some(status.revision) })
@@ -121,6 +136,8 @@ fn unregistered_row(node: &Node, member: &mgmt_consensus::RaftMember, masters: &
         zone: String::new(),
         is_master: masters.contains(&member.peer),
         is_admin: false,
+        is_attached: false,
+        is_away: false,
     }
 }
 
@@ -133,6 +150,8 @@ fn registered_rows(mesh: &Mesh, masters: &BTreeSet<PeerId>) -> Vec<MemberRow> {
             zone: peer.zone.join("/"),
             is_master: masters.contains(&peer.peer),
             is_admin: peer.role == mgmt_store::PeerRole::Admin,
+            is_attached: false,
+            is_away: keyspace.absence(&host).is_some_and(|absence| absence.is_away),
         };
         keyspace.peers().map(member).collect()
     })
@@ -170,6 +189,8 @@ fn members_output(
             "zone": member.zone,
             "revision": revision,
             "admin": member.is_admin,
+            "attached": member.is_attached,
+            "away": member.is_away,
             "last_seen": silent_ms.map(|ms| rfc3339_of_ms(unix_ms().saturating_sub(ms))),
         })
     };
@@ -187,6 +208,8 @@ mod tests {
 
     fn member(host: &str, is_master: bool) -> MemberRow {
         MemberRow {
+            is_attached: false,
+            is_away: false,
             host: host.to_owned(),
             peer: PeerId(1),
             address: None,

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use crate::mesh::control::api::members;
 use crate::mesh::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
 use crate::mesh::node::Node;
-use crate::mesh::queries::server::query_members;
-use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_all_members};
+use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_all_members, query_members};
 use crate::mesh::state::Mesh;
 
 /// Time limit for the answer of a member.
@@ -22,7 +21,7 @@ type StatusResult = Result<HostStatus, String>;
 /// The members in the output of `mgmt status`; none if this host is not a member now.
 pub(super) async fn list_peers(mesh: &Mesh) -> Value {
     let Some(node) = mesh.node() else { return json!([]) };
-    let queries = query_all_members(mesh.runtime(), &node.replica, &PeerQuery::Status {}, STATUS_TIMEOUT);
+    let queries = query_all_members(mesh.runtime(), node.members(), &PeerQuery::Status {}, STATUS_TIMEOUT);
     let (members, results) = tokio::join!(members::list_members(mesh, Some(node.clone())), queries);
     peers_output(&members, &statuses_by_host(results))
 }
@@ -31,9 +30,9 @@ pub(super) async fn list_peers(mesh: &Mesh) -> Value {
 pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> Value {
     let is_registered = |_, member: &_| node.is_registered(member);
     let results =
-        query_members(mesh.runtime(), &node.replica, is_registered, &PeerQuery::Facts {}, 3 * STATUS_TIMEOUT).await;
+        query_members(mesh.runtime(), node.members(), is_registered, &PeerQuery::Facts {}, 3 * STATUS_TIMEOUT).await;
     let mut silent: BTreeMap<_, _> = node.store.read(|keyspace| {
-        keyspace.peers().map(|(host, _)| (host.to_string(), "it is not in the Raft group now".to_owned())).collect()
+        keyspace.peers().map(|(host, _)| (host.to_string(), "it takes no part in the mesh now".to_owned())).collect()
     });
     let mut hosts = BTreeMap::new();
     for MemberQueryResult { member, answer, .. } in results {

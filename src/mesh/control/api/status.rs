@@ -9,6 +9,7 @@ use crate::common::time::rfc3339_of_ms;
 use crate::mesh::control::api::members::{self, state_age_ms};
 use crate::mesh::members::member_health::QUORUM_LOSS_MS;
 use crate::mesh::node::Node;
+use crate::mesh::replica::attached_hosts;
 use crate::mesh::state::{Mesh, MeshState};
 
 /// The mesh part of the output of `mgmt status`.
@@ -71,12 +72,26 @@ fn add_node_status(status: &mut Value, node: &Node) {
     status["leader"] = members::leader(&replica_status).into();
     status["term"] = replica_status.term.into();
     status["quorum"] = has_quorum.into();
-    status["age_ms"] = age_ms.into();
-    status["learners"] = replica_status.members().count().saturating_sub(masters.len()).into();
+    let feed = node.replica.feed();
+    status["age_ms"] = feed
+        .map_or(age_ms.map(u128::from), |feed| feed.age.map(|age| age.as_millis()))
+        .map_or(Value::Null, |ms| json!(ms));
+    status["feed"] = feed.map_or(Value::Null, |feed| {
+        let feeder = node.store.read(|keyspace| Some(keyspace.host_of(feed.feeder?)?.0.to_string()));
+        json!({"from": feeder, "moves": feed.moves, "snapshots": feed.snapshots_fetched})
+    });
+    let attached = attached_hosts(&node.replica, &node.store);
+    let attached = attached
+        .iter()
+        .filter(|(.., absence)| absence.is_none_or(|absence| !absence.is_planned && !absence.is_away))
+        .count();
+    status["learners"] = (replica_status.members().count().saturating_sub(masters.len()) + attached).into();
     status["masters"] = masters.into();
     // During a change of masters, both the old and the new set must agree to every write.
     status["changing"] = (replica_status.voters().len() > 1).into();
-    status["removed"] = (replica_status.removed || node.rejection().is_some()).into();
+    status["removed"] = (replica_status.removed
+        || (node.rejection().is_some() && feed.is_none_or(|feed| feed.refusal.is_none())))
+    .into();
     status["why"] = replica_status.fault.or_else(|| node.rejection()).into();
     status["usage"] = node.store.read(store_usage);
     // The membership changes of the autopilot while this host led, the latest last.

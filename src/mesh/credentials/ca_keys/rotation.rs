@@ -20,7 +20,8 @@ use crate::mesh::credentials::ca_keys::{
 };
 use crate::mesh::credentials::member_credentials::decode_ca_certificates;
 use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::replica::StoreReplica;
+use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
+use crate::mesh::replica::{StoreReplica, attached_hosts, check_pause, send_to_attached};
 
 /// Pause between two checks whether a rotation is finished.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -85,7 +86,25 @@ impl CaKeyManager {
                 tracing::warn!("mesh: the old CA stays valid until {} has renewed its certificate: {why}", member.host);
             }
         });
-        futures_util::future::join_all(requests.collect::<Vec<_>>()).await;
+        let attached = tokio::time::timeout(2 * MEMBER_REQUEST_TIMEOUT, self.request_attached_renewals());
+        if tokio::join!(futures_util::future::join_all(requests.collect::<Vec<_>>()), attached).1.is_err() {
+            tracing::info!("mesh: the remaining hosts renew their certificates within five minutes");
+        }
+    }
+
+    /// Asks as many hosts at once as one master can serve.
+    async fn request_attached_renewals(&self) {
+        for hosts in attached_hosts(&self.replica, &self.store).chunks(super::CA_TASKS_MAX / 2) {
+            let requests: Vec<_> =
+                hosts.iter().map(|(_, peer, _)| (*peer, MemberRequest::Ca(CaRequest::Refresh))).collect();
+            let answers = send_to_attached(&self.replica, &requests, MEMBER_REQUEST_TIMEOUT).await;
+            let has_renewed = |peer| {
+                answers.as_ref().is_ok_and(|answers| answers.get(peer) == Some(&MemberResponse::Ca(CaResponse::Kept)))
+            };
+            for (host, ..) in hosts.iter().filter(|(_, peer, _)| !has_renewed(peer)) {
+                tracing::warn!("mesh: the old CA stays valid until {host} has renewed its certificate");
+            }
+        }
     }
 
     /// The hosts that have not reported a certificate of this CA.
@@ -120,7 +139,7 @@ impl CaKeyManager {
     /// CA of the leader.
     pub async fn run_rotation_cleanup(self) {
         loop {
-            tokio::time::sleep(ROTATION_CHECK_INTERVAL).await;
+            check_pause(&self.replica, ROTATION_CHECK_INTERVAL).await;
             if self.replica.leading_term().is_some() {
                 self.drop_old_ca().await;
             } else if self.keyring.ca().is_some() {

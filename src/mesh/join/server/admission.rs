@@ -3,6 +3,7 @@
 use mgmt_consensus::limits::RAFT_MEMBERS_MAX;
 use mgmt_consensus::pki::{Certificate, CertificateClaims, DAY_S, GRACE_DAYS, key_hash};
 use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_store::model::limits::LEVEL_ATTACHED;
 use mgmt_store::model::outcome::{Clash, Quota};
 use mgmt_store::model::record::{FeatureLevels, TokenRecord};
 use mgmt_store::{CommandError, HostName, Keyspace, PeerRole, StoreCallError};
@@ -95,7 +96,7 @@ pub fn decide_admission(
         Some(_) if request.trial_level.is_some() && replace && usable.is_ok() && facts.masters != [peer] => {}
         // Public keys are no secret, but only its owner can use a certificate for one.
         Some(member) => return Ok(AdmissionDecision::AlreadyMember { host, role: member.role }),
-        None if keyspace.peers().any(|(_, other)| other.peer == peer) => {
+        None if keyspace.host_of(peer).is_some() => {
             return Err((RejectionKind::HostTaken, other_name_message(&host)));
         }
         None => usable?,
@@ -162,10 +163,10 @@ fn check_place(
             return Err((RejectionKind::HostTaken, last_admin_message(host)));
         }
     }
-    if others().filter(|other| facts.members.contains(&other.peer)).count() >= RAFT_MEMBERS_MAX {
-        let why = format!(
-            "this mesh is full with {RAFT_MEMBERS_MAX} hosts: remove one with `mgmt cluster remove`; the token stays valid"
-        );
+    if keyspace.feature_level() < LEVEL_ATTACHED
+        && others().filter(|other| facts.members.contains(&other.peer)).count() >= RAFT_MEMBERS_MAX
+    {
+        let why = "this mesh has no room until all of its hosts are upgraded; the token stays valid".to_owned();
         return Err((RejectionKind::Other, why));
     }
     Ok(())

@@ -521,6 +521,7 @@ impl PreauthClient for UntrustedMember {
         };
         let certificate = self.0.issue(&claims, &request.public_key.0, NOW_S).unwrap();
         let credentials = IssuedCredentials {
+            level: None,
             certificate: HexBlob(certificate.der().to_vec()),
             authorities: vec![HexBlob(self.0.certificate().der().to_vec())],
             members: Vec::new(),
@@ -541,13 +542,13 @@ async fn credentials_of_an_untrusted_ca_are_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn host_33_is_refused_before_its_token_is_used() {
+async fn a_full_mesh_of_an_older_version_uses_up_no_token() {
     let (mesh, key) = (TestMesh::new().await, KeyPair::generate().unwrap());
     let token = mesh.token(|token| token.uses = Some(40)).await;
     for number in 2..=32 {
         mesh.join(&token, &format!("web{number}"), 100 + number, &key).await.unwrap();
     }
-    assert!(mesh.refusal(&token, "web33", 133).await.contains("full with 32 hosts"));
+    assert!(mesh.refusal(&token, "web33", 133).await.contains("no room until all of its hosts are upgraded"));
     assert_eq!(mesh.uses(&token), 31);
     let replacement = mesh.token(|token| token.replace = true).await;
     mesh.join(&replacement, "web2", 134, &key).await.unwrap();

@@ -24,11 +24,9 @@ fn issue(claims: &CertificateClaims) -> Vec<u8> {
     authority.issue(claims, &KeyPair::generate().unwrap().public_key(), NOW_S).unwrap().der().to_vec()
 }
 
-fn listed(peers: &[u128]) -> BTreeMap<PeerId, PeerAddresses> {
-    peers
-        .iter()
-        .map(|peer| (PeerId(*peer), PeerAddresses { host: format!("web{peer}"), addresses: Vec::new() }))
-        .collect()
+fn listed(peers: &[u128], revision: u64) -> RegistryExtract {
+    let peers: BTreeSet<_> = peers.iter().copied().map(PeerId).collect();
+    RegistryExtract { revision, addresses: peers.iter().map(|peer| (*peer, PeerAddresses::default())).collect(), peers }
 }
 
 #[test]
@@ -61,13 +59,13 @@ fn certificates_without_claims_are_rejected() {
 #[test]
 fn a_removed_peer_is_rejected_until_it_is_admitted_again() {
     let book = book();
-    let (is_changed, has_removals) = book.apply_registry(&listed(&[7, 8]), 1);
+    let (is_changed, has_removals) = book.apply_registry(listed(&[7, 8], 1));
     assert!(is_changed && !has_removals);
     assert!(book.authorize(&issue(&claims(7, PeerRole::Master))).is_ok());
-    let (_, has_removals) = book.apply_registry(&listed(&[8]), 2);
+    let (_, has_removals) = book.apply_registry(listed(&[8], 2));
     assert!(has_removals, "its connections must be closed");
     assert_eq!(book.authorize(&issue(&claims(7, PeerRole::Master))).unwrap_err(), "web7 was removed from the mesh");
     assert!(book.authorize(&issue(&claims(8, PeerRole::Master))).is_ok());
-    book.apply_registry(&listed(&[7, 8]), 3);
+    book.apply_registry(listed(&[7, 8], 3));
     assert!(book.authorize(&issue(&claims(7, PeerRole::Master))).is_ok());
 }

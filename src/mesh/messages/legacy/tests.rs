@@ -57,8 +57,12 @@ fn responses() -> Vec<(MemberRequest, MemberResponse)> {
         LeaderResponse::Seen(vec![view]),
     ];
     let authorities = || vec![HexBlob(vec![1, 171])];
-    let credentials =
-        IssuedCredentials { certificate: HexBlob(vec![4]), authorities: authorities(), members: Vec::new() };
+    let credentials = IssuedCredentials {
+        certificate: HexBlob(vec![4]),
+        authorities: authorities(),
+        members: Vec::new(),
+        level: None,
+    };
     let ca = [
         CaResponse::Kept,
         CaResponse::Papers(credentials),

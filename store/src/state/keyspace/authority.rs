@@ -48,7 +48,9 @@ pub(super) fn check_role(level: u32, role: PeerRole, origin: &Origin, body: &Com
         CommandBody::PeerAdmit { .. } | CommandBody::TokenConsume { .. } if needs_proof => {
             (PeerRole::Admin, Denied::Role)
         }
-        CommandBody::PeerJoin { .. } | CommandBody::TokenGrant { .. } => (PeerRole::Master, Denied::Role),
+        CommandBody::PeerAbsent { .. } | CommandBody::PeerJoin { .. } | CommandBody::TokenGrant { .. } => {
+            (PeerRole::Master, Denied::Role)
+        }
         body if is_mesh_maintenance(body) => (PeerRole::Master, Denied::Role),
         _ => (PeerRole::Admin, Denied::Role),
     };

@@ -11,7 +11,7 @@ use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::ENTRY_BYTES;
 use crate::model::outcome::{CommandError, Denied, PeerRole};
-use crate::model::record::{ExportManifest, LockRecord, PeerRecord, TokenRecord};
+use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::state::digest::StateDigest;
 use crate::state::keyspace::tables::Tables;
 
@@ -120,6 +120,9 @@ impl Derived {
                     let peer = PeerRecord::decode(&entry.value)?;
                     let host = HostName::parse(host).map_err(|_| CommandError::Malformed)?;
                     self.set_member(host, peer.peer, peer.role);
+                }
+                ("absent", _) => {
+                    PeerAbsence::decode(&entry.value)?;
                 }
                 ("tokens", _) => {
                     TokenRecord::decode(&entry.value)?;

@@ -1,11 +1,14 @@
 //! Read access to the state.
 
+use mgmt_consensus::PeerId;
+use mgmt_consensus::pki::PeerRole;
+
 use crate::command::{DecodeError, StoredRecord};
 use crate::model::event::{KeyEntry, LeaseId};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::STORE_BYTES_SOFT;
-use crate::model::record::{ExportManifest, LockRecord, PeerRecord, TokenRecord};
+use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
 use crate::state::digest::StateDigest;
 use crate::state::keyspace::command_context::Keyspace;
@@ -89,6 +92,24 @@ impl Keyspace {
     #[must_use]
     pub fn peer(&self, host: &HostName) -> Option<PeerRecord> {
         self.tables.peer(host)
+    }
+
+    /// The hosts in the registry with their peer ids and roles. Quicker than [`Keyspace::peers`].
+    pub fn hosts(&self) -> impl Iterator<Item = (&HostName, PeerId, PeerRole)> {
+        self.derived.members.iter().map(|(host, (peer, role))| (host, *peer, *role))
+    }
+
+    /// The name and the role of a peer in the registry.
+    #[must_use]
+    pub fn host_of(&self, peer: PeerId) -> Option<(&HostName, PeerRole)> {
+        let host = self.derived.peers.get(&peer)?;
+        Some((host, self.derived.members.get(host)?.1))
+    }
+
+    /// The recorded absence of a host.
+    #[must_use]
+    pub fn absence(&self, host: &HostName) -> Option<PeerAbsence> {
+        self.tables.absence(host)
     }
 
     /// All tokens with their ids, including expired ones.
@@ -175,6 +196,10 @@ impl Keyspace {
 impl Tables {
     pub(super) fn peer(&self, host: &HostName) -> Option<PeerRecord> {
         self.keys.get(Key::peer(host).as_str()).map(decode_record)
+    }
+
+    pub(super) fn absence(&self, host: &HostName) -> Option<PeerAbsence> {
+        self.keys.get(Key::absence(host).as_str()).map(decode_record)
     }
 
     pub(super) fn ideal_size(&self) -> u8 {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use crate::model::host::HostName;
 use crate::model::key::Key;
-use crate::model::limits::LEVEL_ANNOUNCEMENTS;
-use crate::model::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, PEERS_MAX, ZONE_PARTS_MAX};
+use crate::model::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LEVEL_ANNOUNCEMENTS, PEERS_MAX, ZONE_PARTS_MAX};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing, PeerRole, Quota};
-use crate::model::record::{FeatureLevels, PeerRecord};
+use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord};
 use crate::state::keyspace::command_context::CommandContext;
 
 impl CommandContext<'_> {
@@ -35,6 +34,7 @@ impl CommandContext<'_> {
         }
         peer.admitted = self.revision();
         self.derived.set_member(host.clone(), peer.peer, peer.role);
+        self.peer_absent(host, None)?;
         self.write_record(Key::peer(host), &peer);
         Ok(CommandEffect::Applied)
     }
@@ -62,6 +62,7 @@ impl CommandContext<'_> {
             return Err(CommandError::NotFound(Missing::Peer));
         }
         self.check_other_admin(host)?;
+        self.peer_absent(host, None)?;
         self.derived.remove_member(host);
         self.delete_key(Key::peer(host).as_str());
         let list = Key::announcements_of(host);
@@ -76,13 +77,30 @@ impl CommandContext<'_> {
         Ok(CommandEffect::Applied)
     }
 
-    /// Raises the feature level. It must not fall, and every peer must support the new one.
+    pub(super) fn peer_absent(
+        &mut self,
+        host: &HostName,
+        absence: Option<PeerAbsence>,
+    ) -> Result<CommandEffect, CommandError> {
+        match absence {
+            _ if !self.derived.members.contains_key(host) => return Err(CommandError::NotFound(Missing::Peer)),
+            _ if self.tables.absence(host) == absence => return Ok(CommandEffect::Unchanged),
+            Some(absence) => self.write_record(Key::absence(host), &absence),
+            None => _ = self.delete_key(Key::absence(host).as_str()),
+        }
+        Ok(CommandEffect::Applied)
+    }
+
+    /// Raises the feature level. It must not fall, and every peer that is not away must support the new one.
     pub(super) fn feature_level(&mut self, level: u32) -> Result<CommandEffect, CommandError> {
         let current = self.tables.feature_level();
         if level == current {
             return Ok(CommandEffect::Unchanged);
         }
-        let supports = |host| self.tables.peer(host).is_some_and(|peer| peer.versions.includes(level));
+        let supports = |host| {
+            self.tables.absence(host).is_some_and(|absence| absence.is_away)
+                || self.tables.peer(host).is_some_and(|peer| peer.versions.includes(level))
+        };
         if level < current || !self.derived.members.keys().all(supports) {
             return Err(CommandError::Conflict(Clash::FeatureLevel));
         }

@@ -1,0 +1,272 @@
+//! The hosts that follow one feeder. No clock: times are milliseconds of the replica.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
+
+use crate::disk::Disk;
+use crate::identity::{Incarnation, PeerId};
+use crate::limits::{FEEDER_HOSTS_MAX, HOST_QUESTIONS_MAX, HOST_STARTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::snapshots::SnapshotFile;
+use crate::types::RaftMember;
+use crate::wire::feed::{FeedPoll, FeederOrders, HostQuestion, HostSighting};
+
+/// A silent host is reported for this long, so that a new leader learns of it.
+const REMEMBERED_MS: u64 = 60_000;
+/// A host that has not polled this long after its last answer was due no longer counts as a follower.
+const GRACE_MS: u64 = 1_000;
+/// Hosts that fetch a snapshot of several pieces at once.
+const TRANSFERS_MAX: usize = 4;
+/// A transfer ends after this time without a request for a piece.
+const TRANSFER_IDLE_MS: u64 = 10_000;
+/// A feeder has too many hosts for this long before it sends any away: the leader's count lags.
+const CROWDED_MS: u64 = 4_000;
+/// The pause between two hosts that are sent away.
+const MOVE_PAUSE_MS: u64 = 200;
+
+/// How long a feeder holds an answer without news, in a mesh with this many attached hosts.
+pub(crate) const fn hold_ms(hosts: u64) -> u64 {
+    if hosts > 500 { 5_000 } else { 1_500 }
+}
+
+/// One process of a host.
+pub(crate) type HostStart = (PeerId, Incarnation);
+
+/// All processes of a host.
+pub(crate) const fn starts_of(peer: PeerId) -> std::ops::RangeInclusive<HostStart> {
+    (peer, Incarnation(0))..=(peer, Incarnation(u128::MAX))
+}
+
+struct FedHost<D: Disk> {
+    poll: FeedPoll,
+    polled_ms: u64,
+    /// Ends the wait of the present poll.
+    wake: Arc<Notify>,
+    has_ended: bool,
+    questions: Vec<OpenQuestion>,
+    /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
+    transfer: Option<(SnapshotFile<D>, u64)>,
+}
+
+struct OpenQuestion {
+    question: HostQuestion,
+    is_shared: bool,
+    is_sent: bool,
+    askers: Vec<oneshot::Sender<Bytes>>,
+}
+
+/// The hosts of a feeder.
+pub(crate) struct FedHosts<D: Disk> {
+    hosts: BTreeMap<HostStart, FedHost<D>>,
+    pub(crate) orders: FeederOrders,
+    questions_asked: u64,
+    /// The number of followers, as of the last report and the moves since.
+    followers: u64,
+    /// When the next host may be sent away, if there are too many.
+    next_move_ms: Option<u64>,
+}
+
+impl<D: Disk> FedHosts<D> {
+    pub(crate) fn new() -> Self {
+        Self {
+            hosts: BTreeMap::new(),
+            orders: FeederOrders::default(),
+            questions_asked: 0,
+            followers: 0,
+            next_move_ms: None,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.hosts.len()
+    }
+
+    pub(crate) fn contains(&self, start: HostStart) -> bool {
+        self.hosts.contains_key(&start)
+    }
+
+    pub(crate) fn has_room_for(&self, start: HostStart) -> bool {
+        self.len() < FEEDER_HOSTS_MAX || self.contains(start)
+    }
+
+    pub(crate) fn hold(&self) -> Duration {
+        Duration::from_millis(hold_ms(self.orders.hosts))
+    }
+
+    /// Records a poll, and ends the one before. The result is notified when there is news for the host.
+    pub(crate) fn record_poll(&mut self, start: HostStart, poll: FeedPoll, now_ms: u64) -> Arc<Notify> {
+        let wake = Arc::new(Notify::new());
+        let mut host = FedHost {
+            poll,
+            polled_ms: now_ms,
+            wake: wake.clone(),
+            has_ended: false,
+            questions: Vec::new(),
+            transfer: None,
+        };
+        if let Some(before) = self.hosts.remove(&start) {
+            before.wake.notify_one();
+            (host.questions, host.transfer) = (before.questions, before.transfer);
+        } else {
+            self.followers += 1;
+            let others = || self.hosts.range(starts_of(start.0));
+            if others().count() >= HOST_STARTS_MAX
+                && let Some((&oldest, _)) = others().min_by_key(|(_, other)| other.polled_ms)
+            {
+                self.remove(oldest);
+            }
+        }
+        if host.questions.iter().any(|open| !open.is_sent) {
+            wake.notify_one();
+        }
+        self.hosts.insert(start, host);
+        wake
+    }
+
+    /// Forgets a host that has moved or is refused.
+    pub(crate) fn remove(&mut self, start: HostStart) {
+        if let Some(host) = self.hosts.remove(&start) {
+            host.wake.notify_one();
+            self.followers = self.followers.saturating_sub(1);
+        }
+    }
+
+    /// Records that the run of a host has ended as planned.
+    pub(crate) fn record_end(&mut self, start: HostStart, now_ms: u64) {
+        if let Some(host) = self.hosts.get_mut(&start) {
+            (host.has_ended, host.polled_ms) = (true, now_ms);
+            host.questions.clear();
+        }
+    }
+
+    /// Ends the polls of the hosts that lack entries before this index.
+    pub(crate) fn wake_before(&self, end: u64) {
+        let lacking = self.hosts.values().filter(|host| host.poll.position.is_none_or(|id| id.index + 1 < end));
+        lacking.for_each(|host| host.wake.notify_one());
+    }
+
+    fn follows(&self, host: &FedHost<D>, now_ms: u64) -> bool {
+        !host.has_ended && now_ms <= host.polled_ms + hold_ms(self.orders.hosts) + GRACE_MS
+    }
+
+    /// Forgets old hosts and transfers, and returns the report for the leader.
+    pub(crate) fn report(&mut self, now_ms: u64) -> Vec<HostSighting> {
+        self.hosts.retain(|_, host| {
+            host.transfer.take_if(|(_, asked_ms)| *asked_ms + TRANSFER_IDLE_MS < now_ms);
+            now_ms < host.polled_ms + REMEMBERED_MS
+        });
+        self.followers = self.hosts.values().filter(|host| self.follows(host, now_ms)).count() as u64;
+        let sighting = |(&(peer, start), host): (&HostStart, &FedHost<D>)| HostSighting {
+            peer,
+            start,
+            silent_ms: now_ms.saturating_sub(host.polled_ms),
+            uptime_ms: host.poll.uptime_ms,
+            applied: host.poll.position.map_or(0, |id| id.index),
+            is_candidate: host.poll.is_candidate,
+            has_ended: host.has_ended,
+        };
+        self.hosts.iter().map(sighting).collect()
+    }
+
+    /// The hosts that this feeder should have at most: a quarter more than the mean. The leader has enough to do once
+    /// there are two other feeders.
+    fn share(&self, leads: bool) -> u64 {
+        let FeederOrders { hosts, feeders, .. } = self.orders;
+        match feeders {
+            0 => u64::MAX,
+            2.. if leads => 0,
+            _ => (hosts.saturating_mul(5) / 4).div_ceil(feeders.max(2)) + 1,
+        }
+    }
+
+    /// Whether another host would be one too many.
+    pub(crate) fn is_full(&self, leads: bool) -> bool {
+        self.followers >= self.share(leads)
+    }
+
+    /// Whether to send the host away that is answered now.
+    pub(crate) fn sends_away(&mut self, leads: bool, now_ms: u64) -> bool {
+        if self.followers <= self.share(leads) {
+            self.next_move_ms = None;
+            return false;
+        }
+        let next_ms = self.next_move_ms.get_or_insert(now_ms + CROWDED_MS);
+        let is_due = *next_ms <= now_ms;
+        if is_due {
+            // Answers leave in bursts, so the moves of one hold may be saved up.
+            *next_ms = (*next_ms).max(now_ms.saturating_sub(hold_ms(self.orders.hosts))) + MOVE_PAUSE_MS;
+        }
+        is_due
+    }
+
+    /// Keeps a snapshot open for a host. `false`: too many others fetch one.
+    pub(crate) fn begin_transfer(&mut self, start: HostStart, snapshot: SnapshotFile<D>, now_ms: u64) -> bool {
+        let others = self.hosts.iter().filter(|(other, host)| other.0 != start.0 && host.transfer.is_some());
+        if snapshot.bytes() > SNAPSHOT_CHUNK_BYTES_MAX as u64 && others.count() >= TRANSFERS_MAX {
+            return false;
+        }
+        self.hosts.entry(start).and_modify(|host| host.transfer = Some((snapshot, now_ms)));
+        true
+    }
+
+    /// The snapshot of a host that asks for the piece at this offset. The last piece ends the transfer.
+    pub(crate) fn continue_transfer(&mut self, start: HostStart, offset: u64, now_ms: u64) -> Option<SnapshotFile<D>> {
+        let host = self.hosts.get_mut(&start)?;
+        let (snapshot, _) = host.transfer.take()?;
+        if snapshot.bytes().checked_sub(offset)? > SNAPSHOT_CHUNK_BYTES_MAX as u64 {
+            host.transfer = Some((snapshot.clone(), now_ms));
+        }
+        Some(snapshot)
+    }
+
+    /// Queues a question; `None` if the host does not follow this feeder, or has too many.
+    pub(crate) fn ask(
+        &mut self,
+        peer: PeerId,
+        (from, is_shared): (&RaftMember, bool),
+        message: Bytes,
+        now_ms: u64,
+    ) -> Option<oneshot::Receiver<Bytes>> {
+        let latest = self.hosts.range(starts_of(peer)).max_by_key(|(_, host)| host.polled_ms);
+        let start = *latest.filter(|(_, host)| self.follows(host, now_ms))?.0;
+        let host = self.hosts.get_mut(&start)?;
+        host.questions.retain_mut(|open| {
+            open.askers.retain(|asker| !asker.is_closed());
+            !open.askers.is_empty()
+        });
+        let (asker, answer) = oneshot::channel();
+        // An answer must be younger than its question, so one that was sent cannot be shared.
+        let is_equal =
+            |open: &&mut OpenQuestion| is_shared && open.is_shared && !open.is_sent && open.question.message == message;
+        if let Some(open) = host.questions.iter_mut().find(is_equal) {
+            open.askers.push(asker);
+            return Some(answer);
+        }
+        let own = host.questions.iter().filter(|open| open.question.from.peer == from.peer).count();
+        if host.questions.len() >= HOST_QUESTIONS_MAX || own >= HOST_QUESTIONS_MAX / 4 {
+            return None;
+        }
+        self.questions_asked += 1;
+        let question = HostQuestion { number: self.questions_asked, from: from.clone(), message };
+        host.questions.push(OpenQuestion { question, is_shared, is_sent: false, askers: vec![asker] });
+        host.wake.notify_one();
+        Some(answer)
+    }
+
+    /// The questions that a host has not been sent yet.
+    pub(crate) fn take_questions(&mut self, start: HostStart) -> Vec<HostQuestion> {
+        let open = self.hosts.get_mut(&start).into_iter().flat_map(|host| &mut host.questions);
+        open.filter_map(|open| (!std::mem::replace(&mut open.is_sent, true)).then(|| open.question.clone())).collect()
+    }
+
+    /// Passes the answer of a host on to those that still wait for it.
+    pub(crate) fn record_answer(&mut self, start: HostStart, number: u64, answer: &Bytes) {
+        let Some(host) = self.hosts.get_mut(&start) else { return };
+        for asker in host.questions.extract_if(.., |open| open.question.number == number).flat_map(|open| open.askers) {
+            let _asker_may_be_gone = asker.send(answer.clone());
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The periodic work of every node: it watches its own membership, reports its health, and looks for lost members.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use mgmt_consensus::PeerId;
+use mgmt_consensus::log_store::DiskSpace;
+use mgmt_store::PeerRole;
+
+use crate::common::hex::hex;
+use crate::mesh::join::member_search::{MemberSearch, SEARCH_PAUSE};
+use crate::mesh::members::address_book::{self};
+use crate::mesh::messages::leader::{HealthReport, LeaderRequest, LeaderResponse};
+use crate::mesh::node::{HEALTH_INTERVAL, Node, NodeEnd};
+use crate::mesh::replica::check_pause;
+
+/// How long a member hears no leader before it asks others whether it is still a member.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// An attached host reports its health this often, unless the leader or its certificate has changed.
+const ATTACHED_HEALTH_MS: u64 = 55_000;
+/// The longest pause between two searches of an attached host. Many of them may search at once.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(12);
+
+impl Node {
+    /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
+    fn is_cut_off(&self) -> bool {
+        self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_PAUSE / 2
+    }
+
+    pub(super) async fn watch_replica(&self) -> NodeEnd {
+        loop {
+            if self.has_left() {
+                return NodeEnd::Left;
+            }
+            if let Some(fault) = self.replica.fault() {
+                return NodeEnd::Failed(fault);
+            }
+            // An attached host has no log to give up, and continues to ask.
+            if self.replica.group().is_some() && self.replica.status().removed {
+                return NodeEnd::Removed;
+            }
+            if address_book::is_address_gone(self.setup.endpoint.local_address()) {
+                return NodeEnd::AddressGone;
+            }
+            if let Some(group) = self.replica.group().filter(|group| group.time_without_leader() > LEADER_SILENCE_MAX) {
+                group.check_membership(&self.possible_leaders()).await;
+            }
+            tokio::select! {
+                biased;
+                // The pause lets the answer to `cluster leave` go out first.
+                () = self.has_left.notified() => tokio::time::sleep(HEALTH_INTERVAL / 5).await,
+                () = check_pause(&self.replica, HEALTH_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Members that may answer whether this host is still a member: those that may lead.
+    fn possible_leaders(&self) -> Vec<PeerId> {
+        let may_lead =
+            |peer: &PeerId| self.member_health.record(*peer).is_some_and(|record| record.role >= PeerRole::Master);
+        self.address_book.peers().into_keys().filter(|peer| *peer != self.host.peer && may_lead(peer)).collect()
+    }
+
+    /// Returns whether the leader has the report.
+    pub(super) async fn report_health(&self, releases_id: bool) -> bool {
+        let disk = self.replica.group().map(|group| group.disk_health());
+        let health = HealthReport {
+            disk_low: disk.and_then(|disk| disk.disk_space).is_some_and(|space| space < DiskSpace::Plenty),
+            sync_p99_ms: disk.map_or(0, |disk| disk.sync_p99_ms),
+            uptime_ms: self.replica.now_ms(),
+            transient: self.setup.transient,
+            draining: self.draining.load(Ordering::Relaxed),
+            gone: releases_id,
+            signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),
+            unix_ms: Some(crate::common::time::unix_ms()),
+            ..HealthReport::default()
+        };
+        match self.request_leader(LeaderRequest::Health(health)).await {
+            LeaderResponse::No(why) => {
+                tracing::trace!(why, "the leader did not accept the health report of this host");
+                return false;
+            }
+            LeaderResponse::Alone => _ = self.no_quorum_since_ms.fetch_min(self.replica.now_ms(), Ordering::Relaxed),
+            LeaderResponse::Yes | LeaderResponse::Seen(_) => self.no_quorum_since_ms.store(u64::MAX, Ordering::Relaxed),
+        }
+        true
+    }
+
+    /// Reports the health of this host to the leader until dropped.
+    pub(super) async fn run_health_reports(self: Arc<Self>) {
+        let (mut reported, mut due_ms) = (None, 0);
+        loop {
+            let (status, now_ms) = (self.replica.status(), self.replica.now_ms());
+            let news = Some((status.leader, status.term, self.keyring.issuer_hash()));
+            if self.replica.feed().is_none_or(|feed| feed.is_current && (news != reported || now_ms >= due_ms)) {
+                (reported, due_ms) =
+                    (if self.report_health(false).await { news } else { None }, now_ms + ATTACHED_HEALTH_MS);
+            }
+            if self.replica.leading_term().is_none() {
+                self.member_health.clear_cluster_view();
+            }
+            tokio::select! {
+                biased;
+                () = self.renewed.notified() => {}
+                () = tokio::time::sleep(HEALTH_INTERVAL), if reported.is_none() => {}
+                () = check_pause(&self.replica, HEALTH_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Looks for the other members whenever this host is cut off from them, until dropped.
+    pub(super) async fn run_member_search(self: Arc<Self>, search: MemberSearch) {
+        let (mut pause, mut logged) = (SEARCH_PAUSE, None);
+        loop {
+            if self.replica.feed().is_some_and(|feed| feed.is_current) {
+                check_pause(&self.replica, SEARCH_PAUSE).await;
+            }
+            if self.replica.feed().is_none_or(|feed| !feed.is_current) {
+                tokio::time::sleep(pause).await;
+            }
+            if !self.is_cut_off() {
+                pause = SEARCH_PAUSE;
+                *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            } else if self.rejection().is_none() {
+                let rejection = search.search().await;
+                if rejection.is_none() && self.replica.feed().is_some() {
+                    pause = (pause * 2).min(SEARCH_PAUSE_MAX);
+                }
+                *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
+            }
+            if std::mem::replace(&mut logged, self.rejection()).is_none()
+                && let Some(why) = &logged
+            {
+                tracing::error!("mesh: {why}");
+            }
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Attached hosts in situations that random faults seldom give. Each script must pass as it is, and must break one of
+//! its own rules with each of its deliberate defects.
+
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_consensus::participant::FeedRefusal;
+use mgmt_consensus::wire::feed::PeerMessage;
+use mgmt_store::client::watch::Filter;
+use mgmt_store::{CommandBody, Keyspace};
+use openraft::AsyncRuntime as _;
+use openraft_rt_sim::SimRuntime;
+
+use crate::checks::{RuleResult, violated};
+use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
+
+mod mesh;
+
+/// The time in which a host must follow another feeder.
+const RESUME: Duration = Duration::from_secs(3);
+
+type Script = fn(u64) -> Pin<Box<dyn Future<Output = RuleResult>>>;
+
+macro_rules! scripts {
+    ($($script:ident: [$($defect:ident),*],)*) => {
+        &[$((stringify!($script), |seed| Box::pin($script(seed)), &[$(Mutant::$defect),*])),*]
+    };
+}
+
+const SCRIPTS: &[(&str, Script, &[Mutant])] = scripts! {
+    a_host_that_is_ahead_of_all_feeders_waits: [OlderSnapshotTaken, HuntsWhenAhead],
+    a_feeder_that_is_cut_off_with_the_old_leader_is_left: [LeaderHeardIsFresh],
+    masters_from_old_images_are_noticed: [PlaceByIndexOnly],
+    a_read_ends_after_an_election: [BlankNotFed],
+    a_short_lock_outlives_its_feeder: [RenewedTooEarly, RelayAsFeeder],
+    a_host_finds_masters_that_it_has_never_seen: [AbsentIsBanned],
+    a_host_becomes_a_master_and_goes_back: [LockLostOnPromotion, ReplicaFromFedState],
+    only_a_removal_is_a_removal: [BehindMeansRemoved],
+    a_large_snapshot_is_fetched_once_while_the_log_moves_on: [],
+    hosts_spread_over_the_feeders_and_all_answer: [],
+};
+
+/// Runs all scripts with these seeds, and returns whether all results were as they must be.
+pub(crate) fn run_all(seeds: Range<u64>, with_defects: bool) -> bool {
+    let mut is_right = true;
+    for (name, script, defects) in SCRIPTS {
+        let first_broken = |defect| {
+            seeds.clone().find_map(|seed| {
+                let _defect = mutant::activate(defect);
+                let result = std::panic::catch_unwind(|| SimRuntime::with_seed(seed).block_on(script(seed)));
+                let result = result.unwrap_or_else(|_| violated("nothing panics", crate::host_runtime::last_panic()));
+                result.err().map(|violation| format!("seed {seed}: {violation}"))
+            })
+        };
+        let broken = first_broken(None);
+        is_right &= broken.is_none();
+        println!("{name}: {}", broken.map_or("ok".to_owned(), |why| format!("BROKEN by {why}")));
+        for defect in defects.iter().filter(|_| with_defects) {
+            let caught = first_broken(Some(*defect));
+            is_right &= caught.is_some();
+            println!("  {defect:?}: {}", caught.as_deref().unwrap_or("NOT CAUGHT"));
+        }
+    }
+    is_right
+}
+
+fn require<T: PartialEq + std::fmt::Debug>(rule: &'static str, is: T, wanted: T) -> RuleResult {
+    if is == wanted { Ok(()) } else { violated(rule, format!("{is:?} instead of {wanted:?}")) }
+}
+
+fn others(masters: usize, than: &[usize]) -> Vec<usize> {
+    (0..masters).filter(|host| !than.contains(host)).collect()
+}
+
+/// Takes a lock with the shortest lease. The result ends when the host no longer counts on it.
+async fn hold_lock(host: &ScriptHost) -> RuleResult<impl Future<Output = String> + use<>> {
+    let mut lock = host
+        .client
+        .lock("a", 1, 5, Duration::ZERO)
+        .await
+        .or_else(|error| violated("a free lock is granted", error.to_string()))?;
+    Ok(host
+        .life
+        .run(async move { lock.run_while_held(std::future::pending::<()>()).await })
+        .map(|end| format!("{end:?}")))
+}
+
+async fn a_host_that_is_ahead_of_all_feeders_waits(seed: u64) -> RuleResult {
+    let mesh = ScriptMesh::formed(seed, 5, 1).await?;
+    let (host, leader) = (&mesh[AGENT], mesh.leader());
+    let lagging = &others(5, &[leader, host.feeder()])[..2];
+    for feeder in lagging {
+        mesh[*feeder].replica.group().expect("a master").snapshot().await.expect("it runs");
+    }
+    mesh.cut(lagging, &others(5, lagging));
+    mesh[leader].put("k/a", "new").await?;
+    pause(3).await;
+    let moves = host.feed().moves;
+    mesh.cut(&[AGENT], &others(5, lagging));
+    pause(30).await;
+    require("a host never goes back", (host.value("k/a").as_deref(), host.replica.fault()), (Some("new"), None))?;
+    require("a host that is ahead stays", (host.feed().moves - moves, host.feed().is_current), (1, false))?;
+    mesh.heal();
+    within(PATIENCE, "a host resumes", || host.feed().is_current).await
+}
+
+async fn a_feeder_that_is_cut_off_with_the_old_leader_is_left(seed: u64) -> RuleResult {
+    let mesh = ScriptMesh::formed(seed, 5, 1).await?;
+    let minority = [mesh.leader(), mesh[AGENT].feeder()];
+    mesh.cut(&minority, &others(5, &minority));
+    mesh[others(5, &minority)[0]].put("k/a", "new").await?;
+    within(RESUME, "a host leaves a feeder without a quorum", || mesh[AGENT].value("k/a").is_some()).await
+}
+
+async fn masters_from_old_images_are_noticed(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 3, 2).await?;
+    let images = [0, 1, 2].map(|master| mesh.disks[&master].image());
+    for _ in 0..10 {
+        mesh[0].put("k/a", "lost").await?;
+    }
+    pause(1).await;
+    // The first agent finds a shorter log, the second one a longer one.
+    mesh.cut(&[AGENT + 1], &[0, 1, 2]);
+    (0..3).for_each(|master| mesh.kill(master));
+    for (master, image) in images.iter().enumerate() {
+        mesh.disks[&master].restore(image);
+        mesh.start(master).await;
+    }
+    let has_noticed = |host: usize| mesh[host].replica.fault().is_some_and(|fault| fault.contains("went back"));
+    within(PATIENCE, "a shorter log is noticed", || has_noticed(AGENT)).await?;
+    for _ in 0..20 {
+        mesh[0].put("k/b", "new").await?;
+    }
+    mesh.heal();
+    within(PATIENCE, "another log is noticed", || has_noticed(AGENT + 1)).await
+}
+
+async fn a_read_ends_after_an_election(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 3, 1).await?;
+    mesh.kill(mesh.leader());
+    require("a read ends", mesh[AGENT].replica.read_barrier(2 * RESUME).await.map(drop), Ok(()))
+}
+
+async fn a_short_lock_outlives_its_feeder(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 3, 2).await?;
+    let lost = hold_lock(&mesh[AGENT]).await?;
+    let owners: Vec<_> =
+        mesh[mesh.leader()].store.read(|keyspace| keyspace.leases().map(|(_, lease)| lease.host.clone()).collect());
+    require("the origin of an entry is its sender", owners, vec![name(AGENT)])?;
+    for round in 0..3 {
+        SimRuntime::sleep(Duration::from_millis(seed * 131 % 1_700)).await;
+        let (feeder, key) = (mesh[AGENT].feeder(), format!("k/{round}"));
+        mesh.kill(feeder);
+        mesh[mesh.leader()].put(&key, "new").await?;
+        within(RESUME, "a host resumes", || mesh[AGENT].value(&key).is_some()).await?;
+        mesh.start(feeder).await;
+        require("a lock has one holder", mesh[AGENT + 1].client.lock("a", 1, 5, 5 * RESUME).await.is_ok(), false)?;
+    }
+    let mut lost = std::pin::pin!(lost);
+    require("no lock is lost", lost.as_mut().now_or_never(), None)?;
+    // A holder that reaches only a feeder without a quorum gives up before another one gets the lock.
+    let minority = [AGENT, mesh[AGENT].feeder()];
+    mesh.cut(&minority, &others(3, &minority));
+    let next = mesh[mesh.leader()].client.lock("a", 1, 5, PATIENCE).await;
+    require("a lock has one holder", (next.is_ok(), lost.now_or_never().is_some()), (true, true))
+}
+
+async fn a_host_finds_masters_that_it_has_never_seen(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 1, 1).await?;
+    mesh.kill(AGENT);
+    mesh[0].call(CommandBody::IdealSize { masters: 3 }).await?;
+    mesh.add(1).await?;
+    mesh.add(2).await?;
+    mesh.wait_for_masters(3).await?;
+    mesh.kill(0);
+    mesh.start(AGENT).await;
+    within(PATIENCE, "a host finds new masters", || mesh[AGENT].feed().is_current).await?;
+    mesh.feeders.lock().expect("held for a moment only").clear();
+    mesh[1].put("k/a", "new").await?;
+    pause(10).await;
+    require("only hosts that may lead feed", mesh[AGENT].value("k/a"), None)
+}
+
+async fn a_host_becomes_a_master_and_goes_back(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 1, 0).await?;
+    for host in 1..5 {
+        mesh.add(host).await?;
+    }
+    let (honest, deceived) = (&mesh[3], &mesh[4]);
+    let lost = hold_lock(honest).await?;
+    let mut watch =
+        honest.client.watch(Filter::Prefix("k/b".to_owned()), honest.store.revision()).expect("there are few");
+    deceived.is_lied_to.store(true, Ordering::Relaxed);
+    mesh[0].put("k/a", "true").await?;
+    within(RESUME, "the lie arrives", || deceived.value("k/a").as_deref() == Some("lies")).await?;
+    let mut writes = 0;
+    for masters in [5, 1] {
+        mesh[mesh.leader()].call(CommandBody::IdealSize { masters }).await?;
+        for _ in 0..30 {
+            mesh[mesh.leader()].put("k/b", &writes.to_string()).await?;
+            writes += 1;
+            pause(1).await;
+        }
+        mesh.wait_for_masters(masters.into()).await?;
+        require("only spares are in the group", honest.replica.feed().is_some(), masters == 1)?;
+        require("a master has the state of the leader", deceived.value("k/a").as_deref(), Some("true"))?;
+    }
+    require("no lock is lost", lost.now_or_never(), None)?;
+    require("a watch gets each change once", watch.next().await.map(|batch| batch.events.len()), Ok(writes))
+}
+
+async fn only_a_removal_is_a_removal(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 3, 0).await?;
+    let leader = mesh.leader();
+    let lagging = others(3, &[leader])[0];
+    mesh.cut(&[lagging, AGENT], &others(3, &[lagging]));
+    mesh.add(AGENT).await?;
+    pause(20).await;
+    let host = &mesh[AGENT];
+    require("an unknown host is not a removed one", host.feed().refusal, None)?;
+    mesh.heal();
+    within(PATIENCE, "a host resumes", || host.feed().is_current).await?;
+    let revision = host.store.revision();
+    mesh[leader].call(CommandBody::PeerRemove { host: name(AGENT) }).await?;
+    mesh[leader].put("k/a", "secret").await?;
+    within(RESUME, "a removed host knows it", || host.feed().refusal == Some(FeedRefusal::Removed)).await?;
+    pause(10).await;
+    require("a removed host is not fed", host.store.revision(), revision)
+}
+
+async fn a_large_snapshot_is_fetched_once_while_the_log_moves_on(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 1, 0).await?;
+    for key in 0..600 {
+        mesh[0].put(&format!("k/{key}"), &"v".repeat(6_000)).await?;
+    }
+    let slow =
+        mgmt_consensus::transport::memory::PathProperties { delay: Duration::from_millis(100), ..Default::default() };
+    mesh.network.set_paths(slow);
+    mesh.add(AGENT).await?;
+    // While the pieces are on their way, the feeder purges its log up to where the host has followed it.
+    for _ in 0..8 {
+        let (group, revision) = (mesh[0].replica.group().expect("a master"), mesh[0].store.revision());
+        group.snapshot().await.expect("it runs");
+        mesh[0].put("k/a", "v").await?;
+        pause(1).await;
+        group.purge(revision.0).await.expect("it runs");
+    }
+    within(PATIENCE, "states are equal", || {
+        mesh[AGENT].store.read(Keyspace::digest) == mesh[0].store.read(Keyspace::digest)
+    })
+    .await?;
+    require("one snapshot is enough", mesh[AGENT].feed().snapshots_fetched, 1)
+}
+
+async fn hosts_spread_over_the_feeders_and_all_answer(seed: u64) -> RuleResult {
+    let mut mesh = ScriptMesh::formed(seed, 1, 24).await?;
+    mesh[0].call(CommandBody::IdealSize { masters: 3 }).await?;
+    for host in 1..4 {
+        mesh.add(host).await?;
+    }
+    let agents = || (AGENT..AGENT + 24).map(|host| &mesh[host]);
+    let followers = |feeder| agents().filter(|host| host.feeder() == feeder).count();
+    within(PATIENCE, "hosts spread", || followers(0) == 0 && (1..4).all(|feeder| followers(feeder) <= 11)).await?;
+    // The answers of one feeder's hosts do not fit into one message.
+    let questions = (AGENT..AGENT + 24).map(|host| PeerMessage(peer(host), vec![0; 4_000].into())).collect();
+    require("all hosts answer", mesh[AGENT].replica.gather(questions, false, RESUME).await.len(), 24)?;
+    mesh.drain(1);
+    within(PATIENCE, "hosts leave a feeder that drains", || followers(1) == 0).await
+}

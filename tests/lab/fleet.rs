@@ -4,6 +4,7 @@
 
 mod costs;
 mod faults;
+mod growth;
 mod hosts;
 mod repairs;
 mod watchers;

@@ -15,7 +15,7 @@ use crate::common::diagnostic::GraphProblems;
 use crate::common::plural::counted;
 use crate::exchange::Announcements;
 use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
-use crate::graph::assemble::{ExportedResource, GraphExchange};
+use crate::graph::assemble::{CollectFilter, ExportedResource, GraphExchange, KnownExports};
 
 /// Number of invalid exports that are logged individually.
 const LOGGED_ERRORS_MAX: usize = 20;
@@ -29,6 +29,8 @@ pub(super) struct AgentExchange {
     pub(super) mesh_exchange: Option<Exchange>,
     /// The last version of the state's status that the agent has handled.
     pub(super) handled_status: u64,
+    /// The exports that the graph reflects, and the part of them that it depends on; `None` after an error.
+    pub(super) collected_from: Option<(Arc<KnownExports>, CollectFilter)>,
     /// While everything is paused, the published exports stay as they are.
     pub(super) is_paused: bool,
     source_watch: FileSetWatch,
@@ -45,6 +47,7 @@ impl AgentExchange {
             report,
             mesh_exchange: None,
             handled_status: 0,
+            collected_from: None,
             is_paused: false,
             withdrawn: Vec::new(),
             source_watch: FileSetWatch::default(),

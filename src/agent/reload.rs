@@ -26,6 +26,13 @@ impl Agent {
     pub(super) fn apply_known_exports(&mut self) -> bool {
         self.exchange.handled_status = self.exchange.state.status().version;
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
+        if let Some((reflected, filter)) = &mut self.exchange.collected_from
+            && !filter.notices_change(reflected, &exports.known)
+        {
+            *reflected = exports.known;
+            self.exchange.state.set_applied(exports.version);
+            return false;
+        }
         self.assemble_again(&exports)
     }
 
@@ -125,6 +132,7 @@ impl Agent {
                 if is_new { self.apply_graph(loaded) } else { self.share(loaded.exchange, loaded.cause) }
             }
             Err(problems) => {
+                self.exchange.collected_from = None;
                 self.exchange.log_new_problems(&problems);
                 self.set_graph_error(Some(self.describe(&problems)));
             }
@@ -136,6 +144,7 @@ impl Agent {
 
     /// Prepares the run for a valid graph.
     fn accept(&mut self, loaded: &LoadedGraph) {
+        self.exchange.collected_from = Some(loaded.collected_from.clone());
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }

@@ -8,6 +8,7 @@ mod automatic;
 pub mod builder;
 mod collect;
 mod collect_exports;
+mod collect_filter;
 pub(crate) mod convert;
 mod edges;
 mod edited_lines;
@@ -45,6 +46,7 @@ use top_level::TopLevelKeys;
 pub use crate::graph::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::graph::known_exports::KnownExports;
 
+pub use collect_filter::CollectFilter;
 pub use expand::{Expansion, GraphSite, HostInputs, ShownValue};
 pub(crate) use top_level::declares_name;
 pub(crate) use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
@@ -75,6 +77,8 @@ pub struct AssembledGraph {
     pub rejected: usize,
     /// What the graph exports and collects.
     pub exchange: GraphExchange,
+    /// The exports of other hosts that can change it.
+    pub collect_filter: CollectFilter,
     /// Whether the graph needs a mesh: for exports, collected resources, keys or semaphores.
     pub needs_mesh: bool,
     /// Whether the file names its graph with `graph: NAME`.
@@ -188,6 +192,7 @@ fn assemble_plain(
         for_other_hosts: vertices.for_other_hosts,
         rejected: vertices.rejected,
         exchange: vertices.exchange,
+        collect_filter: CollectFilter(vertices.items.into()),
     }
 }
 

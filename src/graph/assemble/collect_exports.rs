@@ -117,7 +117,8 @@ impl<'a> ExportCollector<'a, '_> {
         let own_host = options.hostname.as_str();
         let mut hosts: BTreeMap<&str, Vec<(Id, ExportSource<'_>)>> = BTreeMap::new();
         // The file of this host counts, not what it has published earlier.
-        for export in self.builder.known_exports.exports().filter(|export| export.host != own_host) {
+        let others = self.builder.known_exports.exports().filter(|export| export.host != own_host);
+        for export in others.filter(|export| self.items.iter().any(|item| item.matches_name(export.name))) {
             let candidate = (Id::new(export.kind, export.name), ExportSource::StoredRecord(export.value));
             hosts.entry(export.host).or_default().push(candidate);
         }

@@ -9,19 +9,25 @@ pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
 
 /// Whether the whole of `text` matches `pattern`. Case is ignored, as in host names.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    let pattern: Vec<char> = pattern.chars().flat_map(char::to_lowercase).collect();
-    let text: Vec<char> = text.chars().flat_map(char::to_lowercase).collect();
+    if pattern.is_ascii() && text.is_ascii() {
+        return matches_letters(pattern.as_bytes(), text.as_bytes(), |byte| byte.to_ascii_lowercase().into());
+    }
+    let lower = |text: &str| -> Vec<char> { text.chars().flat_map(char::to_lowercase).collect() };
+    matches_letters(&lower(pattern), &lower(text), |letter| letter)
+}
+
+fn matches_letters<T: Copy>(pattern: &[T], text: &[T], lower: impl Fn(T) -> char) -> bool {
     let (mut p, mut t) = (0, 0);
     // Where to resume after a mismatch: the last star, matching one more character. Earlier stars never have to be
     // reconsidered, so the time is bounded by the product of both lengths.
     let mut star = None;
     while t < text.len() {
-        match pattern.get(p) {
+        match pattern.get(p).copied().map(&lower) {
             Some('*') => {
                 star = Some((p, t));
                 p += 1;
             }
-            Some(c) if *c == '?' || *c == text[t] => {
+            Some(c) if c == '?' || c == lower(text[t]) => {
                 p += 1;
                 t += 1;
             }
@@ -33,7 +39,7 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
             }
         }
     }
-    pattern[p..].iter().all(|c| *c == '*')
+    pattern[p..].iter().all(|c| lower(*c) == '*')
 }
 
 #[cfg(test)]
@@ -55,6 +61,8 @@ mod tests {
             ("a*b*c", "aXbXbc", true),
             ("a*b*c", "aXbXbd", false),
             ("WEB*", "web1", true),
+            ("Ä?*", "äö", true),
+            ("??", "ä", false),
         ] {
             assert_eq!(matches(pattern, text), expected, "{pattern} against {text}");
         }

@@ -2,7 +2,7 @@
 
 mod edges;
 mod exchange;
-mod fake;
+pub(super) mod fake;
 mod formats;
 mod hostile;
 mod lines;

@@ -262,7 +262,7 @@ impl MeshControl {
 #[derive(Debug)]
 pub(crate) struct MeshFigures {
     pub(crate) has_quorum: bool,
-    /// The number of members with each role and state.
+    /// The number of members with each role and state; empty on an attached host.
     pub(crate) members: Vec<([&'static str; 2], u64)>,
     pub(crate) certificate_end_s: Option<u64>,
 }
@@ -272,13 +272,15 @@ impl MeshControl {
     pub(crate) async fn figures(&self) -> Option<MeshFigures> {
         let mesh = self.mesh_handle.mesh()?;
         let status = Some(mesh_status(&mesh)).filter(|status| status["stage"] != "left")?;
-        let list = members::list_members(&mesh, mesh.node()).await;
+        // Every host is scraped, and the leader cannot send each of thousands the list of all.
+        let is_attached = status["feed"].is_object();
+        let list = if is_attached { json!({"members": []}) } else { members::list_members(&mesh, mesh.node()).await };
         let rows = list["members"].as_array()?;
         let count = |role, state| rows.iter().filter(|row| row["role"] == role && row["state"] == state).count() as u64;
         let of_role = |role| ["up", "suspect", "down"].map(|state| ([role, state], count(role, state)));
         Some(MeshFigures {
             has_quorum: status["quorum"] == true,
-            members: ["master", "learner"].into_iter().flat_map(of_role).collect(),
+            members: ["master", "learner"].into_iter().filter(|_| !is_attached).flat_map(of_role).collect(),
             certificate_end_s: mesh.node().map(|node| node.keyring.credentials().certificate.not_after_s()),
         })
     }

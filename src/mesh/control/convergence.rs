@@ -28,6 +28,8 @@ use crate::mesh::state::{Mesh, MeshState};
 const PAUSE: Duration = Duration::from_millis(200);
 /// Pause between two queries while it is. Only an agent that keeps running still asks then.
 const CONVERGED_PAUSE: Duration = Duration::from_secs(1);
+/// Both are longer by this for each host, because every host may be asking all others.
+const PAUSE_PER_HOST: Duration = Duration::from_millis(5);
 /// The shortest pause, also if the mesh may converge earlier.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Time limit for an answer.
@@ -68,10 +70,12 @@ pub async fn run_convergence_watch(
     let mut last_blocker = None;
     loop {
         let convergence = check_convergence(&mesh_handle, timeout, &mut last_blocker).await;
+        let hosts = mesh_handle.mesh().map_or(0, |mesh| mesh.store().read(|keyspace| keyspace.hosts().count()));
+        let longer = PAUSE_PER_HOST.mul_f64(hosts as f64);
         let pause = match &convergence {
-            MeshConvergence::Converged => CONVERGED_PAUSE,
-            MeshConvergence::ConvergedAfter(remaining) => (*remaining).clamp(PAUSE_MIN, PAUSE),
-            MeshConvergence::NotConverged(_) | MeshConvergence::NoLongerMember(_) => PAUSE,
+            MeshConvergence::Converged => CONVERGED_PAUSE + longer,
+            MeshConvergence::ConvergedAfter(remaining) => (*remaining).clamp(PAUSE_MIN, PAUSE + longer),
+            MeshConvergence::NotConverged(_) | MeshConvergence::NoLongerMember(_) => PAUSE + longer,
         };
         sender.send_if_modified(|published| {
             let is_changed = *published != convergence;

@@ -135,6 +135,20 @@ impl ExportView {
         view
     }
 
+    /// The keys that only one of two views has, or that have different values in them.
+    pub fn differing_keys<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Key> {
+        let (mut own, mut others) = (self.entries().peekable(), other.entries().peekable());
+        std::iter::from_fn(move || {
+            while own.peek().is_some() && own.peek() == others.peek() {
+                own.next().and(others.next());
+            }
+            let key = own.peek().into_iter().chain(others.peek()).map(|(key, _)| *key).min()?;
+            own.next_if(|(next, _)| *next == key);
+            others.next_if(|(next, _)| *next == key);
+            Some(key)
+        })
+    }
+
     /// The kinds whose exports the view contains.
     #[must_use]
     pub fn kinds(&self) -> &BTreeSet<String> {

@@ -10,12 +10,13 @@ use crate::mesh_support::pause_for;
 use crate::tools::requirements::print_result;
 
 /// The parts of a [`Usage`].
-const PARTS: [&str; 4] = ["µs of the leader", "µs of the other feeders", "µs of an agent", "bytes of all"];
+const PARTS: [&str; 5] =
+    ["µs of the leader", "µs of the other feeders", "µs of an agent", "bytes of all", "bytes of the leader"];
 /// The size for which the model is evaluated.
 const LARGEST_MESH: f64 = 10_000.0;
 
 /// Processor time and traffic, as [`PARTS`] names them, and the seconds in which they were used.
-struct Usage([f64; 4], f64);
+struct Usage([f64; 5], f64);
 
 impl Usage {
     fn during(fleet: &Fleet, work: impl FnOnce()) -> Self {
@@ -28,6 +29,7 @@ impl Usage {
                 admins.iter().sum::<f64>() - admins[leader - 1],
                 agents.iter().sum::<f64>() / agents.len() as f64,
                 fleet.mesh.network().traffic().1 as f64,
+                sent_bytes(fleet.host(leader).pid()),
             ]
         };
         let (before, start) = (read(), Instant::now());
@@ -37,7 +39,7 @@ impl Usage {
     }
 
     /// The usage of each of several operations, beyond that of an idle fleet.
-    fn of_each(&self, count: u32, idle: &Self) -> [f64; 4] {
+    fn of_each(&self, count: u32, idle: &Self) -> [f64; 5] {
         std::array::from_fn(|part| (self.0[part] - idle.0[part] / idle.1 * self.1) / f64::from(count))
     }
 }
@@ -62,7 +64,7 @@ impl FleetCosts {
         costs
     }
 
-    fn add(&mut self, what: &str, parts: [f64; 4]) {
+    fn add(&mut self, what: &str, parts: [f64; 5]) {
         self.rows.extend(PARTS.iter().zip(parts).map(|(part, value)| (format!("{what}: {part}"), value)));
     }
 
@@ -115,8 +117,17 @@ impl FleetCosts {
         });
         let wanted = before + (times.len() * fleet.agents().count()) as u64;
         fleet.wait_for_each([1], "a change runs one resource on each host", |_| changes() == wanted);
-        self.add("a changed export", usage.of_each(edits, idle));
+        self.add("an export for all", usage.of_each(edits, idle));
         self.print_times("from the edit of an export to the last file", times);
+        let mut times = Vec::new();
+        let usage = Usage::during(fleet, || {
+            for number in 0..edits {
+                times.push(fleet.change_role_file(ADMINS + 1, &format!("{} {number}", fleet.hosts)));
+                pause_for(pause);
+            }
+        });
+        self.add("an export for one role", usage.of_each(edits, idle));
+        self.print_times("the same for one role", times);
     }
 
     fn print_times(&self, what: &str, mut times: Vec<Duration>) {
@@ -141,6 +152,12 @@ pub(super) fn print_model([small, middle, large]: &[FleetCosts; 3]) {
         let (predicted, largest) = (small.on_line(middle, row, large.agents), small.on_line(large, row, LARGEST_MESH));
         print_result(&format!("{what:<48} {measured:>9.0?} {predicted:>9.0} {largest:>11.0}"));
     }
+}
+
+/// The bytes that the host of a process has sent to the network.
+fn sent_bytes(pid: u32) -> f64 {
+    let devices = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap();
+    devices.split_once("eth0:").unwrap().1.split_whitespace().nth(8).unwrap().parse().unwrap()
 }
 
 fn private_kib(pid: u32) -> u64 {

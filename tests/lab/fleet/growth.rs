@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use crate::fleet::costs::{FleetCosts, print_model};
-use crate::fleet::hosts::{Fleet, full_size};
+use crate::fleet::hosts::{ADMINS, Fleet, full_size};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
 
@@ -20,6 +20,14 @@ fn check_verbs(fleet: &Fleet) {
             fleet.agents().count()
         );
         assert!(fleet.run(host, &["doctor"]).contains(&format!("all {} are up", fleet.hosts)));
+        let metrics = fleet.run(host, &["metrics"]);
+        assert!(metrics.contains("mgmt_mesh_quorum 1"), "{metrics}");
+        let learners = format!("mgmt_mesh_members{{role=\"learner\",state=\"up\"}} {}", fleet.hosts - 3);
+        assert_eq!(
+            (metrics.contains(&learners), metrics.contains("mgmt_mesh_members{")),
+            (host == 1, host == 1),
+            "{metrics}"
+        );
         let backup = fleet.mesh.scratch.path(&format!("backup{host}")).display().to_string();
         fleet.run(host, &["snapshot", "save", &backup]);
         assert_eq!(fleet.host(host).recipe.run_plain_command(["snapshot", "inspect", &backup]).code, 0);
@@ -67,6 +75,8 @@ fn hosts_join_with_one_token_and_all_verbs_cover_them() {
     needs!(NETWORK_NEEDS);
     let agents = full_size().unwrap_or(40);
     let mut fleet = Fleet::new(agents + 1, None);
+    // The verbs are checked on this agent.
+    fleet.mesh.network().close_ports(ADMINS + agents);
     let costs = [agents / 10, agents / 3, agents].map(|size| {
         let more = size - fleet.agents().count();
         let took = fleet.grow(more);

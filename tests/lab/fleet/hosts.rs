@@ -96,6 +96,9 @@ impl Fleet {
         recipe.args[0] = self.write_graph(host, "first").display().to_string();
         if host > ADMINS {
             recipe.prefix = self.states.join(format!("host{host}"));
+        } else {
+            // A real master does not wait for its processor behind hundreds of agents.
+            recipe.launcher.extend(["nice", "-n", "-15"].map(str::to_owned));
         }
         if host == 1 { recipe } else { recipe.with_args(&["--seeds", &self.mesh.listen(1), "--token", &self.token]) }
     }
@@ -186,8 +189,21 @@ impl Fleet {
     #[track_caller]
     pub(super) fn change_all(&self, hosts: impl IntoIterator<Item = usize>, content: &str) -> Duration {
         self.write_graph(1, content);
+        self.wait_for_file(hosts, "all", content)
+    }
+
+    /// Changes the export of an agent, and waits until the hosts of its role have it.
+    #[track_caller]
+    pub(super) fn change_role_file(&self, agent: usize, content: &str) -> Duration {
+        self.write_graph(agent, content);
+        let role = agent / ROLE_HOSTS;
+        self.wait_for_file(self.all().filter(|host| host / ROLE_HOSTS == role), &format!("role{role}-{agent}"), content)
+    }
+
+    #[track_caller]
+    fn wait_for_file(&self, hosts: impl IntoIterator<Item = usize>, name: &str, content: &str) -> Duration {
         self.wait_for_each(hosts, "it has the change", |host| {
-            fs::read_to_string(self.directory(host).join("all")).is_ok_and(|is| is == content)
+            fs::read_to_string(self.directory(host).join(name)).is_ok_and(|is| is == content)
         })
     }
 }

@@ -143,6 +143,16 @@ impl LabNetwork {
         }
     }
 
+    /// Gives a host a firewall that accepts only answers to its own packets.
+    pub(crate) fn close_ports(&self, host: usize) {
+        let chain = "chain input { type filter hook input priority 0; policy drop; ct state established accept; }";
+        run(
+            "nsenter",
+            &[&nsenter_option(&self.namespace(host)), "nft", "-f", "-"],
+            &format!("table ip closed {{\n{chain}\n}}\n"),
+        );
+    }
+
     /// Removes all faults.
     pub(crate) fn heal(&self) {
         self.rule("flush set bridge lab cut\nflush chain bridge lab loss\n");

@@ -16,7 +16,7 @@ use crate::wire::feed::FeedAnswer;
 use crate::wire::{WireAnswer, WireRequest};
 
 /// The pause after a round, for each host. It is about four times the work, so feeding takes a quarter of a core.
-const ROUND_PAUSE_PER_HOST: Duration = Duration::from_micros(200);
+const ROUND_PAUSE_PER_HOST: Duration = Duration::from_micros(400);
 /// The shortest pause that the timer can keep.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Time limit for a read at the leader, and for a report.

@@ -153,6 +153,9 @@ fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
             "run mgmt token create on an admin, and the line that it prints here",
         ),
         Some("stopped") => Finding::bad("mesh", text(&mesh["why"]), "see docs/mesh.md, section Repair"),
+        Some(_) if !mesh["why"].is_null() && mesh["feed"].is_object() => {
+            Finding::bad("mesh", text(&mesh["why"]), "see docs/mesh.md, section Attached hosts")
+        }
         Some(_) if !mesh["why"].is_null() => {
             Finding::bad("mesh", text(&mesh["why"]), "check the disk, and see docs/mesh.md, section Repair")
         }

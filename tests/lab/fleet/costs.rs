@@ -68,6 +68,11 @@ impl FleetCosts {
         self.rows.extend(PARTS.iter().zip(parts).map(|(part, value)| (format!("{what}: {part}"), value)));
     }
 
+    /// For rare operations, whose cost on the masters is lost in the variation of their idle time.
+    fn add_agent(&mut self, what: &str, [_, _, agent, ..]: [f64; 5]) {
+        self.rows.push((format!("{what}: {}", PARTS[2]), agent));
+    }
+
     fn add_memory(&mut self, fleet: &Fleet) {
         let pid = |host| fleet.host(host).pid();
         let mean = |of: fn(u32) -> u64| fleet.agents().map(|host| of(pid(host))).sum::<u64>() as f64 / self.agents;
@@ -117,7 +122,7 @@ impl FleetCosts {
         });
         let wanted = before + (times.len() * fleet.agents().count()) as u64;
         fleet.wait_for_each([1], "a change runs one resource on each host", |_| changes() == wanted);
-        self.add("an export for all", usage.of_each(edits, idle));
+        self.add_agent("an export for all", usage.of_each(edits, idle));
         self.print_times("from the edit of an export to the last file", times);
         let mut times = Vec::new();
         let usage = Usage::during(fleet, || {
@@ -126,7 +131,7 @@ impl FleetCosts {
                 pause_for(pause);
             }
         });
-        self.add("an export for one role", usage.of_each(edits, idle));
+        self.add_agent("an export for one role", usage.of_each(edits, idle));
         self.print_times("the same for one role", times);
     }
 
@@ -149,7 +154,9 @@ pub(super) fn print_model([small, middle, large]: &[FleetCosts; 3]) {
     print_result(&format!("{:<48} {sizes:>9.0?} predicted; for {LARGEST_MESH}", "agents"));
     for (row, (what, _)) in small.rows.iter().enumerate() {
         let measured = [small, middle, large].map(|costs| costs.rows[row].1);
-        let (predicted, largest) = (small.on_line(middle, row, large.agents), small.on_line(large, row, LARGEST_MESH));
+        // A figure that falls with the size counts as constant.
+        let predicted = small.on_line(middle, row, large.agents).max(middle.rows[row].1);
+        let largest = small.on_line(large, row, LARGEST_MESH).max(large.rows[row].1);
         print_result(&format!("{what:<48} {measured:>9.0?} {predicted:>9.0} {largest:>11.0}"));
     }
 }

@@ -9,9 +9,12 @@ use mgmt_consensus::machine::{FrozenState as _, StateMachine as _};
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_store::command::{CommandBody, Origin, admission_statement};
-use mgmt_store::model::limits::{HOST_BYTES_MAX, HOST_WAITERS_MAX, LEVEL_SHARES, VALUE_BYTES_MAX};
+use mgmt_store::model::limits::{
+    HOST_BYTES_MAX, HOST_WAITERS_MAX, LEVEL_ATTACHED, LEVEL_SHARES, SESSIONS_MAX, SESSIONS_PER_HOST_MIN,
+    VALUE_BYTES_MAX,
+};
 use mgmt_store::model::outcome::{Clash, CommandOutcome, Denied, Quota};
-use mgmt_store::model::record::TokenRecord;
+use mgmt_store::model::record::{FeatureLevels, PeerRecord, TokenRecord};
 use mgmt_store::{CommandEffect, CommandError, Keyspace, PeerRole, StoreMachine};
 use support::{command, host, key, peer};
 
@@ -24,6 +27,10 @@ struct ThreeHosts(StoreMachine, u64);
 
 impl ThreeHosts {
     fn at_level(level: u32) -> Self {
+        Self::with_records(level, peer)
+    }
+
+    fn with_records(level: u32, peer: fn(u128, PeerRole) -> PeerRecord) -> Self {
         let mut store = Self(StoreMachine::new(), 0);
         for (id, (name, role)) in (0..).zip(HOSTS) {
             store
@@ -54,6 +61,10 @@ impl ThreeHosts {
         };
         self.apply(from, CommandBody::Acquire { lock: key("l/deploy"), lease, count: 1, wait: true })
     }
+}
+
+fn current_peer(id: u128, role: PeerRole) -> PeerRecord {
+    PeerRecord { versions: FeatureLevels { min: 1, max: LEVEL_ATTACHED }, ..peer(id, role) }
 }
 
 fn origin(number: usize) -> Origin {
@@ -147,4 +158,29 @@ fn an_unknown_role_stops_the_replica() {
     let mut machine = StoreMachine::new();
     assert!(machine.apply(1, &bytes).is_err());
     assert!(machine.shared().unknown_data().unwrap().contains("unknown"));
+}
+
+#[test]
+fn the_sessions_of_many_hosts_lock_no_other_host_out() {
+    let mut store = ThreeHosts::with_records(LEVEL_SHARES, current_peer);
+    for id in 10..110 {
+        let origin = Origin { host: host(&format!("many{id}")), peer: PeerId(id), role: PeerRole::Agent };
+        let admission =
+            CommandBody::PeerAdmit { host: origin.host.clone(), peer: current_peer(id, origin.role), replace: false };
+        store.apply(ADMIN, admission).unwrap();
+        for _ in 0..SESSIONS_MAX / 100 {
+            store.1 += 1;
+            store.0.apply(store.1, &command(origin.clone(), 1_000, CommandBody::SessionOpen).encode()).unwrap();
+        }
+    }
+    assert_eq!(store.apply(AGENT, CommandBody::SessionOpen), Err(CommandError::QuotaExceeded(Quota::Sessions)));
+    store.apply(ADMIN, CommandBody::FeatureLevel { level: LEVEL_ATTACHED }).unwrap();
+    let open = |_| match store.apply(AGENT, CommandBody::SessionOpen) {
+        Ok(CommandEffect::Session { session }) => session,
+        other => panic!("{other:?}"),
+    };
+    let sessions: Vec<_> = (0..=SESSIONS_PER_HOST_MIN).map(open).collect();
+    let is_open = |session| store.apply(AGENT, CommandBody::SessionClose { session }).is_ok();
+    let open: Vec<_> = sessions.into_iter().map(is_open).collect();
+    assert!(!open[0] && !open[1..].contains(&false), "only its oldest session gives way: {open:?}");
 }

@@ -74,8 +74,10 @@ pub const LOCK_HOLDERS_MAX: u32 = 256;
 /// Maximum number of waiters for one lock.
 pub const LOCK_WAITERS_MAX: usize = 256;
 
-/// Maximum number of sessions in the mesh.
+/// Maximum number of sessions in the mesh, besides those that [`SESSIONS_PER_HOST_MIN`] allows.
 pub const SESSIONS_MAX: usize = 20_000;
+/// From [`LEVEL_ATTACHED`] on, a host can have this many sessions, however many the others have.
+pub const SESSIONS_PER_HOST_MIN: u32 = 16;
 /// Maximum number of sessions of one host. If it opens another one, its least recently used session is closed.
 pub const SESSIONS_PER_HOST_MAX: u32 = 256;
 /// A session is closed when it was not used for this long, by the leaders' time.

@@ -4,7 +4,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::command::IdempotencyKey;
 use crate::model::host::HostName;
-use crate::model::limits::{SESSIONS_MAX, SESSIONS_PER_HOST_MAX};
+use crate::model::limits::{LEVEL_ATTACHED, SESSIONS_MAX, SESSIONS_PER_HOST_MAX, SESSIONS_PER_HOST_MIN};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, CommandOutcome, Denied, Missing, Quota};
 use crate::state::keyspace::command_context::{CommandContext, Keyspace};
 use crate::state::keyspace::tables::Session;
@@ -47,7 +47,13 @@ impl CommandContext<'_> {
             // expire.
             self.close_oldest();
         } else if self.tables.sessions.len() >= SESSIONS_MAX {
-            return Err(CommandError::QuotaExceeded(Quota::Sessions));
+            if self.tables.feature_level() < LEVEL_ATTACHED {
+                return Err(CommandError::QuotaExceeded(Quota::Sessions));
+            }
+            // Thousands of hosts fill the table by one restart.
+            if host_sessions >= SESSIONS_PER_HOST_MIN {
+                self.close_oldest();
+            }
         }
         let session = self.revision().0;
         let record = Session { host: host.clone(), used_ms: self.tables.now_ms, last: None };

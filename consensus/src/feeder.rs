@@ -11,12 +11,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::feeder::budget::PollBudget;
 use crate::feeder::census::HostCensus;
 use crate::feeder::hosts::FedHosts;
 use crate::feeder::mark::QuorumMark;
 use crate::identity::PeerId;
 use crate::platform::Platform;
 
+pub(crate) mod budget;
 pub(crate) mod census;
 pub(crate) mod hosts;
 pub(crate) mod mark;
@@ -49,12 +51,13 @@ pub(crate) struct FeederState<G: Platform> {
     pub(crate) is_draining: AtomicBool,
     /// The hosts of all feeders, while this member leads.
     pub(crate) census: Mutex<HostCensus>,
+    pub(crate) budget: Mutex<PollBudget>,
     load: Mutex<(usize, BTreeMap<PeerId, usize>)>,
 }
 
 impl<G: Platform> FeederState<G> {
     pub(crate) fn new() -> Self {
-        let (hosts_changed, round_end, blocks, mark, reads_begun, last_read, is_draining, census, load) =
+        let (hosts_changed, round_end, blocks, mark, reads_begun, last_read, is_draining, census, budget, load) =
             Default::default();
         Self {
             hosts: Mutex::new(FedHosts::new()),
@@ -66,6 +69,7 @@ impl<G: Platform> FeederState<G> {
             last_read,
             is_draining,
             census,
+            budget,
             load,
         }
     }

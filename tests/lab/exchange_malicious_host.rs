@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::wire::envelope::Envelope;
+use mgmt_consensus::wire::feed::{FeedAnswer, FeedRequest};
 use mgmt_consensus::wire::{WireAnswer, WireRequest};
 use mgmt_store::command::ExportChange;
 use mgmt_store::model::key::Key;
 use mgmt_store::model::outcome::{CommandError, CommandOutcome};
 use mgmt_store::{CommandBody, HostName, Revision};
 
-use crate::hostile_peers::{StolenCredentials, load_identity, send_request};
+use crate::hostile_peers::{StolenCredentials, load_identity, proposal, send_request};
 use crate::mesh_support::host_process::HostRecipe;
 use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
 use crate::tools::requirements::{self, Requirement};
@@ -66,11 +67,8 @@ impl MaliciousExporter {
         let token = field.token(&["--role", "agent", "--uses", "1"]);
         let recipe = HostRecipe::new(&field.scratch.path(MALICIOUS_HOST), MALICIOUS_HOST);
         field.peers.start(recipe.clone().with_args(&["--seeds", &format!("{at}"), "--token", &token]));
-        field.peers.wait_for_members(WAIT_MAX, "it is a member", |members| members.hosts().contains(&MALICIOUS_HOST));
-        field.peers.get(MALICIOUS_HOST).kill();
-        field.peers.0.remove(MALICIOUS_HOST);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let stolen = StolenCredentials::of(&recipe);
+        let stolen = StolenCredentials::take(&mut field, &recipe);
         Self { field, runtime, stolen, leader, at, base: Revision(0), generation: 1 << 40 }
     }
 
@@ -96,15 +94,11 @@ impl MaliciousExporter {
         field.scratch.graph_named(&format!("p{host}.yaml"), &text)
     }
 
-    fn ask(&self, envelope: &Envelope, body: CommandBody) -> WireAnswer {
-        let request = WireRequest::Propose {
-            command: mgmt_store::StoreRequest::unnumbered(body).encode(),
-            deadline: Duration::from_secs(5),
-        };
+    fn ask(&self, envelope: &Envelope, request: &WireRequest) -> WireAnswer {
         self.runtime.block_on(async {
             let connection = self.stolen.rogue().connected(self.at).await;
             let mut stream = MaliciousStream::open(&connection, 2).await;
-            send_request(&mut stream, envelope, &request).await
+            send_request(&mut stream, envelope, request).await
         })
     }
 
@@ -114,7 +108,8 @@ impl MaliciousExporter {
 
     /// Proposes a command once.
     fn propose(&self, body: CommandBody) -> ExportProposalResult {
-        let WireAnswer::Proposed { outcome, .. } = self.ask(&self.own(), body) else { panic!("no answer") };
+        let request = self.stolen.attached(FeedRequest::Relay(proposal(body)));
+        let WireAnswer::Proposed { outcome, .. } = self.ask(&self.own(), &request) else { panic!("no answer") };
         let CommandOutcome { revision, result } = CommandOutcome::decode(&outcome).unwrap();
         result.map(|_| revision)
     }
@@ -134,6 +129,29 @@ impl MaliciousExporter {
 
     fn export(&mut self, kind: &str, name: &str, value: &[u8]) -> ExportProposalResult {
         self.publish_changes(vec![change(kind, name, value)])
+    }
+
+    /// Tries to publish with the Raft id of a member, as a feeder, and under the name of another host.
+    fn check_other_identities(&self, record: &[u8]) {
+        let changes = vec![change("file", "forged", record)];
+        let call = proposal(CommandBody::ExportPublish { generation: 1 << 41, base: Revision(0), staged: 0, changes });
+        let victim = load_identity(&self.leader);
+        let as_member = WireRequest::Propose { command: call.message.clone(), deadline: call.deadline };
+        let as_feeder = WireRequest::Relayed { peer: victim.peer, host: victim.host.clone(), call: call.clone() };
+        for from in 0..=64 as RaftId {
+            for request in [&as_member, &as_feeder] {
+                let answer = self.ask(&Envelope { from, ..self.own() }, request);
+                assert!(
+                    matches!(
+                        answer,
+                        WireAnswer::Mismatch(_) | WireAnswer::Unavailable { .. } | WireAnswer::Refused { .. }
+                    ),
+                    "{answer:?}"
+                );
+            }
+        }
+        let renamed = WireRequest::Attached { host: victim.host, request: FeedRequest::Relay(call) };
+        assert_eq!(self.ask(&self.own(), &renamed), WireAnswer::Feed(FeedAnswer::Removed));
     }
 
     /// An honest host changes an export. All hosts must receive it, without any failure.
@@ -292,24 +310,7 @@ fn a_host_cannot_export_as_another_nor_fill_the_store() {
     let before = theirs(&scene);
     assert_eq!(before.len(), 3, "{before:?}");
     let forged = record(r#"{"path":"/x/forged","content":"x","state":"exists"}"#);
-    // With the Raft id of another member: the id must match the certificate.
-    for raft in 1..=64 as RaftId {
-        let envelope = Envelope { from: raft, ..scene.own() };
-        if envelope.from == scene.own().from {
-            continue;
-        }
-        let body = CommandBody::ExportPublish {
-            generation: 1 << 41,
-            base: Revision(0),
-            staged: 0,
-            changes: vec![change("file", "forged", &forged)],
-        };
-        let answer = scene.ask(&envelope, body);
-        assert!(
-            matches!(answer, WireAnswer::Mismatch(_) | WireAnswer::Unavailable { .. } | WireAnswer::Refused { .. }),
-            "{answer:?}"
-        );
-    }
+    scene.check_other_identities(&forged);
     // Through names that point to another host, and through commands outside of the exchange.
     for (kind, name) in [("../p1/file", "forged"), ("/p1/file", "forged"), ("p1/file", "forged"), ("", "forged")] {
         assert!(scene.export(kind, name, &forged).is_err(), "{kind}");

@@ -24,17 +24,18 @@ use mgmt_consensus::quic::{Endpoint, PreauthProtocol, QuicOptions, ServerPin, Tl
 use mgmt_consensus::transport::Lane;
 use mgmt_consensus::types::Vote;
 use mgmt_consensus::wire::envelope::Envelope;
+use mgmt_consensus::wire::feed::{FeedPoll, FeedRequest, LeaderCall, PollPurpose};
 use mgmt_consensus::wire::{
     self, AppendMessage, RequestMismatch, TransferMessage, VoteMessage, WireAnswer, WireRequest,
 };
-use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_consensus::{ClusterId, Incarnation, PeerId};
 use mgmt_store::model::key::Key;
 use mgmt_store::model::outcome::{CommandError, CommandOutcome};
 use mgmt_store::{CommandBody, HostName};
 
 use crate::mesh_support::host_process::HostRecipe;
 use crate::mesh_support::kv_pipe::KvPipeAnswer as Told;
-use crate::mesh_support::{WAIT_MAX, pause_for};
+use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
 use crate::tools::process::ProcFolder;
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::rogue_client::{
@@ -45,7 +46,7 @@ use crate::tools::test_mesh::{TestMesh, expect_success};
 
 use attacked_mesh::AttackedMesh;
 
-pub(crate) use attacked_mesh::{StolenCredentials, load_identity, send_request};
+pub(crate) use attacked_mesh::{StolenCredentials, load_identity, proposal, send_request};
 
 /// The most memory in KiB that all attacks of a test may add to the process. Handshakes, windows and queues fill up to
 /// their limits, and the allocator keeps freed memory.
@@ -65,11 +66,13 @@ fn unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Requests that only a leader or a candidate may send.
+/// Requests that only a leader, a candidate or a feeder may send.
 fn leader_requests(term: u64, me: u64) -> Vec<WireRequest> {
     let vote = Vote::new(term, me);
     let ballot = VoteMessage { vote, last: None, transfer: true };
     vec![
+        WireRequest::Relayed { peer: PeerId(1), host: "p1".to_owned(), call: proposal(CommandBody::SessionOpen) },
+        WireRequest::FeederReport(Vec::new()),
         WireRequest::Vote(ballot),
         WireRequest::PreVote(ballot),
         WireRequest::Append(AppendMessage {
@@ -149,18 +152,15 @@ fn a_member_without_the_needed_role_is_rejected() {
     let before = term();
     let lied = Envelope { from: scene.victim_identity.raft.unwrap(), ..agent.envelope(&scene.victim_identity) };
     let unborn = Envelope { from: 1 << 40, ..agent.envelope(&scene.victim_identity) };
-    scene.attack("an agent that speaks as a leader, 1,500 times", async |scene| {
+    scene.attack("an agent that speaks as a leader or a feeder, 2,100 times", async |scene| {
         let connection = agent.rogue().connected(scene.victim_address).await;
         let mut stream = MaliciousStream::open(&connection, 0).await;
         for round in 0..100 {
-            for request in leader_requests(before + 1000 + round, agent.identity.raft.unwrap()) {
-                for envelope in [agent.envelope(&scene.victim_identity), unborn] {
-                    let answer = send_request(&mut stream, &envelope, &request).await;
-                    assert!(
-                        matches!(&answer, WireAnswer::Unavailable { why } if why == "you may not lead"),
-                        "{answer:?}"
-                    );
-                }
+            for request in leader_requests(before + 1000 + round, unborn.from) {
+                let answer = send_request(&mut stream, &unborn, &request).await;
+                assert!(matches!(&answer, WireAnswer::Unavailable { why } if why == "you may not lead"), "{answer:?}");
+                let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &request).await;
+                assert!(matches!(&answer, WireAnswer::Mismatch(_)), "without an id: {answer:?}");
                 let answer = send_request(&mut stream, &lied, &request).await;
                 assert_eq!(answer, WireAnswer::Mismatch(RequestMismatch::Incarnation), "with the leader's own id");
             }
@@ -181,9 +181,9 @@ fn a_member_without_the_needed_role_is_rejected() {
     scene.attack("an agent that sends admin commands, 900 times", async |scene| {
         let connection = agent.rogue().connected(scene.victim_address).await;
         let mut stream = MaliciousStream::open(&connection, 2).await;
-        for body in bodies.iter().cycle().take(900) {
-            let command = mgmt_store::StoreRequest::unnumbered(body.clone()).encode();
-            let request = WireRequest::Propose { command, deadline: Duration::from_secs(5) };
+        let routes = [FeedRequest::Relay, FeedRequest::Direct];
+        for (body, route) in bodies.iter().cycle().zip(routes.iter().cycle()).take(900) {
+            let request = agent.attached(route(proposal(body.clone())));
             let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &request).await;
             let WireAnswer::Proposed { outcome, .. } = &answer else { panic!("{body:?}: {answer:?}") };
             let refusal = CommandOutcome::decode(outcome).unwrap().result.unwrap_err();
@@ -192,7 +192,11 @@ fn a_member_without_the_needed_role_is_rejected() {
                 "{body:?}: {refusal:?}"
             );
         }
-        let transfer = WireRequest::AskLeader { message: Bytes::from_static(br#"{"transfer":{"to":null}}"#) };
+        let transfer = agent.attached(FeedRequest::Direct(LeaderCall {
+            is_proposal: false,
+            message: Bytes::from_static(br#"{"transfer":{"to":null}}"#),
+            deadline: WAIT_MAX,
+        }));
         let answer = send_request(&mut stream, &agent.envelope(&scene.victim_identity), &transfer).await;
         let WireAnswer::LeaderAnswer { answer } = answer else { panic!("{answer:?}") };
         assert_eq!(&answer[..], br#"{"no":"only an admin may transfer leadership"}"#);
@@ -432,8 +436,7 @@ fn floods_use_bounded_memory() {
         .await;
     });
     let envelope = agent.envelope(&scene.victim_identity);
-    let command = mgmt_store::StoreRequest::unnumbered(CommandBody::IdealSize { masters: 1 }).encode();
-    let request = WireRequest::Propose { command, deadline: Duration::from_secs(5) };
+    let request = agent.attached(FeedRequest::Relay(proposal(CommandBody::IdealSize { masters: 1 })));
     let (propose, standing) =
         (wire::encode_request(&envelope, &request), wire::encode_request(&envelope, &WireRequest::Status));
     let (propose, standing) = (propose.unwrap(), standing.unwrap());
@@ -449,7 +452,20 @@ fn floods_use_bounded_memory() {
         let connection = rogue.connected(at).await;
         flood(&connection, &[Lane::Client as u8, Lane::Control as u8], |_| standing.to_vec()).await;
     });
+    flood_with_polls(&mut scene, &agent);
     scene.check_unharmed(&["rejected a pre-auth request"]);
+}
+
+fn flood_with_polls(scene: &mut AttackedMesh, agent: &StolenCredentials) {
+    let envelope = agent.envelope(&scene.victim_identity);
+    let poll = FeedPoll { position: None, purpose: PollPurpose::Follow, is_candidate: true, uptime_ms: 0 };
+    let request = agent.attached(FeedRequest::Poll(poll));
+    scene.attack("polls for the whole log under many identities, whose answers are not read", async |scene| {
+        let connection = agent.rogue().connected(scene.victim_address).await;
+        let mut starts = (1..).map(|start| Envelope { incarnation: Incarnation(start), ..envelope });
+        let next = |_: &mut RandomBytes| wire::encode_request(&starts.next().unwrap(), &request).unwrap().to_vec();
+        flood(&connection, &[Lane::Append as u8], next).await;
+    });
 }
 
 /// Sends as fast as the connection allows on all these lanes, and reads nothing.

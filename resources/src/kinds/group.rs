@@ -149,12 +149,7 @@ impl Resource for Group {
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let accounts = &self.host.accounts;
-        let output = accounts
-            .run_command(&drift.command, &context.stop)
-            .await
-            .and_then(|output| output.require_success(drift.command.program()));
-        let output = accounts.record_failure(&drift.command, output)?;
+        let output = self.host.accounts.run_command(&drift.command, &context.stop, Ok).await?;
         tracing::debug!("group {}: {}", self.name, output.last_lines());
         Ok(Applied::changed(match drift.problem {
             GroupProblem::Present => "removed".to_owned(),

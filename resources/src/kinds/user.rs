@@ -193,9 +193,7 @@ impl Resource for User {
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let accounts = &self.host.accounts;
         for command in &drift.commands {
-            let output = accounts.run_command(command, &context.stop).await;
-            let output = output.and_then(|output| self.check_not_in_use(output)?.require_success(command.program()));
-            let output = accounts.record_failure(command, output)?;
+            let output = accounts.run_command(command, &context.stop, |output| self.check_not_in_use(output)).await?;
             tracing::debug!("user {}: {}", self.name, output.last_lines());
         }
         let user = accounts.local_user(&self.name)?;

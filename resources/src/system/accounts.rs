@@ -25,7 +25,7 @@ use crate::system::getent;
 use crate::system::tools::ToolOutput;
 use crate::system::watches::FileWatches;
 
-use database::{AccountFile, GroupFile, PasswdFile};
+use database::{AccountFile, FileVersion, GroupFile, PasswdFile};
 
 impl Accounts {
     /// Watches the account files for a user or group. The programs rename, lock and unlock them; these events are
@@ -41,38 +41,52 @@ impl Accounts {
         Ok(ResourceWatch::Held(Box::new(guards)))
     }
 
-    /// Checks that this change has not just failed. A failed program may still have opened the files for writing, which
-    /// raises every watch on them. Trying again because of these events alone would never end.
+    /// Checks that this change has not just failed with the same users and groups. A failed program may still have opened
+    /// the files for writing, which raises every watch on them. Trying again because of these events alone would never end.
     ///
     /// # Errors
     /// The change has just failed: returns the same fault again.
     pub fn check_not_just_failed(&self, command: &AccountCommand) -> Result<(), Fault> {
         let mut failures = self.recent_failures.lock().unwrap_or_else(PoisonError::into_inner);
-        failures.retain(|(failed_at, ..)| failed_at.elapsed() < OWN_EVENTS_WINDOW);
-        let recent = failures.iter().find(|(_, failed, _)| failed == command);
-        recent.map_or(Ok(()), |(.., fault)| Err(fault.clone()))
-    }
-
-    /// Remembers a failed change for [`Accounts::check_not_just_failed`], and returns the result as it is.
-    ///
-    /// # Errors
-    /// The change has failed.
-    pub fn record_failure<T>(&self, command: &AccountCommand, result: Result<T, Fault>) -> Result<T, Fault> {
-        if let Err(fault) = &result {
-            let mut failures = self.recent_failures.lock().unwrap_or_else(PoisonError::into_inner);
-            failures.retain(|(_, failed, _)| failed != command);
-            failures.push((Instant::now(), command.clone(), fault.clone()));
+        failures.retain(|failure| failure.at.elapsed() < OWN_EVENTS_WINDOW);
+        match failures.iter().find(|failure| failure.command == *command) {
+            Some(failure) if failure.files == self.file_versions() => Err(failure.fault.clone()),
+            _ => Ok(()),
         }
-        result
     }
 
-    /// Runs the change, and returns its output and exit status. Tries again while another process locks the files.
+    /// `None` for a file that cannot be read: the check has failed for that reason already.
+    fn file_versions(&self) -> [Option<FileVersion>; 2] {
+        [self.users.version().ok(), self.groups.version().ok()]
+    }
+
+    fn record_failure(&self, command: &AccountCommand, fault: &Fault) {
+        let (at, files) = (Instant::now(), self.file_versions());
+        let mut failures = self.recent_failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|failure| failure.command != *command);
+        failures.push(FailedCommand { at, command: command.clone(), fault: fault.clone(), files });
+    }
+
+    /// Runs the change, and returns its output. `explain` may turn an output into a fault with a better message.
     ///
     /// # Errors
-    /// The program is missing or hangs, the lock was held for too long, or `stop` was raised while waiting for the
-    /// lock.
-    pub async fn run_command(&self, command: &AccountCommand, stop: &StopSignal) -> Result<ToolOutput, Fault> {
+    /// The program fails, is missing or hangs, the lock was held for too long, or `stop` was raised while waiting for
+    /// the lock.
+    pub async fn run_command(
+        &self,
+        command: &AccountCommand,
+        stop: &StopSignal,
+        explain: impl FnOnce(ToolOutput) -> Result<ToolOutput, Fault>,
+    ) -> Result<ToolOutput, Fault> {
         let _one_at_a_time = self.command_lock.lock().await;
+        let output = Self::run_when_unlocked(command, stop).await.and_then(explain);
+        output
+            .and_then(|output| output.require_success(command.program))
+            .inspect_err(|fault| self.record_failure(command, fault))
+    }
+
+    /// Tries again while another process locks the files.
+    async fn run_when_unlocked(command: &AccountCommand, stop: &StopSignal) -> Result<ToolOutput, Fault> {
         let start = Instant::now();
         loop {
             let output = command.tool().run().await?;
@@ -117,10 +131,19 @@ pub struct Accounts {
     getent: Option<PathBuf>,
     /// Held while a program changes the account files: a second program would only wait for the lock of the first.
     command_lock: tokio::sync::Mutex<()>,
-    /// Changes that have just failed, each with its time and reason. Kept for 2 seconds.
-    recent_failures: Mutex<Vec<(Instant, editing::AccountCommand, Fault)>>,
+    /// Changes that have just failed. Kept for 2 seconds.
+    recent_failures: Mutex<Vec<FailedCommand>>,
     /// Cached answers of `getent` by table and key, each with its time. `None` means that there is no such account.
     getent_cache: Mutex<GetentCache>,
+}
+
+#[derive(Debug)]
+struct FailedCommand {
+    at: Instant,
+    command: AccountCommand,
+    fault: Fault,
+    /// The files of users and groups after the failure.
+    files: [Option<FileVersion>; 2],
 }
 
 type GetentCache = BTreeMap<(GetentTable, String), (Instant, Option<String>)>;

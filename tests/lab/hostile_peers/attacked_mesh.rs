@@ -53,10 +53,7 @@ impl AttackedMesh {
         let recipe = HostRecipe::new(&self.field.scratch.path(host), host);
         let recipe = recipe.with_args(&["--seeds", &self.victim_address.to_string(), "--token", &token]);
         self.field.peers.start(recipe.clone());
-        self.field.peers.wait_for_members(WAIT_MAX, "it is a member", |members| members.hosts().contains(&host));
-        self.field.peers.get(host).kill();
-        self.field.peers.0.remove(host);
-        StolenCredentials::of(&recipe)
+        StolenCredentials::take(&mut self.field, &recipe)
     }
 
     /// The certificate authority, as an attacker gets it from a master.
@@ -139,19 +136,33 @@ impl HonestClient {
 }
 
 impl StolenCredentials {
-    /// The credentials of a host that does not run.
-    pub(crate) fn of(recipe: &HostRecipe) -> Self {
+    /// Kills a new host when it has joined, and takes its credentials.
+    pub(crate) fn take(field: &mut TestMesh, recipe: &HostRecipe) -> Self {
+        let has_joined = || recipe.status().is_some_and(|status| status["mesh"]["quorum"] == true);
+        assert!(wait_within(WAIT_MAX, has_joined).is_some(), "{}", field.peers.describe());
+        field.peers.get(&recipe.host).kill();
+        field.peers.0.remove(&recipe.host);
         Self { credentials: load_credentials(recipe), identity: load_identity(recipe) }
     }
 
     pub(crate) fn envelope(&self, to: &PeerIdentity) -> Envelope {
         let PeerIdentity { cluster, incarnation, raft, .. } = self.identity;
-        Envelope { cluster, from: raft.unwrap(), incarnation, to: to.raft.unwrap() }
+        Envelope { cluster, from: raft.unwrap_or(wire::NO_RAFT_ID), incarnation, to: to.raft.unwrap() }
+    }
+
+    /// A request of this host, which is attached.
+    pub(crate) fn attached(&self, request: FeedRequest) -> WireRequest {
+        WireRequest::Attached { host: self.identity.host.clone(), request }
     }
 
     pub(crate) fn rogue(&self) -> MaliciousPeer {
         MaliciousPeer::new(LOOPBACK, Some(&self.credentials.transport_credentials()), MEMBER_ALPN)
     }
+}
+
+pub(crate) fn proposal(body: CommandBody) -> LeaderCall {
+    let message = mgmt_store::StoreRequest::unnumbered(body).encode();
+    LeaderCall { is_proposal: true, message, deadline: Duration::from_secs(5) }
 }
 
 pub(crate) async fn send_request(

@@ -20,12 +20,19 @@ use crate::wire::{self, WireAnswer};
 
 /// Encoded answers that are kept. Hosts that keep pace are at one of the last few positions.
 const BLOCKS_KEPT: usize = 8;
+/// The weight of a poll that waits for the budget of its host.
+const DELAYED_POLL_WEIGHT: usize = 64;
 /// How long a probe waits for a new mark.
 const PROBE_WAIT: Duration = Duration::from_millis(700);
 
 impl<G: Platform, M: StateMachine> Replica<G, M> {
     pub(super) async fn answer_poll(&self, host: &RaftMember, poll: FeedPoll) -> WireAnswer {
         let (start, feeder, held) = ((host.peer, host.incarnation), &self.0.feeder, Stopwatch::<G>::start());
+        let wait = || locked(&feeder.budget).wait(host.peer, self.now_ms());
+        while let Some(time) = wait() {
+            let Some(_load) = feeder.admit(host.peer, DELAYED_POLL_WEIGHT) else { return super::busy() };
+            self.sleep(time).await;
+        }
         if !locked(&feeder.hosts).has_room_for(start) {
             return WireAnswer::unavailable("this feeder has no room for more hosts");
         }
@@ -41,6 +48,8 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         } else {
             self.wait_for_news(start, poll).await
         };
+        let bytes = if let Ok(FedLog::Entries(block)) = &log { block.len() } else { 0 };
+        locked(&feeder.budget).charge(host.peer, bytes, self.now_ms());
         // The entries may include the removal of this host.
         if let Some(refusal) = self.refusal_for(host).await {
             return refusal;

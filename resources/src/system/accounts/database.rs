@@ -33,7 +33,7 @@ type ParsedFile<T> = Arc<T>;
 pub(super) const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Device, inode, size and modification time of a file. `None`: the file does not exist.
-type FileVersion = Option<(u64, u64, u64, i64, i64)>;
+pub(super) type FileVersion = Option<(u64, u64, u64, i64, i64)>;
 
 /// An account file with its parsed contents.
 #[derive(Debug)]
@@ -52,17 +52,22 @@ impl<T: ParseLines> AccountFile<T> {
         Self { path, cache: Mutex::new(None) }
     }
 
+    /// A value that changes when the file is written or replaced.
+    pub(super) fn version(&self) -> Result<FileVersion, Fault> {
+        match fs::metadata(&self.path) {
+            Ok(metadata) => {
+                Ok(Some((metadata.dev(), metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Fault::path("read", &self.path, error)),
+        }
+    }
+
     /// The current contents; empty if the file does not exist.
     pub(super) fn read(&self) -> Result<ParsedFile<T>, Fault> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let fault = |error| Fault::path("read", &self.path, error);
-        let version = match fs::metadata(&self.path) {
-            Ok(metadata) => {
-                Some((metadata.dev(), metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec()))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(fault(error)),
-        };
+        let version = self.version()?;
         if let Some((parsed_version, parsed)) = &*cache
             && *parsed_version == version
         {

@@ -68,12 +68,6 @@ impl AccountCommand {
         Err(Fault::missing(why))
     }
 
-    /// The program's name.
-    #[must_use]
-    pub fn program(&self) -> &'static str {
-        self.program
-    }
-
     pub(crate) fn tool(&self) -> Tool {
         let line = self.password.as_ref().map(|(user, password)| format!("{user}:{}\n", password.reveal()));
         Tool::new(self.program).args(&self.arguments).input(line.unwrap_or_default()).within(COMMAND_TIMEOUT)
@@ -132,17 +126,20 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_not_tried_again_for_its_own_events() {
-        let accounts = Accounts::with_root(Path::new("/nonexistent"));
+    fn a_failure_is_tried_again_only_after_a_change_of_the_accounts() {
+        let root = tempfile::tempdir().unwrap();
+        let (accounts, groups) = (Accounts::with_root(root.path()), root.path().join("etc/group"));
+        std::fs::create_dir(root.path().join("etc")).and_then(|()| std::fs::write(&groups, "")).unwrap();
         let (command, other) = (AccountCommand::new("a").arg("x"), AccountCommand::new("a").arg("y"));
-        assert_eq!(accounts.record_failure(&command, Ok(1)), Ok(1));
-        assert_eq!(accounts.check_not_just_failed(&command), Ok(()));
-        let fault = Fault::new("no");
-        assert_eq!(accounts.record_failure::<()>(&command, Err(fault.clone())), Err(fault.clone()));
+        let fault = Fault::new("group 'logs' does not exist");
+        accounts.record_failure(&command, &fault);
+        drop(std::fs::File::options().write(true).open(&groups).unwrap());
         assert_eq!(
             (accounts.check_not_just_failed(&command), accounts.check_not_just_failed(&other)),
             (Err(fault), Ok(()))
         );
+        std::fs::write(&groups, "logs:x:50:\n").unwrap();
+        assert_eq!(accounts.check_not_just_failed(&command), Ok(()));
     }
 
     #[test]

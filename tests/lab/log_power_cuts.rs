@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::file_power_cuts::PowerCutRandom;
 use crate::tools::directory::LabDirectory;
 use crate::tools::disk::{FileSystemKind, LabDisk};
@@ -79,11 +81,13 @@ fn cut_under_the_log(kind: FileSystemKind) {
         }
         // The random moment is what the test varies, so it sleeps instead of waiting for a condition.
         std::thread::sleep(Duration::from_micros(chance.below(1500)));
+        // A power cut stops the program too. A sync that overlaps the shutdown of a file system promises nothing.
+        kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
         disk.cut_power();
-        // Entries that were acknowledged before the cut may still be in the pipe. After it, every sync fails.
+        child.kill().unwrap();
+        // Entries that were acknowledged before the cut may still be in the pipe.
         let rest: Vec<_> = lines.map_while(Result::ok).collect();
         let promised: Option<u64> = rest.last().or(promised.as_ref()).map(|line| line.parse().unwrap());
-        child.kill().unwrap();
         child.wait().unwrap();
         disk.restore_power();
         if promised.is_none() && !directory.exists() {

@@ -258,7 +258,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         }
     }
 
-    /// Tells hosts that take this one for a member of the group that it is none.
+    /// Answers each Raft request with "not running", because an attached host has no replica.
     async fn refuse_requests(&self, identity: &PeerIdentity) {
         let me =
             Envelope { cluster: identity.cluster, from: NO_RAFT_ID, incarnation: identity.incarnation, to: NO_RAFT_ID };

@@ -55,6 +55,7 @@ fn role(peer: PeerId) -> PeerRole {
     if peer < self::peer(AGENT) { PeerRole::Admin } else { PeerRole::Agent }
 }
 
+/// Advances the virtual clock, for rules about what must not happen meanwhile.
 pub(super) async fn pause(seconds: u64) {
     SimRuntime::sleep(Duration::from_secs(seconds)).await;
 }

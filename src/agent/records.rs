@@ -22,6 +22,7 @@ use crate::service::limits::RetentionLimits;
 use crate::service::metrics::RepairMetrics;
 
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+const STOP_PRUNE_TIME: Duration = Duration::from_millis(500);
 /// Upkeep rests this many times as long as it has worked, so it takes a hundredth of a core at most.
 const REST_FACTOR: u32 = 100;
 
@@ -75,7 +76,7 @@ impl HostRecords {
                 let is_due = tokio::time::timeout(PRUNE_INTERVAL_MAX, pruner.has_repaired.notified()).await.is_err();
                 // More repairs may follow at once.
                 sleep(Duration::from_millis(500)).await;
-                rest_and_work(&mut rested_at, || pruner.prune(is_due)).await;
+                rest_and_work(&mut rested_at, || pruner.prune(is_due, None)).await;
             }
         });
         tasks.spawn(async move {
@@ -113,11 +114,11 @@ impl HostRecords {
         self.history.push(HistoryEntry::of_event(event, None));
     }
 
-    /// Finishes the upkeep at the end of a run.
-    pub(super) fn close(&self) {
+    /// Finishes the upkeep at the end of a run. An agent that was stopped leaves long work to its next start.
+    pub(super) fn close(&self, was_stopped: bool) {
         self.save_index();
-        self.prune(false);
         self.history.close();
+        self.prune(false, was_stopped.then(|| Instant::now() + STOP_PRUNE_TIME));
     }
 
     fn save_index(&self) {
@@ -130,9 +131,10 @@ impl HostRecords {
         }
     }
 
-    fn prune(&self, is_due: bool) {
+    fn prune(&self, is_due: bool, deadline: Option<Instant>) {
+        let has_time = || deadline.is_none_or(|deadline| Instant::now() < deadline);
         let store = self.host.safety.undo.as_ref().filter(|store| is_due || store.has_grown());
-        if let Some(Err(error)) = store.map(|store| store.prune(Clock::wall())) {
+        if let Some(Err(error)) = store.map(|store| store.prune_while(Clock::wall(), &has_time)) {
             tracing::warn!("cannot remove old versions from the undo store: {error}");
         }
     }

@@ -51,7 +51,7 @@ impl Agent {
             Err(engine) => engine.flush(),
         }
         wait_for_children(&mut signals).await;
-        records.close();
+        records.close(!self.converged_at_end);
         let restart = match &settings.service {
             Some(start) if restarts => Some(start.program.other_version().await.is_ok()),
             _ => None,

@@ -28,13 +28,25 @@ impl UndoStore {
     /// # Errors
     /// The store cannot be read or changed.
     pub fn prune(&self, now: SystemTime) -> io::Result<()> {
+        self.prune_while(now, &|| true)
+    }
+
+    /// Like [`UndoStore::prune`], but leaves the rest to the next call once `has_time` is false. A busy disk needs
+    /// milliseconds for each removal.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune_while(&self, now: SystemTime, has_time: &dyn Fn() -> bool) -> io::Result<()> {
         self.has_grown.store(false, Ordering::Relaxed);
         let (limits, mut folders) = (self.limits(), paths_in(&self.directory)?);
         folders.retain(|folder| folder.is_dir());
-        folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions))?;
+        folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions, has_time))?;
+        if !has_time() {
+            return Ok(());
+        }
         let versions = self.versions()?;
         let (mut total, mut kept) = (0_u64, Vec::new());
-        for version in versions.iter().rev() {
+        for version in versions.iter().rev().take_while(|_| has_time()) {
             let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
             let size = file.len().max(VERSION_BYTES_MIN);
             let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
@@ -45,12 +57,13 @@ impl UndoStore {
         }
         let mut shortage = if kept.is_empty() { 0 } else { self.shortage()? };
         while shortage > 0
+            && has_time()
             && let Some((oldest, size)) = kept.pop()
         {
             oldest.forget()?;
             shortage = shortage.saturating_sub(size);
         }
-        folders.iter().try_for_each(|folder| remove_if_unused(folder, now))
+        folders.iter().take_while(|_| has_time()).try_for_each(|folder| remove_if_unused(folder, now))
     }
 
     /// Frees space for a repair in `directory` that has found its disk full. Returns whether there is more room now.
@@ -73,9 +86,9 @@ impl UndoStore {
 }
 
 /// Keeps the newest versions of each path. Others are removed as they are read, so that a burst of repairs costs no memory.
-fn remove_surplus(folder: &Path, versions_max: u64) -> io::Result<()> {
+fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
     let mut newest: HashMap<_, BTreeSet<_>> = HashMap::new();
-    for entry in if_present(folder.read_dir())?.into_iter().flatten() {
+    for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
         let Some(version) = parse_version(Path::new(""), entry?.path()) else { continue };
         let kept = newest.entry(version.path).or_default();
         kept.insert((version.replaced_at, version.stored));

@@ -31,6 +31,19 @@ fn each_limit_removes_the_oldest() {
 }
 
 #[test]
+fn pruning_without_time_leaves_the_rest_to_the_next_call() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = UndoStore::in_directory(folder.path());
+    store.set_limits(UndoLimits { versions: 1, ..UndoLimits::default() });
+    (0..30).for_each(|number| write_and_remove(&store, &folder.path().join("a"), &number.to_string()));
+    let steps = std::cell::Cell::new(0);
+    store.prune_while(Clock::wall(), &|| steps.replace(steps.get() + 1) < 10).unwrap();
+    assert!((20..30).contains(&texts(&store).len()), "{:?}", texts(&store));
+    store.prune(Clock::wall()).unwrap();
+    assert_eq!(texts(&store), ["29"]);
+}
+
+#[test]
 fn any_name_comes_back() {
     let folder = tempfile::tempdir().unwrap();
     let store = UndoStore::in_directory(folder.path());

@@ -17,4 +17,5 @@ pub mod pkg;
 pub mod svc;
 pub mod sysctl;
 pub mod timer;
+mod unit_state;
 pub mod user;

@@ -4,6 +4,7 @@
 
 pub mod mounts;
 pub mod removals;
+pub mod restore_point;
 pub mod undo;
 
 use std::path::{Path, PathBuf};
@@ -17,10 +18,13 @@ pub struct Safeguards {
     pub removals: Option<removals::RemovalGuard>,
     /// The copies of replaced files.
     pub undo: Option<undo::UndoStore>,
+    /// Everything that repairs change while a deploy is on trial.
+    pub restore_point: restore_point::RestorePoint,
     /// The mount points that should have a file system.
     pub mounts: mounts::ExpectedMounts,
     paused_paths: Mutex<Vec<PathBuf>>,
     withholds_commands: AtomicBool,
+    repeats_no_commands: AtomicBool,
 }
 
 impl Safeguards {
@@ -39,13 +43,24 @@ impl Safeguards {
         std::mem::replace(&mut *present, paths) != *present
     }
 
-    pub(crate) fn paused_paths(&self) -> Vec<PathBuf> {
+    /// The paths that are paused.
+    pub fn paused_paths(&self) -> Vec<PathBuf> {
         self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Lets this process start no further commands or package tools, so that another program can take its place.
     pub fn withhold_commands(&self) {
         self.withholds_commands.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether commands without a guard count as done when they enter the graph, as they do in a graph that returns.
+    pub fn set_repeats_no_commands(&self, is_on: bool) {
+        self.repeats_no_commands.store(is_on, Ordering::Relaxed);
+    }
+
+    /// See [`Safeguards::set_repeats_no_commands`].
+    pub fn repeats_no_commands(&self) -> bool {
+        self.repeats_no_commands.load(Ordering::Relaxed)
     }
 
     /// The event that commands wait for, if they are withheld.

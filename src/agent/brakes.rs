@@ -1,5 +1,6 @@
 //! Keeps the engine in line with the pauses on disk. If they or the settings cannot be read, everything is paused.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(super) struct BrakeState {
     pub(super) review_at: Option<Instant>,
     /// Nothing may be changed until the service has started again with new settings.
     pub(super) awaits_restart: bool,
+    /// Nothing may be changed while the files of one version are replaced by those of another.
+    is_switching: bool,
     /// The pauses whose end was announced, and those whose end was recorded.
     ending: Vec<HostPause>,
     ended: Vec<HostPause>,
@@ -44,7 +47,10 @@ impl BrakeState {
 
     fn vertices_of(&self, index: &HostIndex) -> PausedVertices {
         let paused = paused_vertices(&self.pauses, index);
-        PausedVertices { everything: paused.everything || self.awaits_restart || self.problem().is_some(), ..paused }
+        PausedVertices {
+            everything: paused.everything || self.awaits_restart || self.is_switching || self.problem().is_some(),
+            ..paused
+        }
     }
 }
 
@@ -86,6 +92,16 @@ impl AgentBrakes {
         let mut state = self.state();
         self.set_problem("settings", &mut state.settings_problem, problem);
         self.enforce(&mut state);
+    }
+
+    pub(super) fn set_switching(&self, is_switching: bool) {
+        self.records.is_switching.fetch_or(is_switching, Ordering::Relaxed);
+        let mut state = self.state();
+        state.is_switching = is_switching;
+        self.enforce(&mut state);
+        drop(state);
+        self.engine.flush();
+        self.records.is_switching.store(is_switching, Ordering::Relaxed);
     }
 
     /// Lets `replace` give the engine the graph of this index. Both graphs are covered meanwhile.

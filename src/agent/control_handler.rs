@@ -14,13 +14,15 @@ use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_resources::HostServices;
 
 use super::brakes::AgentBrakes;
+use super::deploy::HostDeploys;
 use super::records::HostRecords;
 use crate::agent::event_reporter::RunCounters;
 use crate::common::event_log::EventHistory;
 use crate::common::time::rfc3339;
 use crate::control::{ControlConnection, ControlRequest};
 use crate::exchange::ExchangeReport;
-use crate::graph::facts::{FactSettings, HostFacts};
+use crate::graph::assemble::AssembleOptions;
+use crate::graph::facts::HostFacts;
 use crate::mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
 use crate::mesh::messages::printable;
 use crate::mesh::queries::server::{HostConvergence, StatusProvider};
@@ -37,8 +39,9 @@ pub(super) struct AgentControlHandler {
     pub(super) counters: Arc<RunCounters>,
     pub(super) host: Arc<HostServices>,
     pub(super) hostname: String,
-    pub(super) file: String,
-    pub(super) fact_settings: FactSettings,
+    /// How the present graph is read.
+    pub(super) options: Mutex<AssembleOptions>,
+    pub(super) deploys: HostDeploys,
     pub(super) started: SystemTime,
     pub(super) graph_error: Mutex<Option<String>>,
     pub(super) exchange_report: Arc<ExchangeReport>,
@@ -55,7 +58,7 @@ impl AgentControlHandler {
     /// # Errors
     /// The connection broke. All other errors are part of the answer.
     pub(super) async fn answer(
-        &self,
+        self: &Arc<Self>,
         request: ControlRequest,
         mut connection: ControlConnection,
     ) -> std::io::Result<()> {
@@ -75,8 +78,15 @@ impl AgentControlHandler {
                 }
             }
             ControlRequest::Host { question } => connection.reply(self.answer_host(question).await).await,
+            ControlRequest::Fleet { question } => {
+                connection.reply(Box::pin(self.answer_operator(question)).await).await
+            }
             ControlRequest::Mesh { question } => self.mesh.answer(question, connection).await,
         }
+    }
+
+    pub(super) fn options(&self) -> AssembleOptions {
+        self.options.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets or removes the warning about a topic. A new one is logged.
@@ -133,13 +143,14 @@ impl AgentControlHandler {
             "started": rfc3339(self.started),
             "graph": {
                 "name": graph,
-                "file": self.file,
+                "file": self.options().file,
                 "vertices": vertices,
                 "edges": edges,
                 "error": *self.graph_error.lock().unwrap_or_else(PoisonError::into_inner),
             },
             "mesh": self.mesh.status(),
             "exchange": self.exchange_report.status(),
+            "deploy": self.deploys.status(),
             "converged": snapshot.converged,
             "waiting_for_values": waiting.len(),
             "in_desired_state": snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
@@ -168,7 +179,7 @@ impl StatusProvider for AgentControlHandler {
     }
 
     fn facts(&self) -> Value {
-        HostFacts::collect(&self.fact_settings).to_json()
+        HostFacts::collect(&self.options().site.facts).to_json()
     }
 
     fn forget_exports(&self, host: &str) -> bool {

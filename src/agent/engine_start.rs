@@ -17,6 +17,7 @@ use crate::service::pauses::PauseFile;
 
 use super::brakes::AgentBrakes;
 use super::control_handler::AgentControlHandler;
+use super::deploy::HostDeploys;
 use super::event_reporter::{EventReporter, RunCounters};
 use super::pending_refreshes::PendingRefreshFile;
 use super::records::HostRecords;
@@ -29,7 +30,7 @@ pub(super) fn start_engine(
     refresh_file: &PendingRefreshFile,
     exchange_report: Arc<ExchangeReport>,
     mesh: MeshControl,
-    runtime: &Handle,
+    deploys: HostDeploys,
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
     let pauses = PauseFile::in_directory(&settings.host_directory);
@@ -52,7 +53,7 @@ pub(super) fn start_engine(
         converged: settings.idle_time,
     };
     let config = Config { options, workers: None };
-    let engine = Engine::start(config, runtime.clone(), Box::new(reporter), Box::new(refresh_file.clone()))
+    let engine = Engine::start(config, Handle::current(), Box::new(reporter), Box::new(refresh_file.clone()))
         .map(Arc::new)
         .map_err(|error| operation_failure("start threads", &error))?;
     Ok(Arc::new(AgentControlHandler {
@@ -66,8 +67,8 @@ pub(super) fn start_engine(
         counters,
         host: Arc::clone(host),
         hostname: settings.hostname.clone(),
-        file: settings.options.file.clone(),
-        fact_settings: settings.options.site.facts.clone(),
+        options: Mutex::new(settings.options.clone()),
+        deploys,
         started: Clock::wall(),
         graph_error: Mutex::new(None),
         exchange_report,

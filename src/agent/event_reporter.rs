@@ -67,6 +67,7 @@ impl Observer for EventReporter {
             ReportKind::Changed { .. } | ReportKind::Refreshed { .. } => &self.counters.changes,
             ReportKind::WouldChange { .. } => &self.counters.would_change,
             ReportKind::Failed { .. } | ReportKind::Held { .. } => &self.counters.failures,
+            ReportKind::Deferred { .. } if self.records.is_switching.load(Ordering::Relaxed) => return,
             ReportKind::Deferred { .. } | ReportKind::Recovered | ReportKind::Contested | ReportKind::Settled => {
                 self.record(report);
                 return;

@@ -1,5 +1,6 @@
 //! Handles the inputs that come from running a host.
 
+pub(super) mod inputs;
 mod service;
 
 use std::ops::ControlFlow;
@@ -12,7 +13,7 @@ use crate::service::http::HttpServer;
 
 use super::Agent;
 use super::file_watches::FileSetWatch;
-use super::operator_inputs::OperatorInput;
+use inputs::OperatorInput;
 
 impl Agent {
     /// Call it before the first graph.

@@ -27,6 +27,16 @@ type PredictedChanges = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
 /// Predicts the result for each vertex, by number. Without `guards`, vertices with guard commands are unknown.
 /// `pending_refreshes` are those that an earlier run has left undone.
 pub async fn plan_graph(graph: &Graph, guards: bool, pending_refreshes: &BTreeSet<Id>) -> Vec<PlannedResult> {
+    plan_running_graph(graph, guards, pending_refreshes, &BTreeSet::new()).await
+}
+
+/// Like [`plan_graph`], for an engine that runs the vertices in `settled` again only if they are refreshed.
+pub(super) async fn plan_running_graph(
+    graph: &Graph,
+    guards: bool,
+    pending_refreshes: &BTreeSet<Id>,
+    settled: &BTreeSet<Id>,
+) -> Vec<PlannedResult> {
     let mut incoming: Vec<Vec<(usize, bool)>> = vec![Vec::new(); graph.vertices().len()];
     for edge in graph.edges() {
         incoming[edge.to].push((edge.from, edge.notify));
@@ -37,7 +47,9 @@ pub async fn plan_graph(graph: &Graph, guards: bool, pending_refreshes: &BTreeSe
     let mut packages = PlannedPackages::new(graph);
     for number in packages.order(graph) {
         let id = &graph.vertices()[number].id;
+        let is_refreshed = |(from, notify): &(usize, bool)| *notify && results[*from] != PlannedResult::Ok;
         let (result, effects) = match blocking_reason(graph, &incoming[number], &results, &packages) {
+            _ if settled.contains(id) && !incoming[number].iter().any(is_refreshed) => (PlannedResult::Ok, Vec::new()),
             Some(reason) => (PlannedResult::Unknown { reason }, Vec::new()),
             None => {
                 let mut context = check_context(graph, number, &incoming[number], &results, &changes, guards);

@@ -1,6 +1,7 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub(super) struct HostRecords {
     saved_index: Mutex<Weak<HostIndex>>,
     index_directory: PathBuf,
     has_repaired: Notify,
+    /// One version of a site replaces another. Everything is paused for that moment, which is no event.
+    pub(super) is_switching: AtomicBool,
 }
 
 impl HostRecords {
@@ -57,6 +60,7 @@ impl HostRecords {
             index: watch::Sender::new(index),
             index_directory,
             has_repaired: Notify::new(),
+            is_switching: AtomicBool::new(false),
         }))
     }
 

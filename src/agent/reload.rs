@@ -91,7 +91,7 @@ impl Agent {
         self.site_watch.rejected_site.is_none()
     }
 
-    fn reject(&mut self, site: GraphSite, why: String) {
+    pub(super) fn reject(&mut self, site: GraphSite, why: String) {
         self.site_watch.distrust = super::loading::untrusted_part(&site);
         self.site_watch.rejected_site = Some(site);
         tracing::error!(
@@ -102,7 +102,7 @@ impl Agent {
     }
 
     /// The log of a service is not at hand, so its status also has the first error.
-    fn describe(&self, problems: &GraphProblems) -> String {
+    pub(super) fn describe(&self, problems: &GraphProblems) -> String {
         let summary = invalid_graph(problems).message;
         match problems.shown().iter().find(|problem| self.host.is_service && problem.severity == Severity::Error) {
             Some(first) => format!("{summary}: {}", problems.headline(first)),
@@ -143,7 +143,7 @@ impl Agent {
     }
 
     /// Prepares the run for a valid graph.
-    fn accept(&mut self, loaded: &LoadedGraph) {
+    pub(super) fn accept(&mut self, loaded: &LoadedGraph) {
         self.exchange.collected_from = Some(loaded.collected_from.clone());
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);

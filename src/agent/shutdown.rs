@@ -26,6 +26,7 @@ impl Agent {
         let engine_converged = *self.engine.subscribe_state().borrow() == EngineState::Converged;
         let converged = self.converged_at_end || (engine_converged && !self.mesh_wait.is_enabled());
         self.mesh_wait.stop();
+        self.deploy_tasks.shutdown().await;
         let (graph, exchange) = (self.engine.graph(), self.exchange.report.graph_exchange());
         if self.settings.exit_when_converged {
             for (id, reason) in exchange.waiting.iter().take(PROBLEMS_SHOWN_MAX) {

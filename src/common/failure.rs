@@ -19,7 +19,9 @@ pub enum Exit {
     TimedOut = 3,
     /// With `--detailed-exitcode`: a resource failed.
     Failures = 4,
-    /// With `--detailed-exitcode`: both of these.
+    /// A deploy has stopped, or has gone back.
+    DeployStopped = 5,
+    /// With `--detailed-exitcode`: both changes and failures.
     ChangesAndFailures = 6,
     /// The arguments are wrong.
     Usage = 64,
@@ -56,12 +58,13 @@ const fn exit_doc(meaning: &'static str, remedy: &'static str) -> ExitDoc {
 
 impl Exit {
     /// All exit codes, in ascending order.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Done,
         Self::Failed,
         Self::Changes,
         Self::TimedOut,
         Self::Failures,
+        Self::DeployStopped,
         Self::ChangesAndFailures,
         Self::Usage,
         Self::Graph,
@@ -92,6 +95,9 @@ impl Exit {
                 exit_doc("--max-runtime passed", "Allow more time, or find the slow resource with `mgmt run -v`.")
             }
             Self::Failures => exit_doc("with --detailed-exitcode: a resource failed", "As for 1."),
+            Self::DeployStopped => {
+                exit_doc("a deploy has stopped", "`mgmt deploy status` names the host and the reason.")
+            }
             Self::ChangesAndFailures => exit_doc("with --detailed-exitcode: both 2 and 4", "As for 1."),
             Self::Usage => exit_doc("the arguments are wrong", "Compare them with `mgmt VERB --help`."),
             Self::Graph => exit_doc(
@@ -115,7 +121,7 @@ impl Exit {
                 "Free some space, or replace the disk. For a member of a mesh, run `mgmt doctor`.",
             ),
             Self::TryAgain => exit_doc(
-                "try again: there is no quorum now, or the lock or host name is in use",
+                "try again: there is no quorum now, another deploy is under way, or the lock or host name is in use",
                 "Repeat the command later. `mgmt members` shows which hosts are down.",
             ),
             Self::Outdated => {

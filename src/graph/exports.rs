@@ -49,7 +49,7 @@ pub struct ExportedResource {
 
 impl ExportedResource {
     /// Whether both are equal, apart from their positions.
-    pub(super) fn is_equal_to(&self, other: &Self) -> bool {
+    pub(crate) fn is_equal_to(&self, other: &Self) -> bool {
         (&self.id, &self.params, self.sensitive) == (&other.id, &other.params, other.sensitive)
     }
 }

@@ -1,5 +1,7 @@
 //! In the service, a command without a guard runs once a boot instead of once a start. Otherwise each upgrade and each
 //! crash of the agent would run it again. Events, ticks, refreshes and new parameters run it as ever.
+//!
+//! In any run, such a command is not repeated when a deploy goes back to the graph that has it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_resources::HostRef;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamValue, Params};
 use mgmt_resources::kinds::exec::build::INFO;
 use mgmt_resources::system::checksum::short_digest;
@@ -45,8 +48,9 @@ fn warn_unless_written(path: &Path, result: io::Result<()>) {
 #[derive(Debug)]
 struct PerBootExec {
     exec: AnyResource,
-    record: PathBuf,
+    record: Option<PathBuf>,
     parameters: PathBuf,
+    host: HostRef,
 }
 
 impl PartialEq for PerBootExec {
@@ -61,12 +65,14 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         ("mtimes", ParamValue::Texts(paths)) => !paths.is_empty(),
         other => other == ("refreshonly", &ParamValue::Bool(true)),
     };
-    let Some(records) = context.host.extensions.get::<BootRecords>().filter(|_| !params.iter().any(is_guard)) else {
+    if params.iter().any(is_guard) {
         return (INFO.build)(params, context);
-    };
-    let (record, parameters) = (records.0.join(short_digest(context.name)), parameter_hash(params).into());
+    }
+    let record = context.host.extensions.get::<BootRecords>().map(|records| records.0.join(short_digest(context.name)));
+    let parameters = record.as_ref().map(|_| parameter_hash(params).into()).unwrap_or_default();
+    let host = HostRef(Arc::clone(context.host));
     let built = (INFO.build)(params, context)?;
-    Ok(BuiltResource { resource: Arc::new(PerBootExec { exec: built.resource, record, parameters }), ..built })
+    Ok(BuiltResource { resource: Arc::new(PerBootExec { exec: built.resource, record, parameters, host }), ..built })
 }
 
 /// Later versions must compute the same hash, or an upgrade would run the commands again.
@@ -83,6 +89,14 @@ fn parameter_hash(params: &Params) -> String {
     short_digest(params.iter().map(to_json).collect::<serde_json::Value>().to_string())
 }
 
+impl PerBootExec {
+    fn record_run(&self) {
+        if let Some(record) = &self.record {
+            warn_unless_written(record, std::os::unix::fs::symlink(&self.parameters, record));
+        }
+    }
+}
+
 impl Resource for PerBootExec {
     type Drift = Box<dyn PendingRepair>;
 
@@ -92,19 +106,24 @@ impl Resource for PerBootExec {
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {
         let is_first = matches!(context.cause, Cause::First | Cause::Reload) && !context.refresh_pending;
-        if is_first && self.record.read_link().is_ok_and(|parameters| parameters == self.parameters) {
+        let is_recorded = |record: &PathBuf| record.read_link().is_ok_and(|parameters| parameters == self.parameters);
+        if is_first && self.record.as_ref().is_some_and(is_recorded) {
             return Ok(CheckResult::Converged);
         }
         // A run is due from now on, also if the agent starts again before it has succeeded.
-        if context.purpose == Purpose::Converge {
-            warn_unless_written(&self.record, ignore_missing(std::fs::remove_file(&self.record)));
+        if let (Some(record), Purpose::Converge) = (&self.record, context.purpose) {
+            warn_unless_written(record, ignore_missing(std::fs::remove_file(record)));
+        }
+        if is_first && context.purpose == Purpose::Converge && self.host.safety.repeats_no_commands() {
+            self.record_run();
+            return Ok(CheckResult::Converged);
         }
         Arc::clone(&self.exec).check(context.clone()).await
     }
 
     async fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let applied = drift.apply(context.clone()).await?;
-        warn_unless_written(&self.record, std::os::unix::fs::symlink(&self.parameters, &self.record));
+        self.record_run();
         Ok(applied)
     }
 }

@@ -52,6 +52,9 @@ pub struct HostPause {
     pub by: String,
     /// The reason that the operator gave.
     pub message: Option<String>,
+    /// Whether it was ordered from another host. Only such a pause can be ended from there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_remote: bool,
     since: BootMoment,
     length_ms: u64,
     /// The resources that a name or pattern meant when the pause began.
@@ -72,7 +75,7 @@ impl HostPause {
             _ => Vec::new(),
         };
         let length_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
-        Self { target, by, message, since: BootMoment::now(), length_ms, resources }
+        Self { target, by, message, is_remote: false, since: BootMoment::now(), length_ms, resources }
     }
 
     /// The time until it ends. Within one boot, setting the clock changes nothing.

@@ -33,6 +33,11 @@ impl InstalledProgram {
         named.map_or_else(std::env::current_exe, Ok).map(Self)
     }
 
+    /// The path.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
     /// The version of the file at the path, unless that is the program that runs.
     ///
     /// # Errors

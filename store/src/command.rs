@@ -20,8 +20,8 @@ use mgmt_consensus::PeerId;
 
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
-use crate::model::key::Key;
-use crate::model::limits::{LEVEL_ATTACHED, LEVEL_SHARES};
+use crate::model::key::{Key, Space};
+use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_SHARES};
 use crate::model::outcome::{CommandOutcome, PeerRole, numbered};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
@@ -149,8 +149,9 @@ pub enum CommandBody {
 impl CommandBody {
     /// The lowest feature level at which it may enter the log.
     #[must_use]
-    pub const fn level(&self) -> u32 {
+    pub fn level(&self) -> u32 {
         match self {
+            _ if self.names_deploys() => LEVEL_DEPLOYS,
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::DeletePrefix { .. }
@@ -177,6 +178,30 @@ impl CommandBody {
             | Self::SessionClose { .. } => 0,
             Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
             Self::PeerAbsent { .. } => LEVEL_ATTACHED,
+        }
+    }
+
+    /// Whether it has a key or prefix of the space of deploys, which older programs cannot decode.
+    fn names_deploys(&self) -> bool {
+        let is_deploy = |text: &str| Space::of(text) == Some(Space::Deploys);
+        let in_comparison = |compare: &Compare| match compare {
+            Compare::Key(key, _) => is_deploy(key.as_str()),
+            Compare::Empty(prefix) => is_deploy(prefix.as_str()),
+        };
+        let in_change = |change: &TxnOp| match change {
+            TxnOp::Put { key, .. } | TxnOp::Delete { key } => is_deploy(key.as_str()),
+            TxnOp::DeletePrefix { prefix } => is_deploy(prefix.as_str()),
+        };
+        match self {
+            Self::Put { key, .. }
+            | Self::Delete { key }
+            | Self::Acquire { lock: key, .. }
+            | Self::Release { lock: key, .. } => is_deploy(key.as_str()),
+            Self::DeletePrefix { prefix } => is_deploy(prefix.as_str()),
+            Self::Txn(txn) => {
+                txn.compare.iter().any(in_comparison) || txn.then.iter().chain(&txn.otherwise).any(in_change)
+            }
+            _ => false,
         }
     }
 }

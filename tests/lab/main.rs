@@ -25,6 +25,7 @@ mod accounts;
 mod agent_growth;
 mod bootstrap;
 mod cron;
+mod deploys;
 mod empty_root;
 mod endurance;
 mod event_floods;

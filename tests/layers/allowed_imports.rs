@@ -15,6 +15,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
             (&["exchange"], ImportOnly(&["common", "graph", "mesh"])),
             (&["kinds"], ImportOnly(&["mesh"])),
             (&["service"], ImportOnly(&["common", "graph", "mesh"])),
+            (&["deploy"], ImportOnly(&["common", "control", "graph", "mesh", "service"])),
             (&["agent"], ImportAbove),
             (&["cli"], ImportAbove),
         ],

@@ -10,6 +10,7 @@ pub(crate) mod clients;
 pub(crate) mod host_process;
 pub(crate) mod kv_pipe;
 pub(crate) mod linearizability;
+pub(crate) mod site_operator;
 
 use std::time::{Duration, Instant};
 

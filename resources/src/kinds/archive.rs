@@ -28,6 +28,7 @@ use mgmt_engine::resource::{
 use crate::host::HostRef;
 use crate::kinds::archive::target_dir::MARKER_FILE;
 use crate::kinds::file;
+use crate::safety::restore_point::PathChange;
 use crate::system::blocking::run_blocking;
 use crate::system::checksum::{Checksum, ChecksumCache, FileStamp};
 use crate::system::fsync::SyncDirectory;
@@ -299,6 +300,7 @@ impl Archive {
         if replaces {
             file::check_no_mounts(&self.path)?;
         }
+        self.host.safety.restore_point.keep_paths([(self.path.clone(), PathChange::Tree)])?;
         staging.swap_into_place(&self.path, replaces)?;
         let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
         let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;

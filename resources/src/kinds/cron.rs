@@ -28,6 +28,8 @@ use crate::kinds::cron::command::CronCommand;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
+use crate::kinds::unit_state::keep_unit_state;
+use crate::safety::restore_point::EarlierState;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
 use crate::system::paths::{normalize_path, paths_in_text};
@@ -261,6 +263,8 @@ impl Cron {
     async fn repair(&self, drift: Drift, context: &ApplyContext) -> Result<&'static str, Fault> {
         let (manager, timer) = (self.manager(), self.unit_name("timer"));
         let Drift { timer: timer_file, service: service_file, changes, .. } = drift;
+        keep_unit_state(&self.host, false, &timer).await?;
+        self.host.safety.restore_point.keep(EarlierState::Restarted(timer.clone()))?;
         let changed = timer_file.is_some();
         let reload = changes.reload || changed || service_file.is_some();
         // The timer is stopped before its files are removed, so that it starts nothing in between.

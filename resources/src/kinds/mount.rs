@@ -22,6 +22,7 @@ use crate::host::{HostRef, HostServices};
 use crate::kinds::file::edited::{PartDrift, PartlyManagedFile};
 use crate::kinds::mount::fstab::MountSpec;
 use crate::kinds::mount::table::MOUNT_TABLE;
+use crate::safety::restore_point::EarlierState;
 use crate::system::blocking::run_blocking;
 use crate::system::procfs;
 use crate::system::tools::Tool;
@@ -134,6 +135,9 @@ impl Resource for Mount {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
+        if drift.mount.is_some() && self.host.safety.restore_point.is_open() {
+            self.host.safety.restore_point.keep(self.present_state()?)?;
+        }
         match (drift.mount, &self.wanted) {
             (Some(MountProblem::Missing), WantedMount::Mounted(spec)) => {
                 let tool = Tool::new("mount").arg("-t").arg(&spec.fstype).arg("-o").arg(spec.options_text());
@@ -161,6 +165,21 @@ impl Resource for Mount {
 }
 
 impl Mount {
+    /// What a restore point needs to bring the present mount back.
+    fn present_state(&self) -> Result<EarlierState, Fault> {
+        let table = MountTable::read()?;
+        let path = table.resolve(&self.path);
+        let Some(mount) = table.mount_at(&path) else { return Ok(EarlierState::Unmounted(path)) };
+        let (source, options) = match table.path_shown_by(mount) {
+            Some(shown) => {
+                (shown.to_string_lossy().into_owned(), [&["bind".to_owned()], &mount.mount_options[..]].concat())
+            }
+            None => (mount.source.clone(), [&mount.filesystem_options[..], &mount.mount_options[..]].concat()),
+        };
+        let arguments = ["-t", &mount.fstype, "-o", &options.join(","), "--", &source].map(str::to_owned);
+        Ok(EarlierState::Mounted(path, arguments.into()))
+    }
+
     async fn compare(&self) -> Result<Option<MountProblem>, Fault> {
         let table = MountTable::read()?;
         let path = table.resolve(&self.path);

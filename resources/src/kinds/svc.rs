@@ -20,6 +20,7 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::kinds::check_command::{CheckCommand, SERVICE_CHECK};
+use crate::kinds::unit_state::keep_unit_state;
 use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
 
 use decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
@@ -191,6 +192,7 @@ impl Resource for Svc {
     }
 
     async fn apply(&self, drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        keep_unit_state(&self.host, self.session, &self.unit).await?;
         let mute = self.mute_events();
         let applied = self.repair(drift, context).await;
         self.unmute_events(mute, applied.is_ok()).await;
@@ -209,6 +211,7 @@ impl Resource for Svc {
         if self.desired.state == Some(RunState::Stopped) {
             return Ok(Applied::Unchanged);
         }
+        keep_unit_state(&self.host, self.session, &self.unit).await?;
         let mute = self.mute_events();
         let applied = self.reload_or_restart(context).await;
         self.unmute_events(mute, applied.is_ok()).await;

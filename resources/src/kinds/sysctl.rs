@@ -25,6 +25,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
+use crate::safety::restore_point::EarlierState;
 use crate::system::blocking::run_blocking;
 
 use boot_files::BootConflict;
@@ -187,7 +188,8 @@ impl Resource for Sysctl {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
-        if drift.running.is_some() {
+        if let Some(running) = drift.running {
+            self.host.safety.restore_point.keep(EarlierState::Sysctl(self.proc_path.clone(), running))?;
             self.write()?;
             summaries.push(format!("set to {}", self.value));
         }

@@ -4,9 +4,9 @@
 //! the old file, made just before the repair, so it has all attributes and no crash can lose it. Where no link can be
 //! made, it is a copy. There is no index, so several processes need no lock. A failure here never stops a repair.
 
-mod copy;
+pub(super) mod copy;
 mod prune;
-mod restore;
+pub(super) mod restore;
 #[cfg(test)]
 mod tests;
 

@@ -145,6 +145,9 @@ pub struct JoinArgs {
     /// Give up after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "30")]
     pub patience: Duration,
+    /// Take the versions of SITE, as `mgmt obey` does
+    #[arg(long, value_name = "SITE")]
+    pub obey: Option<crate::deploy::signed::site::ObeyedSite>,
     /// The host that joins.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
@@ -292,7 +295,7 @@ pub struct ClusterRuleArgs {
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token that lets hosts join, and print it. It is stored nowhere and cannot be shown again
-    Create(TokenCreateArgs),
+    Create(Box<TokenCreateArgs>),
     /// List tokens, without their secrets
     List(AgentQueryArgs),
     /// Revoke a token, so that it lets no further hosts join
@@ -317,12 +320,18 @@ pub struct TokenCreateArgs {
     /// Only HOST may use the token; it replaces the member that has this name now
     #[arg(long, value_name = "HOST", conflicts_with = "host")]
     pub replace: Option<String>,
+    /// Give the hosts a label that they cannot change
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::site::parse_assignment)]
+    pub label: Vec<(String, String)>,
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
+    /// The way to the agent, and the site that the hosts obey.
+    #[command(flatten)]
+    pub via: super::deploy::ViaArgs,
 }
 
 /// `mgmt token revoke`

@@ -45,7 +45,7 @@ impl SiteArgs {
     }
 }
 
-fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) =
         text.split_once('=').filter(|(name, _)| !name.trim().is_empty()).ok_or("expected NAME=VALUE")?;
     Ok((name.trim().to_owned(), value.to_owned()))

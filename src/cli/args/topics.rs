@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 use crate::kinds::KINDS;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 12] = [
+pub const TOPICS: [(&str, &str); 13] = [
     ("meta", "meta parameters: how any resource is treated"),
     ("graph", "the graph file: its keys, edges, and the keys that every resource has"),
     ("edges", "automatic edges: which resources wait for which others"),
@@ -21,6 +21,7 @@ pub const TOPICS: [(&str, &str); 12] = [
     ("collect", "what other hosts announce and export"),
     ("waiting", "values that are not there yet; `check` and `once`"),
     ("secrets", "encrypted value files"),
+    ("deploy", "how `mgmt deploy` tries a version"),
 ];
 
 /// Accepts any topic, and offers the known ones to shell completions.

@@ -67,6 +67,9 @@ fn key_schema(key: &str) -> Value {
         "resources" | "meta" => json!({"allOf": [{"$ref": format!("#/definitions/{key}")}]}),
         "values" | "entries" | "with" => json!({"type": ["object", "null"]}),
         "layers" => list_of(object(authoring::LAYERS.keys)),
+        "deploy" => object(authoring::DEPLOY.keys),
+        "first" | "checks" | "undo" => parameter(ParamType::Texts),
+        "reach" | "soak" | "limit" | "failures" => json!({}),
         "use" => list_of(object(authoring::MODULES.keys)),
         "edges" => list_of(object(format::EDGE_KEY_DOCS.iter().chain(authoring::LOOPS.keys))),
         "collect" => {

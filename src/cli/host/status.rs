@@ -68,6 +68,11 @@ fn text(status: &Value, style: ResultStyle) -> String {
         let error = Escaped(error).to_string();
         lines.push(style.line(Colour::Red, "the graph file cannot be loaded any more: ", &error));
     }
+    lines.extend(
+        crate::cli::deploy::obey::status_lines(&status["deploy"])
+            .iter()
+            .map(|line| style.fold(&Escaped(line).to_string())),
+    );
     lines.extend(brake_lines(status, style));
     let mut counts: Vec<_> =
         status["counts"].as_object().into_iter().flatten().map(|(state, count)| format!("{count} {state}")).collect();

@@ -51,6 +51,12 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         }
     };
     host_dir.remember_name(&args.host_dir);
+    let next_step = match &args.obey {
+        Some(site) => crate::cli::deploy::obey::set(&host_dir, Some(site)).map(|()| {
+            format!("it obeys {}; {}", site.name, next_step.replace("mgmt run FILE, or", "mgmt setup, or"))
+        })?,
+        None => next_step,
+    };
     print::text(
         &format!("{} is now a member of cluster {}; {next_step}\n", host_dir.hostname, order.token.cluster),
         out,

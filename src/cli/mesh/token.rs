@@ -7,8 +7,10 @@ use serde_json::Value;
 use crate::cli::args::mesh;
 use crate::cli::print;
 use crate::common::failure::{Exit, Failure};
-use crate::control::connect_to_agent;
 use crate::control::mesh::MeshControlRequest;
+use crate::control::{ControlRequest, connect_to_agent};
+
+const LABEL_BYTES_MAX: usize = 2048;
 
 /// Runs a `mgmt token` command.
 ///
@@ -50,8 +52,23 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         uses: args.uses,
         host: args.host.clone().or_else(|| args.replace.clone()),
         replace: args.replace.is_some(),
+        labels: args.label.iter().cloned().collect(),
     };
-    let mut token = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    if args.label.iter().map(|(name, value)| name.len() + value.len() + 6).sum::<usize>() > LABEL_BYTES_MAX {
+        return Err(Failure::new(Exit::Usage, format!("the labels of a token have at most {LABEL_BYTES_MAX} bytes")));
+    }
+    let (mut link, site) = crate::cli::deploy::link_for_token(&args.via, &args.host_dir)?;
+    let mut token = link.request(&ControlRequest::Mesh { question: request })?;
+    // The line is pasted into a shell of root, and the member that has answered may be in the wrong hands.
+    let is_token =
+        token["token"].as_str().is_some_and(|text| text.parse::<mgmt_consensus::pki::token::JoinToken>().is_ok());
+    if !is_token || seeds(&token).iter().any(|seed| seed.parse::<std::net::SocketAddr>().is_err()) {
+        return Err(Failure::new(
+            Exit::Outdated,
+            "the agent has answered with no valid token: compare the versions of mgmt",
+        ));
+    }
+    token["obey"] = serde_json::json!(site);
     if args.output.is_data() {
         token["command"] = join_line(&token).trim().into();
         args.output.print(&print::versioned(token), out)?;
@@ -84,7 +101,8 @@ pub(super) fn join_line(token: &Value) -> String {
     let seeds = seeds(token).join(",");
     // A shell would read the brackets of an IPv6 address as a pattern.
     let quote = if seeds.contains('[') { "'" } else { "" };
-    format!("  mgmt join --seeds {quote}{seeds}{quote} {}\n", token["token"].as_str().unwrap_or_default())
+    let obey = token["obey"].as_str().map_or(String::new(), |site| format!(" --obey {site}"));
+    format!("  mgmt join --seeds {quote}{seeds}{quote} {}{obey}\n", token["token"].as_str().unwrap_or_default())
 }
 
 /// Warns if no other machine can use the token.

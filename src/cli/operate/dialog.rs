@@ -7,16 +7,16 @@ use crate::common::diagnostic::Escaped;
 use crate::common::failure::{Exit, Failure, print_message};
 
 /// Prints one line, with control characters escaped.
-pub(super) fn print_line(text: impl AsRef<str>) -> Result<(), Failure> {
+pub(in crate::cli) fn print_line(text: impl AsRef<str>) -> Result<(), Failure> {
     Failure::unless_closed(writeln!(io::stdout(), "{}", Escaped(text.as_ref())))
 }
 
-pub(super) fn print_diff(diff: &str, style: ResultStyle) -> Result<(), Failure> {
+pub(in crate::cli) fn print_diff(diff: &str, style: ResultStyle) -> Result<(), Failure> {
     Failure::unless_closed(write!(io::stdout(), "{}", style.diff(diff)))
 }
 
 /// Asks on a terminal, unless `yes` is given. Fails if the operator declines.
-pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+pub(in crate::cli) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes || !io::stdin().is_terminal() {
         return Ok(());
     }

@@ -11,6 +11,7 @@ use crate::graph::assemble::model::GraphFormat;
 use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::assemble::unknown_keys::KeyOwner;
 use crate::graph::assemble::{convert, foreign_words};
+use crate::graph::deploy_settings::DeploySettings;
 use crate::graph::document::{Document, YamlNode, YamlPair, YamlValue};
 
 /// The keys of the first format.
@@ -18,8 +19,20 @@ pub(crate) const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-const SECOND_FORMAT_KEYS: [&str; 11] =
-    ["graph", "comment", "resources", "collect", "edges", "hosts", "values", "entries", "layers", "use", "meta"];
+const SECOND_FORMAT_KEYS: [&str; 12] = [
+    "graph",
+    "comment",
+    "resources",
+    "collect",
+    "edges",
+    "hosts",
+    "values",
+    "entries",
+    "layers",
+    "use",
+    "meta",
+    "deploy",
+];
 
 /// The usual name of a graph file. Its directory says more about the graph.
 const USUAL_FILE_STEM: &str = "graph";
@@ -89,6 +102,7 @@ impl<'d> TopLevelKeys<'d> {
             "resources" => self.resources = value,
             "collect" => self.collect = value,
             "edges" => self.edges = value,
+            "deploy" if self.format == GraphFormat::Second => problems.extend(DeploySettings::read(pair.value).1),
             // The expansion reads them.
             "hosts" | "values" | "entries" | "layers" | "use" | "meta" if self.format == GraphFormat::Second => {}
             "values" | "entries" | "layers" | "use" | "meta"

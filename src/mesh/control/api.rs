@@ -165,8 +165,14 @@ impl MeshControl {
                 cluster::change_rule(&*self.node()?, &pattern, &prefix, false).await
             }
             MeshControlRequest::Rules => Ok(cluster::rules(&*self.store()?)),
-            MeshControlRequest::TokenCreate { role, ttl_s, uses, host, replace } => {
-                tokens::create(&*self.node()?, &role, ttl_s, uses, host.as_deref(), replace).await
+            MeshControlRequest::TokenCreate { role, ttl_s, uses, host, replace, labels } => {
+                let node = self.node()?;
+                tokens::add_labels(
+                    &node,
+                    tokens::create(&node, &role, ttl_s, uses, host.as_deref(), replace).await?,
+                    labels,
+                )
+                .await
             }
             MeshControlRequest::TokenList => Ok(tokens::list(&*self.store()?)),
             MeshControlRequest::TokenRevoke { id } => tokens::revoke(&*self.node()?, &id).await,
@@ -203,7 +209,7 @@ impl MeshControl {
         self.mesh().map(|mesh| mesh.store().clone())
     }
 
-    fn node(&self) -> Result<Arc<Node>, Failure> {
+    pub(crate) fn node(&self) -> Result<Arc<Node>, Failure> {
         let mesh = self.mesh()?;
         mesh.node().ok_or_else(|| match mesh.state() {
             MeshState::Joining(why) => Failure::new(Exit::TryAgain, format!("this host is joining the mesh: {why}")),

@@ -13,13 +13,16 @@ use crate::mesh::messages::leader::{LeaderRequest, LeaderResponse};
 use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::mesh::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
 
-/// Size limit of all requests except CA requests.
+/// Size limit of all requests except CA requests and fleet requests.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// Size limit of the answer to a query: that of the transport, so that a page of events fits even if every character is
 /// escaped.
 pub(super) const QUERY_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// How a CA request begins. It may be longer than others, and the limit is checked before a message is parsed.
 const CA_REQUEST_START: &[u8] = br#"{"v":2,"request":{"ca":"#;
+/// How a fleet request begins, and its size limit: it may carry a part of a site.
+const FLEET_REQUEST_START: &[u8] = br#"{"v":2,"request":{"query":{"fleet":"#;
+const FLEET_REQUEST_BYTES_MAX: usize = 384 << 10;
 /// How the answer to a query begins. It may be longer than others, too.
 const QUERY_ANSWER_START: &[u8] = br#"{"v":2,"response":{"query":"#;
 
@@ -85,7 +88,11 @@ impl MemberRequest {
     /// # Errors
     /// [`MessageError::TooLong`].
     pub fn encode(&self) -> Result<Bytes, MessageError> {
-        let bytes_max = if matches!(self, Self::Ca(_)) { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        let bytes_max = match self {
+            Self::Ca(_) => MESSAGE_BYTES_MAX,
+            Self::Query(PeerQuery::Fleet { .. }) => FLEET_REQUEST_BYTES_MAX,
+            _ => REQUEST_BYTES_MAX,
+        };
         write_message_within(&RequestMessage { v: Version, request: self }, bytes_max)
     }
 
@@ -94,7 +101,11 @@ impl MemberRequest {
     /// # Errors
     /// [`MessageError`].
     pub fn decode(message: &[u8]) -> Result<Self, MessageError> {
-        let bytes_max = if message.starts_with(CA_REQUEST_START) { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        let bytes_max = match message {
+            _ if message.starts_with(CA_REQUEST_START) => MESSAGE_BYTES_MAX,
+            _ if message.starts_with(FLEET_REQUEST_START) => FLEET_REQUEST_BYTES_MAX,
+            _ => REQUEST_BYTES_MAX,
+        };
         read_message_within::<RequestMessage<Self>>(message, bytes_max).map(|message| message.request)
     }
 }

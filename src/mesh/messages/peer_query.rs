@@ -1,5 +1,5 @@
-//! Queries between members about their state. They are read-only. Every member may send them, so the answers contain
-//! nothing secret.
+//! Queries between members about their state. Every member may send them, so the answers contain nothing secret, and
+//! only a signed order changes anything.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,13 @@ pub enum PeerQuery {
     Farewell {},
     /// Checksums of its store → [`PeerQueryAnswer::Digests`]
     Digests {},
-    /// The facts of the host → [`PeerQueryAnswer::Facts`]
+    /// The facts of the host, for an admin → [`PeerQueryAnswer::Facts`]
     Facts {},
+    /// A request about deploys, or an order of an operator. It carries its own authority → [`PeerQueryAnswer::Fleet`]
+    Fleet {
+        /// The request, which the mesh does not read.
+        text: String,
+    },
 }
 
 /// Selects events.
@@ -74,6 +79,11 @@ pub enum PeerQueryAnswer {
     Digests(Vec<(u64, u64)>),
     /// The facts of the host, by name.
     Facts(serde_json::Value),
+    /// The answer to [`PeerQuery::Fleet`].
+    Fleet {
+        /// The answer, which the mesh does not read.
+        text: String,
+    },
     /// The information was recorded.
     Noted {},
     /// The query is rejected.

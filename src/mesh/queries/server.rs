@@ -1,6 +1,6 @@
 //! The server for queries from other members about this host, and the client for queries to them.
 //!
-//! Any member may ask any other one, with or without a quorum. Queries change nothing. They have their own limits, so
+//! Any member may ask any other one, with or without a quorum. Queries have their own limits, so
 //! that they cannot delay the distribution of the CA key or fill the memory. This module must not depend on how answers
 //! are used.
 
@@ -13,12 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mgmt_consensus::Incarnation;
 use tokio::time::Instant;
 
 use mgmt_consensus::PeerId;
 use mgmt_consensus::types::RaftMember;
-use mgmt_store::StoreHandle;
+use mgmt_store::{PeerRole, StoreHandle};
 
 use crate::common::event_log::EventHistory;
 use crate::mesh::messages::join::RejectionKind;
@@ -73,11 +74,15 @@ pub trait StatusProvider: Send + Sync + 'static {
     fn forget_exports(&self, host: &str) -> bool;
 }
 
+/// Answers a [`PeerQuery::Fleet`] of a member.
+pub type FleetResponder = Box<dyn Fn(RaftMember, String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+
 /// Answers queries from other members. It outlives each node of this process.
 pub struct PeerQueryServer {
     store: Arc<StoreHandle>,
     /// Empty until an agent runs. Weak, because the agent owns it.
     status_provider: OnceLock<Weak<dyn StatusProvider>>,
+    fleet_responder: OnceLock<FleetResponder>,
     exchange_probe: ExchangeProbe,
     /// The store revision, and the revision of the last change of exports at that time. A cache.
     exports_revision: Mutex<(u64, u64)>,
@@ -97,6 +102,7 @@ impl PeerQueryServer {
         Self {
             store,
             status_provider: OnceLock::new(),
+            fleet_responder: OnceLock::new(),
             exchange_probe: ExchangeProbe::default(),
             exports_revision: Mutex::default(),
             running_queries: ConcurrencyLimit::new(QUERIES_MAX, QUERIES_PER_MEMBER_MAX),
@@ -112,6 +118,11 @@ impl PeerQueryServer {
         if self.status_provider.set(status_provider).is_err() {
             tracing::error!("mesh: the source of the host status is set already");
         }
+    }
+
+    /// Sets what answers fleet requests. Only the first call counts.
+    pub fn set_fleet_responder(&self, responder: FleetResponder) {
+        self.fleet_responder.get_or_init(|| responder);
     }
 
     /// Drops cached exports of a host that is not in the current mesh. Returns whether there were any.
@@ -206,6 +217,17 @@ impl PeerQueryServer {
                 Err(refusal) => refusal,
             },
             PeerQuery::Digests {} => PeerQueryAnswer::Digests(self.store.digests()),
+            PeerQuery::Fleet { text } => {
+                let answer = match self.fleet_responder.get() {
+                    Some(respond) => respond(from.clone(), text).await,
+                    None => None,
+                };
+                let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent runs on that host now");
+                answer.map_or_else(no_agent, |text| PeerQueryAnswer::Fleet { text })
+            }
+            PeerQuery::Facts {} if !self.is_admin(from) => {
+                PeerQueryAnswer::refused(RejectionKind::Other, "only an admin of the mesh may read the facts of hosts")
+            }
             PeerQuery::Facts {} => match self.agent() {
                 Ok(agent) => tokio::task::spawn_blocking(move || PeerQueryAnswer::Facts(agent.facts()))
                     .await
@@ -220,6 +242,12 @@ impl PeerQueryServer {
                 PeerQueryAnswer::Noted {}
             }
         }
+    }
+
+    /// Whether the registry has this member as an admin.
+    #[must_use]
+    pub fn is_admin(&self, member: &RaftMember) -> bool {
+        self.store.read(|keyspace| keyspace.host_of(member.peer).is_some_and(|(_, role)| role == PeerRole::Admin))
     }
 
     async fn status(&self) -> Result<HostStatus, PeerQueryAnswer> {

@@ -4,9 +4,10 @@
 //! - `m/NAMESPACE/HOST`: maps with one entry per host.
 //! - `x/HOST`: the manifest of a host's exports. `x/HOST/KIND/NAME`: one of these exports.
 //! - `l/NAME`: a lock or a semaphore.
+//! - `d/SITE/…`: the deploys of a site. `d/labels/HOST`: the labels from a host's token, which `d/tokens/ID` had.
 //! - `_/…`: the mesh itself: `_/peers/HOST`, `_/tokens/ID`, `_/allow/PATTERN/PREFIX`, `_/ideal`, `_/feature`.
 //!
-//! Only `k/` and `m/` contain values that clients write. The other spaces are written by commands for their purpose, in
+//! Only `k/`, `m/` and `d/` contain values that clients write. The other spaces are written by commands for their purpose, in
 //! the formats of [`record`](crate::model::record).
 
 use std::borrow::Borrow;
@@ -33,6 +34,8 @@ pub enum Space {
     Locks,
     /// `_/`: the mesh itself.
     Mesh,
+    /// `d/`: deploys, and the labels of hosts.
+    Deploys,
 }
 
 /// Why a text is not a valid key.
@@ -42,7 +45,7 @@ pub enum InvalidKey {
     #[error("a key of {0} bytes is too long, {KEY_BYTES_MAX} are allowed")]
     TooLong(usize),
     /// It belongs to none of the spaces.
-    #[error("a key must begin with k/, m/, x/, l/ or _/")]
+    #[error("a key must begin with k/, m/, x/, l/, d/ or _/")]
     UnknownSpace,
     /// It does not have the form that its space requires.
     #[error("this is not a valid key of the space {0:?}")]
@@ -62,13 +65,14 @@ impl Space {
             Self::Maps => "m/",
             Self::Locks => "l/",
             Self::Mesh => "_/",
+            Self::Deploys => "d/",
         }
     }
 
     /// The space of a key, or of a prefix whose keys all belong to one space.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
-        [Self::Exports, Self::Keys, Self::Maps, Self::Locks, Self::Mesh]
+        [Self::Exports, Self::Keys, Self::Maps, Self::Locks, Self::Mesh, Self::Deploys]
             .into_iter()
             .find(|space| text.starts_with(space.prefix()))
     }
@@ -108,6 +112,7 @@ impl Key {
                 }
             },
             Space::Mesh => is_mesh(rest),
+            Space::Deploys => rest.split_once('/').is_some_and(|(site, rest)| is_name(site) && !rest.is_empty()),
         };
         if is_valid { Ok(Self(text.into())) } else { Err(InvalidKey::InvalidForm(space)) }
     }
@@ -130,7 +135,7 @@ impl Key {
         match self.space() {
             Space::Maps => self.0.rsplit('/').next(),
             Space::Exports => self.0.split('/').nth(1),
-            Space::Keys | Space::Locks | Space::Mesh => None,
+            Space::Keys | Space::Locks | Space::Mesh | Space::Deploys => None,
         }
     }
 
@@ -213,6 +218,24 @@ impl Key {
     /// If the id is not a valid token id.
     pub fn token(id: &str) -> Result<Self, InvalidKey> {
         Self::parse(&format!("_/tokens/{id}"))
+    }
+
+    /// Prefix of the keys with the labels of tokens.
+    pub const TOKEN_LABELS: &str = "d/tokens/";
+    /// Prefix of the keys with the labels that hosts got from their tokens.
+    pub const HOST_LABELS: &str = "d/labels/";
+
+    /// The key of the labels that a host got from its token.
+    #[must_use]
+    pub fn labels_of(host: &HostName) -> Self {
+        Self(format!("{}{host}", Self::HOST_LABELS).into())
+    }
+
+    /// The site, the kind and the host, if this is the report (`h`) or the permit (`go`) of a host in a deploy.
+    pub(crate) fn deploy_host(&self) -> Option<(&str, &str, &str)> {
+        let (site, rest) = self.0.strip_prefix(Space::Deploys.prefix())?.split_once('/')?;
+        let (kind, host) = rest.split_once('/')?;
+        matches!(kind, "h" | "go").then_some((site, kind, host))
     }
 
     /// The key of a rule that allows hosts to write under a prefix of `k/`.

@@ -44,6 +44,8 @@ pub const LEVEL_SHARES: u32 = 2;
 pub const LEVEL_ANNOUNCEMENTS: u32 = 3;
 /// From this feature level on, hosts that are not needed in the Raft group are attached, and absences are recorded.
 pub const LEVEL_ATTACHED: u32 = 4;
+/// From this feature level on, the store has the space of deploys, and tokens can give labels.
+pub const LEVEL_DEPLOYS: u32 = LEVEL_ATTACHED;
 
 /// Maximum size of the keys, map entries and locks that a host other than an admin has written last.
 pub const HOST_BYTES_MAX: u64 = STORE_BYTES_MAX / 4;

@@ -1,7 +1,7 @@
 //! The part of a state that can outlive its mesh: for backups, and for a mesh that is bootstrapped again from a
 //! surviving host.
 //!
-//! It includes keys, maps, exports, rules, and the settings of the mesh. It excludes leases and the keys on them,
+//! It includes keys, maps, exports, deploys, rules, and the settings of the mesh. It excludes leases and the keys on them,
 //! locks, sessions, staged exports and rate limits, because they belong to members of the old mesh. It also excludes
 //! tokens, which are half of a secret, and the registry, which the new mesh starts with its founder.
 
@@ -86,7 +86,7 @@ impl StateCounts {
                 Space::Maps => counts.maps += 1,
                 // The manifest of a host is not an export.
                 Space::Exports => counts.exports += u64::from(key.export().is_some()),
-                Space::Locks | Space::Mesh => {}
+                Space::Locks | Space::Mesh | Space::Deploys => {}
             }
         }
         counts
@@ -102,6 +102,7 @@ impl StateCounts {
 fn is_portable(key: &Key) -> bool {
     match key.space() {
         Space::Keys | Space::Maps | Space::Exports => true,
+        Space::Deploys => !key.as_str().starts_with(Key::TOKEN_LABELS),
         Space::Locks => false,
         Space::Mesh => ![Key::PEERS, Key::ABSENCES, Key::TOKENS].iter().any(|prefix| key.as_str().starts_with(prefix)),
     }

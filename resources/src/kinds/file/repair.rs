@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::fs::File;
+use std::path::PathBuf;
 
 use rustix::fs::{AtFlags, Mode, Stat, mkdirat};
 use rustix::io::Errno;
@@ -21,8 +22,10 @@ use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair, wanted_bi
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::ProtectedPaths;
+use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::{NewFileVersion, TempFile};
 use crate::kinds::file::{remove, stale_temp, steps};
+use crate::safety::restore_point::PathChange;
 use crate::safety::undo::UndoChange;
 use crate::system::fsync::SyncDirectory;
 
@@ -44,6 +47,9 @@ pub(super) async fn apply_repair(
     drift: &FileDrift,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
+    if host.safety.restore_point.is_open() {
+        host.safety.restore_point.keep_paths(changed_paths(drift))?;
+    }
     loop {
         let result = try_repair(host, drift, context).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
@@ -53,6 +59,25 @@ pub(super) async fn apply_repair(
             return result;
         }
     }
+}
+
+/// The paths that a repair changes, in that order.
+fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
+    let path = &drift.desired.path;
+    let (missing_parents, change) = match drift.repair {
+        FileRepair::Directory { missing_parents, .. } => (missing_parents, Some(PathChange::Entry)),
+        FileRepair::Write { .. } | FileRepair::Link { .. } | FileRepair::Remove => (0, Some(PathChange::Entry)),
+        FileRepair::Attributes => (0, Some(PathChange::Attributes)),
+        FileRepair::Members | FileRepair::Sync => (0, None),
+    };
+    let own = path.ancestors().take(missing_parents + 1).filter_map(|path| Some((path.to_owned(), change?)));
+    let mut paths: Vec<_> = own.collect();
+    paths.reverse();
+    paths.extend(drift.steps.iter().map(|step| match step.action {
+        TreeAction::SetAttributes(_) => (path.join(&step.path), PathChange::Attributes),
+        _ => (path.join(&step.path), PathChange::Entry),
+    }));
+    paths
 }
 
 pub(super) fn begin_undo<'h>(host: &'h HostServices, desired: &FileSpec) -> UndoChange<'h> {

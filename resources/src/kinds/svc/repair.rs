@@ -10,6 +10,7 @@ use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
 use crate::kinds::svc::crashes::CRASHES_MAX;
 use crate::kinds::svc::decide::{RefreshAction, UnitDecision, UnitDrift};
 use crate::kinds::svc::{Svc, describe_triggers};
+use crate::safety::restore_point::EarlierState;
 use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, SystemdUnit};
 use crate::system::tools::Tool;
 
@@ -294,6 +295,9 @@ impl Svc {
     async fn run_job(&self, job_type: JobType, action: &str, context: &ApplyContext) -> Result<bool, Fault> {
         if context.stop.urgency() >= Urgency::Cancel {
             return Err(Fault::new(format!("cancelled before its {action}")));
+        }
+        if job_type != JobType::Reload {
+            self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
         let result = match result {

@@ -17,7 +17,11 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 type NamedEntry<'a> = (BorrowedFd<'a>, &'a Path);
 
 /// Creates `to`, and returns it open unless it is a link. Follows no link at either name.
-pub(super) fn copy_entry(from: NamedEntry<'_>, to: NamedEntry<'_>, bytes_max: u64) -> io::Result<Option<File>> {
+pub(in crate::safety) fn copy_entry(
+    from: NamedEntry<'_>,
+    to: NamedEntry<'_>,
+    bytes_max: u64,
+) -> io::Result<Option<File>> {
     let stat = fs::statat(from.0, from.1, AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
         fs::symlinkat(fs::readlinkat(from.0, from.1, Vec::new())?, to.0, to.1)?;

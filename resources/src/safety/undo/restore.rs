@@ -22,9 +22,8 @@ impl KeptVersion {
     /// Its directory is missing or behind a link of another user, a directory with members is in the way, or the disk
     /// fails.
     pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
-        let (parent, name) = self.path.parent().zip(self.path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-        let directory = open_trusted(File::open("/")?.into(), parent, &mut 0)?;
-        let (directory, name) = (directory.as_fd(), Path::new(name));
+        let (directory, name) = open_parent(&self.path)?;
+        let directory = directory.as_fd();
         let present = if_present(fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))?;
         let is_directory = present.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
         let was_directory = self.stored.symlink_metadata()?.is_dir();
@@ -49,6 +48,12 @@ impl KeptVersion {
         result?;
         Ok(fs::fsync(fs::openat(directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
     }
+}
+
+/// Opens the directory of a path with [`open_trusted`], and returns the name in it.
+pub(in crate::safety) fn open_parent(path: &Path) -> io::Result<(OwnedFd, &Path)> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok((open_trusted(File::open("/")?.into(), parent, &mut 0)?, Path::new(name)))
 }
 
 /// Opens a directory, and follows only the links of root and of this user. Another user could have a file of their

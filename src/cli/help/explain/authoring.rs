@@ -28,18 +28,19 @@ impl AuthoringTopic {
 
 /// The topic for a word.
 pub(super) fn find(word: &str) -> Option<&'static AuthoringTopic> {
-    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS]
+    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &DEPLOY]
         .into_iter()
         .find(|topic| topic.names.contains(&word))
 }
 
 /// The top-level keys that only the second format has.
-pub const TOP_KEY_DOCS: [KeyDoc; 5] = [
+pub const TOP_KEY_DOCS: [KeyDoc; 6] = [
     key_doc("values", "", "Its parameters, with their defaults (`mgmt explain values`)."),
     key_doc("entries", "", "What each entry of a list or map has, with defaults."),
     key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),
     key_doc("use", "", "The modules that it includes (`mgmt explain modules`)."),
     key_doc("meta", "", "Defaults for `meta` of its resources and modules, such as `noop: true`."),
+    key_doc("deploy", "", "How `mgmt deploy` tries a version (`mgmt explain deploy`)."),
 ];
 
 /// The keys of resources that only the second format has.
@@ -75,6 +76,29 @@ entries:
 resources:
   file:
   - {path: /etc/release, content: "{{ release }} {{ sites[0].port }}"}"#,
+};
+
+/// The topic `deploy`.
+pub const DEPLOY: AuthoringTopic = AuthoringTopic {
+    names: &["deploy", "deploys"],
+    paragraphs: &[
+        "deploy: how `mgmt deploy` tries a version of this site. It counts in the graph file that is deployed, not in \
+         modules, and takes no expressions. Options of `mgmt deploy` win.",
+    ],
+    keys: &[
+        key_doc("site", "", "The name of the site. A folder that names it cannot go to another one by mistake."),
+        key_doc("first", "", "The hosts of which one goes first: names, patterns or labels."),
+        key_doc("soak", "2m", "How long a host must be well before others follow."),
+        key_doc("limit", "30m", "A host that is not good after this time goes back."),
+        key_doc("failures", "0", "How many hosts may fail before the deploy stops."),
+        key_doc("reach", "", "TCP ports, besides that of SSH, which other hosts must still reach."),
+        key_doc("checks", "", "Shell commands that must pass on each host, before and after the change."),
+        key_doc("undo", "", "Shell commands that run on a host when its old files are back."),
+        key_doc("agent", "", "The oldest version of mgmt that may take it."),
+    ],
+    example: r#"deploy: {site: prod, soak: 1m, reach: [443], checks: ['test -s /etc/hosts']}
+resources: {noop: [{name: ready}]}
+"#,
 };
 
 /// The topic `layers`.
@@ -293,7 +317,12 @@ mod tests {
 
     #[test]
     fn the_tables_have_the_keys_that_are_read() {
-        for (topic, keys) in [(LAYERS, &LAYER_KEYS[..]), (MODULES, &USE_KEYS), (COLLECT, &MESH_ITEM_KEYS)] {
+        for (topic, keys) in [
+            (LAYERS, &LAYER_KEYS[..]),
+            (DEPLOY, &crate::graph::deploy_settings::DEPLOY_KEYS),
+            (MODULES, &USE_KEYS),
+            (COLLECT, &MESH_ITEM_KEYS),
+        ] {
             assert_eq!(topic.keys.iter().map(|key| key.name).collect::<Vec<_>>(), keys);
         }
     }

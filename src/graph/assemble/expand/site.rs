@@ -77,6 +77,11 @@ impl GraphSite {
         Self { memory: Arc::clone(&self.memory), ..site }
     }
 
+    /// Whether it starts at this absolute path.
+    pub fn is_at(&self, path: Option<&Path>) -> bool {
+        matches!(&self.root, SiteRoot::File(own) | SiteRoot::Directory(own, _) if Some(own.as_path()) == path)
+    }
+
     /// Remembers an expansion as the one in force.
     pub fn remember(&mut self, expansion: Expansion) {
         self.memory = Arc::new(expansion.memory);

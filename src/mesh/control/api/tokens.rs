@@ -1,10 +1,12 @@
 //! Requests for join tokens.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_store::Key;
 use mgmt_store::model::record;
 use mgmt_store::{CommandBody, PeerRole, StoreHandle};
 
@@ -63,6 +65,22 @@ pub(crate) async fn create(
         "expires": rfc3339_of_ms(expires_ms),
         "seeds": seeds(node),
     }))
+}
+
+/// Stores the labels that a new token gives. Without them, the token is not shown, and so cannot be used.
+pub(super) async fn add_labels(
+    node: &Node,
+    mut token: Value,
+    labels: BTreeMap<String, String>,
+) -> Result<Value, Failure> {
+    token["labels"] = json!(labels);
+    if !labels.is_empty() {
+        let key = Key::parse(&format!("{}{}", Key::TOKEN_LABELS, token["id"].as_str().unwrap_or_default()));
+        let key = key.expect("the id of a token is a name");
+        let result = node.client.put(key, token["labels"].to_string().into_bytes(), None, ADMIN_TIMEOUT).await;
+        result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
+    }
+    Ok(token)
 }
 
 fn draw_token(node: &Node) -> Result<JoinToken, Failure> {

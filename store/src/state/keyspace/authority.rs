@@ -75,9 +75,23 @@ impl CommandContext<'_> {
     fn denial_reason(&self, key: &Key) -> Option<Denied> {
         match key.space() {
             Space::Exports | Space::Locks | Space::Mesh => Some(Denied::Space),
+            Space::Deploys => self.deploy_denial_reason(key),
             _ if self.role == PeerRole::Admin => None,
             Space::Keys => (!self.tables.allows(self.origin, key.as_str())).then_some(Denied::Prefix),
             Space::Maps => (key.host() != Some(self.origin.host.as_str())).then_some(Denied::Owner),
+        }
+    }
+
+    /// A host writes its own report, for a site that exists. Labels come from a token alone. Masters write the rest.
+    fn deploy_denial_reason(&self, key: &Key) -> Option<Denied> {
+        match key.deploy_host() {
+            _ if key.as_str().starts_with(Key::HOST_LABELS) => Some(Denied::Space),
+            _ if key.as_str().starts_with(Key::TOKEN_LABELS) => (self.role < PeerRole::Admin).then_some(Denied::Role),
+            Some((_, "h", host)) if host != self.origin.host.as_str() => Some(Denied::Owner),
+            Some((site, "h", _)) => {
+                self.tables.keys.get(format!("d/{site}/keys/1").as_str()).is_none().then_some(Denied::Space)
+            }
+            _ => (self.role < PeerRole::Master).then_some(Denied::Role),
         }
     }
 

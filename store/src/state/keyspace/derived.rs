@@ -132,7 +132,7 @@ impl Derived {
                 }
                 _ => {}
             },
-            Space::Keys | Space::Maps | Space::Exports => {}
+            Space::Keys | Space::Maps | Space::Exports | Space::Deploys => {}
         }
         Ok(())
     }

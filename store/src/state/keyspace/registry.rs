@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::host::HostName;
-use crate::model::key::Key;
+use crate::model::key::{Key, Space};
 use crate::model::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LEVEL_ANNOUNCEMENTS, PEERS_MAX, ZONE_PARTS_MAX};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing, PeerRole, Quota};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord};
@@ -65,6 +65,11 @@ impl CommandContext<'_> {
         self.peer_absent(host, None)?;
         self.derived.remove_member(host);
         self.delete_key(Key::peer(host).as_str());
+        let is_own = |key: &&Key| key.deploy_host().is_some_and(|(_, _, owner)| owner == host.as_str());
+        let of_deploys: Vec<_> = self.keys_with_prefix(Space::Deploys.prefix()).filter(is_own).cloned().collect();
+        for key in of_deploys.iter().chain([&Key::labels_of(host)]) {
+            self.delete_key(key.as_str());
+        }
         let list = Key::announcements_of(host);
         if self.level >= LEVEL_ANNOUNCEMENTS
             && let Some(maps) = self.tables.keys.get(list.as_str()).map(|entry| entry.value.clone())

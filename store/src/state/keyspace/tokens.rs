@@ -28,6 +28,7 @@ impl CommandContext<'_> {
         // Expired tokens are kept for users to see, until a new token is created.
         for key in expired {
             self.delete_key(key.as_str());
+            self.delete_key(&labels_key(key.mesh_parts().1));
         }
         self.write_record(key, &TokenRecord { used: 0, ..token });
         Ok(CommandEffect::Applied)
@@ -60,8 +61,14 @@ impl CommandContext<'_> {
         if !token.replace && self.tables.peer(host).is_some_and(|known| known.key_hash != peer.key_hash) {
             return Err(CommandError::Conflict(Clash::HostTaken));
         }
+        let is_new_peer = self.tables.peer(host).is_none_or(|known| known.peer != peer.peer);
         self.peer_admit(host, PeerRecord { role: token.role, ..peer }, token.replace)?;
         self.write_record(key, &token);
+        match self.tables.keys.get(labels_key(id).as_str()).map(|entry| entry.value.clone()) {
+            Some(labels) => _ = self.write_key(Key::labels_of(host), labels, None),
+            None if is_new_peer => _ = self.delete_key(Key::labels_of(host).as_str()),
+            None => {}
+        }
         Ok(CommandEffect::TokenUsed { role: token.role, replace: token.replace })
     }
 
@@ -88,6 +95,7 @@ impl CommandContext<'_> {
     pub(super) fn token_revoke(&mut self, id: &str) -> Result<CommandEffect, CommandError> {
         let key = Key::token(id).map_err(|_| CommandError::Malformed)?;
         if self.delete_key(key.as_str()) {
+            self.delete_key(&labels_key(id));
             Ok(CommandEffect::Applied)
         } else {
             Err(CommandError::NotFound(Missing::Token))
@@ -101,4 +109,8 @@ impl CommandContext<'_> {
                 .expect("records are written by this crate and checked when they are restored"),
         )
     }
+}
+
+fn labels_key(id: &str) -> String {
+    format!("{}{id}", Key::TOKEN_LABELS)
 }

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::service::http::HttpServer;
 
-use super::control_handler::AgentControlHandler;
-use super::file_watches::FileSetWatch;
+use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::file_watches::FileSetWatch;
 
-pub(super) enum OperatorInput {
+pub(in crate::agent) enum OperatorInput {
     /// The file of pauses has changed, or a pause nears its end.
     Pauses,
     Settings,
@@ -23,32 +23,32 @@ pub(super) enum OperatorInput {
 
 /// The reasons for which the service starts again in its own process.
 #[derive(Default)]
-pub(super) struct PendingRestart {
-    pub(super) installed_version: Option<String>,
-    pub(super) has_other_settings: bool,
-    pub(super) waiting_since: Option<Instant>,
+pub(in crate::agent) struct PendingRestart {
+    pub(in crate::agent) installed_version: Option<String>,
+    pub(in crate::agent) has_other_settings: bool,
+    pub(in crate::agent) waiting_since: Option<Instant>,
     /// Commands are withheld or the engine is drained, and only a restart undoes that.
-    pub(super) is_certain: bool,
+    pub(in crate::agent) is_certain: bool,
 }
 
 #[derive(Default)]
-pub(super) struct OperatorInputs {
-    pub(super) pauses: FileSetWatch,
-    pub(super) settings: FileSetWatch,
-    pub(super) fstab: FileSetWatch,
-    pub(super) follows_fstab: bool,
+pub(in crate::agent) struct OperatorInputs {
+    pub(in crate::agent) pauses: FileSetWatch,
+    pub(in crate::agent) settings: FileSetWatch,
+    pub(in crate::agent) fstab: FileSetWatch,
+    pub(in crate::agent) follows_fstab: bool,
     /// With the address as it is set.
-    pub(super) metrics: Option<(SocketAddr, HttpServer)>,
-    pub(super) tick_at: Option<Instant>,
-    pub(super) restart: PendingRestart,
-    pub(super) is_ready: bool,
+    pub(in crate::agent) metrics: Option<(SocketAddr, HttpServer)>,
+    pub(in crate::agent) tick_at: Option<Instant>,
+    pub(in crate::agent) restart: PendingRestart,
+    pub(in crate::agent) is_ready: bool,
     /// The held resources about which the operator was asked.
-    pub(super) asked: BTreeSet<Id>,
+    pub(in crate::agent) asked: BTreeSet<Id>,
 }
 
 impl OperatorInputs {
     /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
-    pub(super) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
+    pub(in crate::agent) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
         loop {
             let announced = control.brakes.announced.notified();
             let (review_at, control) = (control.brakes.state().review_at, Arc::clone(control));

@@ -1,0 +1,18 @@
+//! Records the state of a unit in the restore point, for the kinds that change units.
+
+use mgmt_engine::resource::Fault;
+
+use crate::host::HostServices;
+use crate::safety::restore_point::{EarlierState, EarlierUnit};
+use crate::system::systemd::ActiveState;
+
+/// Does nothing while the restore point is closed.
+pub(super) async fn keep_unit_state(host: &HostServices, session: bool, name: &str) -> Result<(), Fault> {
+    if !host.safety.restore_point.is_open() {
+        return Ok(());
+    }
+    let unit = if session { host.systemd.session() } else { host.systemd.system() }.read_unit(name).await?;
+    let was_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating);
+    let unit = EarlierUnit { name: name.to_owned(), session, was_running, file_state: unit.file_state };
+    host.safety.restore_point.keep(EarlierState::Unit(unit))
+}

@@ -1,0 +1,86 @@
+//! Tests of restore points on a real file system.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// Every path below a directory, with its mode and its content or target.
+fn listing(directory: &Path) -> Vec<(PathBuf, u32, Vec<u8>)> {
+    let describe = |path: PathBuf| {
+        let metadata = path.symlink_metadata().unwrap();
+        let content = path.read_link().map(|target| target.into_os_string().into_encoded_bytes());
+        let members = if metadata.is_dir() { listing(&path) } else { Vec::new() };
+        let content = content.or_else(|_| fs::read(&path)).unwrap_or_default();
+        [(path, metadata.mode(), content)].into_iter().chain(members)
+    };
+    paths_in(directory).unwrap().into_iter().flat_map(describe).collect()
+}
+
+#[tokio::test]
+async fn each_kind_of_change_is_undone_also_after_a_crash() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (root, kept) = (scratch.path().join("root"), scratch.path().join("kept"));
+    let path = |name: &str| root.join(name);
+    fs::create_dir_all(path("tree/below")).unwrap();
+    fs::create_dir(path("unpacked")).unwrap();
+    for name in ["edited", "mode", "tree/below/file", "unpacked/old", "line\nbreak"] {
+        fs::write(path(name), name).unwrap();
+    }
+    symlink("edited", path("link")).unwrap();
+    let (before, point) = (listing(&root), RestorePoint::default());
+    let keep = |name: &str, change| point.keep_paths([(path(name), change)]).unwrap();
+    point.open(&kept).unwrap();
+    for name in ["edited", "new", "new/file", "tree", "link", "line\nbreak"] {
+        keep(name, PathChange::Entry);
+    }
+    keep("mode", PathChange::Attributes);
+    keep("unpacked", PathChange::Tree);
+    fs::write(path("edited"), "second").unwrap();
+    fs::create_dir(path("new")).unwrap();
+    ["tree", "unpacked"].into_iter().for_each(|name| fs::remove_dir_all(path(name)).unwrap());
+    ["link", "line\nbreak"].into_iter().for_each(|name| fs::remove_file(path(name)).unwrap());
+    fs::create_dir_all(path("unpacked/other")).unwrap();
+    ["new/file", "tree", "unpacked/other/file"].into_iter().for_each(|name| fs::write(path(name), "new").unwrap());
+    fs::set_permissions(path("mode"), fs::Permissions::from_mode(0o400)).unwrap();
+
+    OpenOptions::new().append(true).open(kept.join(LIST_FILE)).unwrap().write_all(b"absent 2f").unwrap();
+    point.open(&kept).unwrap();
+    keep("edited", PathChange::Entry);
+    keep("later", PathChange::Entry);
+    ["edited", "later"].into_iter().for_each(|name| fs::write(path(name), "third").unwrap());
+    point.close();
+    for _ in 0..2 {
+        assert_eq!(restore(&kept, &[]).await, []);
+        assert_eq!(listing(&root), before);
+    }
+}
+
+#[tokio::test]
+async fn paused_paths_and_the_data_of_other_programs_stay() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [kept, paused, directory] = ["kept", "paused", "directory"].map(|name| scratch.path().join(name));
+    let point = RestorePoint::default();
+    point.open(&kept).unwrap();
+    point.keep_paths([&paused, &directory].map(|path| (path.clone(), PathChange::Entry))).unwrap();
+    fs::create_dir(&directory).unwrap();
+    [&paused, &directory.join("upload")].into_iter().for_each(|path| fs::write(path, "data").unwrap());
+    assert_eq!(restore(&kept, std::slice::from_ref(&paused)).await.len(), 2);
+    assert!(paused.exists() && directory.join("upload").exists());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn lines_keep_any_text(name in any::<String>(), text in any::<String>(), line in "(copy|unit|mounted|attributes)( [0-9a-f]{0,4}){0,5}") {
+        let unit = EarlierUnit { name: name.clone(), session: true, was_running: false, file_state: text.clone() };
+        let mounted = EarlierState::Mounted(name.clone().into(), vec![text.clone(), String::new()]);
+        let entries = [EarlierState::Unit(unit), EarlierState::Sysctl(name.into(), text), mounted];
+        for entry in entries.into_iter().chain(EarlierState::from_line(&line)) {
+            prop_assert_eq!(EarlierState::from_line(entry.to_line().trim_end_matches('\n')), Some(entry));
+        }
+    }
+}

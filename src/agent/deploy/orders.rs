@@ -1,0 +1,251 @@
+//! Answers the questions of `mgmt on` and `mgmt deploy --plan`, and carries out signed orders, each of them once.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mgmt_consensus::RaftMember;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, block_in_place};
+
+use crate::agent::control_handler::AgentControlHandler;
+use crate::common::time::unix_ms;
+use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
+use crate::deploy::peers::fetch_bundle;
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::order::{ORDER_LIFE_MS, OperatorOrder, OrderAction};
+use crate::deploy::signed::text::Signed;
+use crate::mesh::messages::printable;
+use crate::mesh::node::Node;
+use crate::mesh::queries::server::StatusProvider;
+use crate::service::history::entry::HistoryEntry;
+use crate::service::pauses::HostPause;
+use crate::service::selector::ResourceSelector;
+
+use super::locked;
+
+/// The most orders in the time that one counts.
+const ORDERS_MAX: usize = 200;
+/// How long a question waits for the result of its order, before the answer is "pending".
+const RESULT_WAIT: Duration = Duration::from_millis(400);
+
+struct OrderResult {
+    time_ms: u64,
+    answer: watch::Receiver<FleetAnswer>,
+    task: AbortHandle,
+}
+
+impl Drop for OrderResult {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The orders that still count, with their answers.
+#[derive(Default)]
+pub(super) struct OrderResults(Mutex<BTreeMap<ContentHash, OrderResult>>);
+
+fn still_counts(time_ms: u64) -> bool {
+    unix_ms() <= time_ms.saturating_add(ORDER_LIFE_MS)
+}
+
+impl AgentControlHandler {
+    pub(super) async fn answer_question(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        from: &RaftMember,
+        question: FleetQuestion,
+    ) -> FleetAnswer {
+        if !question.hosts().matches(&self.hostname, &self.options().site.facts.labels) {
+            return FleetAnswer::NotMeant;
+        }
+        let answer = match question {
+            FleetQuestion::Status(_) => FleetAnswer::Answer(block_in_place(|| self.brief_status())),
+            FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
+                FleetAnswer::Refused("only an admin of the mesh may read facts: ask through one with --via".to_owned())
+            }
+            FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.facts())),
+            FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.facts())
+                .pointer(&format!("/{}", name.replace('.', "/")))
+            {
+                Some(fact) => FleetAnswer::Answer(fact.clone()),
+                None => FleetAnswer::Refused(format!("there is no fact {}: `mgmt facts` lists them", printable(&name))),
+            },
+            FleetQuestion::Order(order) => self.answer_order(node, order).await.unwrap_or_else(FleetAnswer::Refused),
+        };
+        match json!(answer).to_string().len() {
+            ..=HOST_ANSWER_BYTES_MAX => answer,
+            _ => FleetAnswer::Refused(format!(
+                "the answer has more than {} KiB: ask on the host",
+                HOST_ANSWER_BYTES_MAX >> 10
+            )),
+        }
+    }
+
+    /// A status without times, so that those of like hosts are equal.
+    fn brief_status(&self) -> Value {
+        let (status, deploy) = (self.status(), self.deploys.status());
+        let pauses: Vec<_> = self
+            .brakes
+            .state()
+            .pauses
+            .iter()
+            .map(|pause| json!({"target": pause.target.to_string(), "by": pause.by}))
+            .collect();
+        json!({
+            "version": status.version,
+            "deployed": deploy["runs"],
+            "converged": status.converged,
+            "resources": status.vertices,
+            "error": self.refusal().as_deref().map(printable),
+            "problems": status.troubles,
+            "more_problems": status.more_troubles,
+            "pauses": pauses,
+        })
+    }
+
+    async fn answer_order(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        order: Signed<OperatorOrder>,
+    ) -> Result<FleetAnswer, String> {
+        let (deploys, is_deploy) = (&self.deploys, matches!(order.action, OrderAction::Plan { files: Some(_), .. }));
+        let site = match deploys.obedience() {
+            Some(site) if site.id == order.site && (deploys.takes_versions || !is_deploy) => site,
+            _ if is_deploy => return Ok(FleetAnswer::NotMeant),
+            Some(site) => return Err(format!("it obeys another site, {}", site.name)),
+            None => return Err("it obeys no site: run `mgmt obey SITE` there".to_owned()),
+        };
+        deploys.read_offer(node, &site).map_err(|failure| failure.message)?;
+        // The keys may be a moment old.
+        let Some(trust) = deploys.state().trust.filter(|trust| trust.list().version >= site.lowest_keys) else {
+            return Ok(FleetAnswer::Pending);
+        };
+        let by = trust.check_order(&order, unix_ms())?;
+        let mut answer = {
+            let mut results = locked(&deploys.orders.0);
+            results.retain(|_, result| still_counts(result.time_ms));
+            if results.len() >= ORDERS_MAX && !results.contains_key(&order.hash()) {
+                return Err(format!("it takes at most {ORDERS_MAX} orders in 10 minutes"));
+            }
+            let result = results.entry(order.hash()).or_insert_with(|| {
+                let ((sender, answer), control, node, time_ms) =
+                    (watch::channel(FleetAnswer::Pending), Arc::clone(self), Arc::clone(node), order.time_ms);
+                let work = async move {
+                    sender.send_replace(
+                        Box::pin(control.carry_out(&node, &order, by))
+                            .await
+                            .map_or_else(FleetAnswer::Refused, FleetAnswer::Answer),
+                    )
+                };
+                OrderResult { time_ms, answer, task: tokio::spawn(work).abort_handle() }
+            });
+            result.answer.clone()
+        };
+        let _done_or_pending =
+            tokio::time::timeout(RESULT_WAIT, answer.wait_for(|answer| *answer != FleetAnswer::Pending)).await.is_ok();
+        Ok(answer.borrow().clone())
+    }
+
+    async fn carry_out(&self, node: &Node, order: &Signed<OperatorOrder>, by: String) -> Result<Value, String> {
+        match &order.action {
+            OrderAction::Plan { files: None, .. } => Ok(json!(self.plan_present().await)),
+            OrderAction::Plan { files: Some(bundle), guards } => {
+                fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
+                let plan = self.plan_version(*bundle, *guards).await.map_err(|failure| failure.message);
+                self.deploys.tidy(node).await;
+                plan.map(|plan| json!(plan))
+            }
+            OrderAction::Pause { targets, length_ms, message } => {
+                let index = self.records.index();
+                let pause = |target: ResourceSelector| match target.select(&index).is_empty()
+                    && target != ResourceSelector::Everything
+                {
+                    true => Err(format!("it has no resource {}", printable(&target.to_string()))),
+                    false => Ok(HostPause::new(
+                        target,
+                        Duration::from_millis(*length_ms),
+                        by.clone(),
+                        message.clone(),
+                        &index,
+                    )),
+                };
+                let pauses = parse_targets(targets)?.into_iter().map(pause).collect::<Result<Vec<_>, _>>()?;
+                let targets: Vec<_> = pauses.iter().map(|pause| pause.target.clone()).collect();
+                let changed =
+                    self.change_pauses(order, &by, "paused", |pause| targets.contains(&pause.target), pauses)?;
+                Ok(json!({"paused": changed.0, "kept": changed.1, "by": by}))
+            }
+            OrderAction::Resume { targets } => {
+                let targets = parse_targets(targets)?;
+                let is_meant = |pause: &HostPause| {
+                    targets.contains(&ResourceSelector::Everything) || targets.contains(&pause.target)
+                };
+                let changed = self.change_pauses(order, &by, "resumed", is_meant, Vec::new())?;
+                Ok(json!({"resumed": changed.0, "kept": changed.1}))
+            }
+            OrderAction::Decide { .. } => Err("this order is for the leader".to_owned()),
+        }
+    }
+
+    /// Replaces the selected pauses by new ones, except those that were made on this host. Returns the targets of the
+    /// pauses that have changed, and descriptions of those that stay.
+    fn change_pauses(
+        &self,
+        order: &Signed<OperatorOrder>,
+        by: &str,
+        event: &str,
+        selects: impl Fn(&HostPause) -> bool,
+        mut new: Vec<HostPause>,
+    ) -> Result<(Vec<String>, Vec<String>), String> {
+        if self.deploys.state().orders.contains_key(&order.hash()) {
+            return Err("this order was carried out before the agent started again".to_owned());
+        }
+        let (mut changed, mut kept) = (Vec::new(), Vec::new());
+        let remembered = self.deploys.update(|state| {
+            state.orders.retain(|_, time_ms| still_counts(*time_ms));
+            state.orders.insert(order.hash(), order.time_ms);
+        });
+        let change = |pauses: &mut Vec<HostPause>| {
+            let ended: Vec<_> = pauses.extract_if(.., |pause| pause.is_remote && selects(pause)).collect();
+            kept.extend(
+                pauses.iter().filter(|pause| selects(pause)).map(|pause| format!("{} by {}", pause.target, pause.by)),
+            );
+            let is_resume = new.is_empty();
+            new.retain(|one| pauses.iter().all(|local| local.target != one.target));
+            new.iter_mut().for_each(|pause| pause.is_remote = true);
+            pauses.extend(new.iter().cloned());
+            changed = if is_resume { ended } else { new };
+        };
+        remembered
+            .and_then(|()| block_in_place(|| self.brakes.file.change(change)))
+            .map_err(|failure| failure.message)?;
+        block_in_place(|| self.brakes.review());
+        self.brakes.announced.notify_one();
+        for pause in &changed {
+            let note = HistoryEntry::note(
+                event,
+                format!(
+                    "ordered from another host{}",
+                    pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"))
+                ),
+            );
+            self.records.history.push(HistoryEntry {
+                resource: Some(pause.target.to_string()),
+                paths: Some(pause.paths()),
+                by: Some(by.to_owned()),
+                ..note
+            });
+        }
+        Ok((changed.iter().map(|pause| pause.target.to_string()).collect(), kept))
+    }
+}
+
+fn parse_targets(targets: &[String]) -> Result<Vec<ResourceSelector>, String> {
+    if targets.is_empty() {
+        Ok(vec![ResourceSelector::Everything])
+    } else {
+        targets.iter().map(|target| ResourceSelector::parse(target)).collect()
+    }
+}

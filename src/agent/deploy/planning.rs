@@ -1,0 +1,221 @@
+//! Makes the plan of this host for a version, or for the graph that runs.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
+use mgmt_engine::{Graph, Id};
+use tokio::task::block_in_place;
+
+use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::loading::open_site;
+use crate::agent::plan::{PlannedResult, plan_running_graph};
+use crate::common::diagnostic::Severity;
+use crate::common::failure::Failure;
+use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::manifest::BundleId;
+use crate::graph::assemble::{self, GraphExchange};
+use crate::kinds::KINDS;
+use crate::mesh::messages::printable;
+use crate::service::index::HostIndex;
+use crate::service::pauses::paused_vertices;
+use crate::service::selector::ResourceSelector;
+
+use super::switch::GraphChoice;
+
+/// The items of each list in a plan. With them an answer stays within its limit.
+const LINES_MAX: usize = 60;
+const NAMES_MAX: usize = 10;
+/// The room that the disk needs besides that for copies, and for the copy of the program.
+const ROOM_BYTES_MIN: u64 = 16 << 20;
+/// The kinds whose changes going back does not undo.
+const IRREVERSIBLE_KINDS: [&str; 6] = ["exec", "pkg", "user", "group", "hostname", "kv"];
+
+fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
+    names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
+}
+
+/// Replaces a word by `*`, but not a part of a longer one.
+fn without_word(text: &str, word: &str) -> String {
+    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
+    let (mut result, mut end) = (String::new(), 0);
+    for (start, _) in text.match_indices(word) {
+        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
+            result.extend([&text[end..start], "*"]);
+            end = start + word.len();
+        }
+    }
+    result + &text[end..]
+}
+
+impl AgentControlHandler {
+    /// Why this host changes nothing at all now.
+    pub(super) fn standstill(&self) -> Option<String> {
+        let brakes = self.brakes.state();
+        let pause = brakes.pauses.iter().find(|pause| pause.target == ResourceSelector::Everything);
+        pause
+            .map(ToString::to_string)
+            .or_else(|| brakes.problem())
+            .or_else(|| self.host.noop.then(|| "it runs with `noop`".to_owned()))
+    }
+
+    /// The plan for the graph that runs. Guards run, as they do at any event.
+    pub(super) async fn plan_present(&self) -> HostPlan {
+        let _planning = self.deploys.planning.lock().await;
+        let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
+        self.plan_graph(&self.engine.graph(), &index, &exchange, true, false).await
+    }
+
+    /// The plan for a version whose files are here.
+    pub(super) async fn plan_version(&self, bundle: BundleId, guards: bool) -> Result<HostPlan, Failure> {
+        let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
+        let unusable = |error| Failure::path("unpack the version in", &directory.path("scratch"), &error);
+        let scratch = directory.scratch().map_err(unusable)?;
+        let (top, mut options) = (scratch.path().join("site"), self.options());
+        let choice =
+            GraphChoice::unpacked(block_in_place(|| self.deploys.blobs.unpack(bundle, &top)).map_err(unusable)?);
+        choice.point(&mut options);
+        let known = self.deploys.exchange.status().exports.known;
+        let assembled =
+            block_in_place(|| assemble::assemble(&mut open_site(&choice.source), &options, &known, KINDS, &self.host));
+        let mut plan = match &assembled.graph {
+            Some(graph) => {
+                let index = HostIndex::new(
+                    graph,
+                    assembled.relations.into_iter().zip(std::iter::repeat(String::new())),
+                    &assembled.exchange,
+                );
+                self.plan_graph(graph, &index, &assembled.exchange, guards, true).await
+            }
+            None => {
+                let errors = assembled.problems.shown().iter().filter(|problem| problem.severity == Severity::Error);
+                HostPlan {
+                    errors: errors
+                        .take(NAMES_MAX)
+                        .map(|problem| printable(&assembled.problems.headline(problem)))
+                        .collect(),
+                    ..HostPlan::default()
+                }
+            }
+        };
+        let prefix = format!("{}/", std::path::absolute(&top).unwrap_or_default().display());
+        plan.errors
+            .iter_mut()
+            .chain(plan.lines.iter_mut().map(|line| &mut line.text))
+            .for_each(|text| *text = text.replace(&prefix, ""));
+        block_in_place(|| drop(scratch));
+        Ok(plan)
+    }
+
+    async fn plan_graph(
+        &self,
+        graph: &Graph,
+        index: &HostIndex,
+        exchange: &GraphExchange,
+        guards: bool,
+        is_new: bool,
+    ) -> HostPlan {
+        let (difference, snapshot) = (diff_graphs(&self.engine.graph(), graph), self.engine.snapshot());
+        let kept =
+            graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
+        let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
+        let unwell: BTreeSet<_> =
+            snapshot.vertices.iter().filter(|vertex| !vertex.state.is_right()).map(|vertex| &vertex.id).collect();
+        let settled =
+            kept.iter().filter(|id| id.kind.as_str() == "exec" && (is_new || !unwell.contains(id))).cloned().collect();
+        let results = plan_running_graph(graph, guards, &BTreeSet::new(), &settled).await;
+        let mut lines = Vec::new();
+        for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
+            let (outcome, text) = match result {
+                // What is wrong already is no change of this version.
+                _ if is_new && kept.contains(id) && unwell.contains(id) && !self.brakes.state().paused.contains(id) => {
+                    continue;
+                }
+                _ if let Some(reason) = exchange.waiting.get(id) => {
+                    (PlannedOutcome::Unknown, format!("it waits for {reason}"))
+                }
+                PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => continue,
+                PlannedResult::WouldChange { drift, .. } => (PlannedOutcome::Changes, drift.clone()),
+                PlannedResult::Unknown { reason } => (PlannedOutcome::Unknown, reason.clone()),
+                PlannedResult::WouldFail { fault } => match fault.strip_prefix("held: ") {
+                    Some(reason) => (PlannedOutcome::Held, reason.to_owned()),
+                    None => (PlannedOutcome::Fails, fault.clone()),
+                },
+            };
+            lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text: printable(&text) }));
+        }
+        let changed: Vec<&Id> = lines.iter().map(|(id, _)| *id).collect();
+        let waits = self
+            .standstill()
+            .or_else(|| self.paused_change(&changed, index))
+            .or_else(|| self.lack_of_room(&changed, index));
+        let irreversible = first_names(
+            changed.iter().filter(|id| IRREVERSIBLE_KINDS.contains(&id.kind.as_str())).map(ToString::to_string),
+        );
+        let (shares, mut lines) =
+            (self.changed_shares(exchange), lines.into_iter().map(|(_, line)| line).collect::<Vec<_>>());
+        lines.extend(shares.iter().map(|name| PlannedLine {
+            resource: format!("export[{name}]"),
+            outcome: PlannedOutcome::Changes,
+            text: "other hosts get other values".to_owned(),
+        }));
+        lines.sort_by_key(|line| line.outcome.min(PlannedOutcome::Changes));
+        let likeness: BTreeSet<_> =
+            lines.iter().map(|line| (without_word(&line.resource, &self.hostname), line.outcome)).collect();
+        let (group, changes) = (format!("{:.12}", ContentHash::of(format!("{likeness:?}"))), lines.len());
+        lines.truncate(LINES_MAX);
+        let (is_quiet, collects) = (
+            snapshot.quiet_since.is_some() && unwell.is_empty(),
+            first_names(exchange.collected_kinds.iter().cloned()),
+        );
+        HostPlan { errors: Vec::new(), lines, changes, group, waits, is_quiet, irreversible, shares, collects }
+    }
+
+    fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {
+        self.brakes.state().pauses.iter().find_map(|pause| {
+            let paused = paused_vertices(std::slice::from_ref(pause), index);
+            changed.iter().find(|id| paused.contains(id)).map(|id| format!("{id} is {pause}"))
+        })
+    }
+
+    fn lack_of_room(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {
+        let size = |path: &Path| path.metadata().map_or(0, |file| file.len());
+        let copies: u64 = changed
+            .iter()
+            .filter_map(|id| index.get(id))
+            .flat_map(|resource| &resource.paths)
+            .map(|path| size(path))
+            .sum();
+        let program = self.deploys.rescue.as_ref().map_or(0, |rescue| size(&rescue.program));
+        let (directory, needed) = (self.deploys.directory.path(""), copies + program + ROOM_BYTES_MIN);
+        let free = rustix::fs::statvfs(&directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        (free < needed).then(|| {
+            format!("{} has {} MiB free, and going back needs {}", directory.display(), free >> 20, needed >> 20)
+        })
+    }
+
+    /// The kinds of exports, and the keys, that other hosts would get differently.
+    fn changed_shares(&self, new: &GraphExchange) -> BTreeSet<String> {
+        let old = self.exchange_report.graph_exchange();
+        let mut shares = BTreeSet::new();
+        for (one, other) in [(&*old, new), (new, &*old)] {
+            let differing =
+                one.exports.iter().filter(|export| !other.exports.iter().any(|same| same.is_equal_to(export)));
+            shares.extend(differing.map(|export| export.id.kind.as_str().to_owned()));
+            let announced = one
+                .announcements
+                .iter()
+                .flatten()
+                .filter(|(map, value)| other.announcements.as_ref().and_then(|maps| maps.get(*map)) != Some(value));
+            shares.extend(announced.map(|(map, _)| format!("m/{map}/")));
+            shares.extend(
+                one.written_keys
+                    .iter()
+                    .filter(|(key, value)| other.written_keys.get(*key) != Some(value))
+                    .map(|(key, _)| format!("k/{key}")),
+            );
+        }
+        first_names(shares)
+    }
+}

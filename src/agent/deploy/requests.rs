@@ -1,0 +1,199 @@
+//! Answers the requests about deploys: those of other members, and those of commands on this host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mgmt_consensus::RaftMember;
+use mgmt_store::PeerRole;
+use mgmt_store::client::ReadConsistency;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use crate::agent::control_handler::AgentControlHandler;
+use crate::common::failure::{Exit, Failure};
+use crate::common::time::unix_ms;
+use crate::control::mesh::MeshControlReply;
+use crate::deploy::files::blobs::BlobPart;
+use crate::deploy::host::reach::witness;
+use crate::deploy::leader::publish::{publish, stored_trust};
+use crate::deploy::leader::task::HostPresence;
+use crate::deploy::messages::{FleetAnswer, FleetQuestion, FleetRequest, OperatorRequest, SiteHost, SiteSnapshot};
+use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bundle, with_blobs};
+use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::order::{OperatorOrder, OrderAction};
+use crate::deploy::signed::text::Signed;
+use crate::mesh::messages::printable;
+use crate::mesh::node::Node;
+use crate::mesh::queries::server::FleetResponder;
+
+use super::locked;
+
+/// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
+const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
+const ASK_WAIT_MAX: Duration = Duration::from_secs(10);
+
+fn unknown_request(error: &serde_json::Error) -> Failure {
+    Failure::new(Exit::Outdated, format!("this mgmt does not support the request: {}", printable(&error.to_string())))
+}
+
+async fn catch_up(node: &Node) {
+    if let Err(error) = node.client.read(ReadConsistency::Linearizable(FRESH_READ_WAIT), |_| ()).await {
+        tracing::debug!(%error, "deploy: using the local state of the store");
+    }
+}
+
+impl AgentControlHandler {
+    pub(in crate::agent) fn fleet_responder(self: &Arc<Self>) -> FleetResponder {
+        let (control, runtime) = (Arc::downgrade(self), Handle::current());
+        Box::new(move |from, text| {
+            // The runtime of the mesh must not wait for disks and plans.
+            let task = control.upgrade().map(|control| {
+                runtime.spawn(async move {
+                    let node = control.deploys.mesh.node()?;
+                    let reply = Box::pin(control.answer_member(&node, &from, &text))
+                        .await
+                        .map_or_else(MeshControlReply::failed, MeshControlReply::Ok);
+                    serde_json::to_string(&reply).ok()
+                })
+            });
+            Box::pin(async move { task?.await.ok()? })
+        })
+    }
+
+    async fn answer_member(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        from: &RaftMember,
+        text: &str,
+    ) -> Result<Value, Failure> {
+        Ok(match serde_json::from_str(text).map_err(|error| unknown_request(&error))? {
+            FleetRequest::Fetch(parts) => json!(with_blobs(&self.deploys.blobs, |blobs| blobs.serve(parts)).await?),
+            FleetRequest::Upload(order, parts) => json!(self.receive_files(node, &order, parts).await?),
+            FleetRequest::Publish(..) if node.replica.leading_term().is_none() => {
+                return Err(Failure::new(Exit::Unavailable, "the leader has changed"));
+            }
+            FleetRequest::Publish(site, publication) => {
+                let role =
+                    node.store.read(|keyspace| keyspace.host_of(from.peer).map_or(PeerRole::Agent, |(_, role)| role));
+                json!(publish(node, site, &publication, role).await?)
+            }
+            FleetRequest::Reach(ports) => json!(witness(node, from.peer, ports).await),
+            FleetRequest::Question(question) => json!(self.answer_question(node, from, question).await),
+        })
+    }
+
+    /// Only files that an operator has signed for take room on the disk.
+    async fn receive_files(
+        &self,
+        node: &Node,
+        order: &Signed<OperatorOrder>,
+        parts: Vec<BlobPart>,
+    ) -> Result<Vec<BlobPart>, Failure> {
+        let check = || {
+            stored_trust(node, order.site)?
+                .check_order(order, unix_ms())
+                .map_err(|why| Failure::new(Exit::NotAllowed, format!("the plan is refused: {why}")))
+        };
+        if check().is_err() {
+            // The list of keys may be a moment old.
+            catch_up(node).await;
+            check()?;
+        }
+        let OrderAction::Plan { files: Some(bundle), .. } = order.action else {
+            return Err(Failure::new(Exit::Usage, "the order names no files"));
+        };
+        with_blobs(&self.deploys.blobs, move |blobs| {
+            blobs
+                .receive(bundle, &parts)
+                .or_else(|error| if parts.is_empty() { blobs.receive(bundle, &[]) } else { Err(error) })
+        })
+        .await
+    }
+
+    /// Answers a command on this host.
+    pub(in crate::agent) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
+        let (deploys, node) = (&self.deploys, self.mesh.node());
+        Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
+            OperatorRequest::Obeyed => json!(deploys.obedience()),
+            OperatorRequest::ReadObedience => {
+                *locked(&deploys.obedience) = deploys.directory.obedience()?;
+                deploys.obedience_changed.notify_one();
+                json!(deploys.takes_versions)
+            }
+            OperatorRequest::Site { site, texts } => json!(snapshot(&*node?, site, texts).await),
+            OperatorRequest::Upload(order, parts) => json!(self.receive_files(&*node?, &order, parts).await?),
+            OperatorRequest::Distribute(order) => json!(distribute_bundle(&*node?, &deploys.blobs, &order).await?),
+            OperatorRequest::Obtain(bundle) => json!(fetch_bundle(&*node?, &deploys.blobs, bundle).await?),
+            OperatorRequest::Fetch(parts) => json!(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
+            OperatorRequest::Publish(site, publication) => {
+                json!(call_leader(&*node?, &FleetRequest::Publish(site, publication)).await?)
+            }
+            OperatorRequest::Ask { question, hosts, wait_ms } => {
+                json!(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
+            }
+        })
+    }
+}
+
+async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
+    let (presence, ()) = tokio::join!(HostPresence::ask(node), catch_up(node));
+    let presence = presence.unwrap_or_default();
+    node.store.read(|keyspace| {
+        let records = SiteRecords { keyspace, site };
+        let mut permits = records.permits();
+        let host = |(name, report): (String, HostReport)| {
+            let labels = report.labels.clone().into_iter().chain(token_labels(keyspace, &name)).collect();
+            let silent_ms = presence.silent.get(&name).and_then(|silent| u64::try_from(silent.as_millis()).ok());
+            let host = SiteHost {
+                permit: permits.remove(&name),
+                labels,
+                is_master: presence.masters.contains(&name),
+                silent_ms,
+                report,
+            };
+            (name, host)
+        };
+        let (keys, manifests) = if texts {
+            (records.key_lists(0), records.manifests().into_values().collect())
+        } else {
+            Default::default()
+        };
+        SiteSnapshot { keys, manifests, turn: records.turn(), hosts: records.reports().into_iter().map(host).collect() }
+    })
+}
+
+/// Asks the hosts that may be meant, by the labels of their tokens and by those that they have reported.
+async fn ask(
+    node: &Node,
+    question: FleetQuestion,
+    hosts: Option<BTreeSet<String>>,
+    wait: Duration,
+) -> BTreeMap<String, FleetAnswer> {
+    let hosts = hosts.unwrap_or_else(|| {
+        node.store.read(|keyspace| {
+            let reports: BTreeMap<_, _> =
+                all_sites(keyspace).into_iter().flat_map(|site| SiteRecords { keyspace, site }.reports()).collect();
+            let may_be_meant = |host: &String| match (reports.get(host), token_labels(keyspace, host)) {
+                (Some(report), labels) => {
+                    question.hosts().matches(host, &report.labels.clone().into_iter().chain(labels).collect())
+                }
+                (None, labels) => question.hosts().may_match(host, &labels),
+            };
+            keyspace.hosts().map(|(host, ..)| host.to_string()).filter(may_be_meant).collect()
+        })
+    });
+    let mut answers =
+        call_hosts::<FleetAnswer>(node, |host| hosts.contains(host), &FleetRequest::Question(question), wait).await;
+    let answer = |host: String| {
+        let answer = match answers.remove(&host) {
+            Some(Ok(answer)) => answer,
+            Some(Err(Failure { exit: Exit::Outdated, message })) => FleetAnswer::Refused(message),
+            Some(Err(failure)) => FleetAnswer::Silent(failure.message),
+            None => FleetAnswer::Silent("it takes no part in the mesh now".to_owned()),
+        };
+        (host, answer)
+    };
+    hosts.into_iter().map(answer).collect()
+}

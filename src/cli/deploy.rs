@@ -1,0 +1,64 @@
+//! `mgmt deploy`, `mgmt obey` and `mgmt on`. They run where the keys of an operator are, and trust no answer of the mesh.
+
+mod asking;
+mod history;
+mod keys;
+mod link;
+pub(super) mod obey;
+pub(super) mod on;
+mod plan;
+mod progress;
+mod release;
+mod session;
+mod signing;
+
+use crate::cli::args::{DeployArgs, DeployCommand, HostDirArgs, OperatorArgs, ViaArgs};
+use crate::cli::print::ResultStyle;
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::HostDir;
+use crate::deploy::host::rescue::RescuedService;
+use crate::deploy::signed::order::DeployDecision;
+use crate::deploy::signed::site::ObeyedSite;
+
+use link::AgentLink;
+use session::SiteSession;
+
+pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure> {
+    let Some(verb) = &args.verb else { return release::deploy(args) };
+    match verb {
+        DeployCommand::Keys { verb, query } => keys::run(verb.as_deref(), query),
+        DeployCommand::Status { follow, query } => progress::status(query, *follow),
+        DeployCommand::List(query) => history::list(query),
+        DeployCommand::Show { number, query } => history::show(*number, query),
+        DeployCommand::Diff { number, from, operator } => history::diff(*number, *from, operator, style),
+        DeployCommand::Stop(operator) => progress::decide(operator, DeployDecision::Stop),
+        DeployCommand::Continue(operator) => progress::decide(operator, DeployDecision::Continue),
+        DeployCommand::Back(operator) => progress::decide(operator, DeployDecision::Back),
+        DeployCommand::Rollback { number, version } => release::rollback(*number, version),
+        DeployCommand::Relay(host_dir) => link::relay(host_dir),
+        DeployCommand::Rescue { unit, program, host_dir } => {
+            let service = RescuedService {
+                host_dir: HostDir::from_args(host_dir)?,
+                unit: unit.clone(),
+                program: program.clone(),
+            };
+            crate::agent::runtime()?.block_on(Box::pin(service.rescue())).map(|()| Exit::Done)
+        }
+    }
+}
+
+/// The way to the agent that creates a token, and the site that its hosts are to obey. That is known only where an
+/// operator has the keys: a member could name any site.
+pub(super) fn link_for_token(
+    via: &ViaArgs,
+    host_dir: &HostDirArgs,
+) -> Result<(AgentLink, Option<ObeyedSite>), Failure> {
+    let operator = OperatorArgs { via: via.clone(), identity: Vec::new(), host_dir: host_dir.clone() };
+    let link = AgentLink::new(&operator);
+    if via.site.is_none() && (!link.is_remote() || session::known_sites()?.is_empty()) {
+        return Ok((link, None));
+    }
+    let session = SiteSession::open(&operator, None)?;
+    let site = session.obeyed();
+    Ok((session.link, Some(site)))
+}

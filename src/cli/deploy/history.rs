@@ -1,0 +1,179 @@
+//! `mgmt deploy list`, `show` and `diff`: the versions that the mesh has.
+
+use mgmt_engine::resource::ContentChange;
+use serde_json::json;
+
+use crate::cli::args::{OperatorArgs, SiteQueryArgs};
+use crate::cli::operate::dialog::{print_diff, print_line};
+use crate::cli::print::{self, ResultStyle};
+use crate::common::diagnostic::Printable;
+use crate::common::diff::format_diff;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::some_of;
+use crate::common::time::{rfc3339_of_ms, rough_duration};
+use crate::deploy::files::blobs::BlobPart;
+use crate::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
+use crate::deploy::messages::OperatorRequest;
+use crate::deploy::records::TurnState;
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::text::Signed;
+
+use super::session::SiteSession;
+
+fn read_content(session: &mut SiteSession, hash: ContentHash, size: u64) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    for part in BlobPart::all_of(hash, size.min(BUNDLE_BYTES_MAX)) {
+        let parts: Vec<BlobPart> = session.link.call(&OperatorRequest::Fetch(vec![part]))?;
+        bytes.extend(parts.first().and_then(BlobPart::bytes).unwrap_or_default());
+    }
+    if ContentHash::of(&bytes) == hash {
+        Ok(bytes)
+    } else {
+        Err(Failure::new(Exit::NotAllowed, "the agent has sent another file than was signed"))
+    }
+}
+
+fn read_list(session: &mut SiteSession, manifest: &DeployManifest) -> Result<BundleList, Failure> {
+    session.link.call::<()>(&OperatorRequest::Obtain(manifest.files))?;
+    BundleList::parse(&read_content(session, manifest.files.hash, manifest.files.size)?)
+        .map_err(|why| Failure::new(Exit::Failed, why))
+}
+
+/// The list of a version, and that of the one before if the mesh still has it.
+fn both_lists(
+    session: &mut SiteSession,
+    manifest: &DeployManifest,
+    from: u64,
+) -> Result<(BundleList, Option<BundleList>), Failure> {
+    let old = session.version(from).ok().map(|(old, _)| read_list(session, &old)).transpose()?;
+    Ok((read_list(session, manifest)?, old))
+}
+
+/// The files that a version changes, in one line.
+pub(super) fn changed_files(session: &mut SiteSession, manifest: &DeployManifest) -> Result<String, Failure> {
+    let (new, old) = both_lists(session, manifest, manifest.previous)?;
+    Ok(Some(some_of(new.changes_from(old.as_ref()).into_keys()))
+        .filter(|files| !files.is_empty())
+        .unwrap_or_else(|| "no file".to_owned()))
+}
+
+fn source(manifest: &DeployManifest) -> String {
+    format!("{}{}", manifest.source, if manifest.dirty { " (edited)" } else { "" })
+}
+
+pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
+    let session = SiteSession::open(&query.operator, None)?;
+    let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
+    let hosts = |manifest: &Signed<DeployManifest>| {
+        snapshot.hosts.values().filter(|host| host.report.runs == Some((manifest.number, manifest.hash()))).count()
+    };
+    let state = |number| match snapshot.turn.state {
+        _ if snapshot.turn.done == Some(number) => "done",
+        _ if snapshot.turn.number != number => "",
+        TurnState::Stopped => "stopped",
+        _ => "under way",
+    };
+    if query.output.is_data() {
+        let version = |manifest: &Signed<DeployManifest>| json!({"manifest": **manifest, "by": session.author(manifest), "state": state(manifest.number), "hosts": hosts(manifest)});
+        return query
+            .output
+            .print(
+                &print::versioned(json!({"versions": snapshot.manifests.iter().map(version).collect::<Vec<_>>()})),
+                out,
+            )
+            .map(|()| Exit::Done);
+    }
+    let row = |manifest: &Signed<DeployManifest>| {
+        let (time, by) = (
+            format!("{:.16}Z", rfc3339_of_ms(manifest.time_ms)),
+            session.author(manifest).unwrap_or_else(|| "NOT SIGNED".to_owned()),
+        );
+        let cells = [
+            manifest.number.to_string(),
+            time,
+            by,
+            state(manifest.number).to_owned(),
+            hosts(manifest).to_string(),
+            source(manifest),
+            manifest.message.clone(),
+        ];
+        cells.map(|cell| Printable(&cell).to_string()).to_vec()
+    };
+    let header = ["number", "time", "by", "state", "hosts", "source", "message"].map(str::to_owned).to_vec();
+    print::text(&print::table(&[header].into_iter().chain(snapshot.manifests.iter().map(row)).collect::<Vec<_>>()), out)
+        .map(|()| Exit::Done)
+}
+
+pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(&query.operator, None)?;
+    let (manifest, author) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
+    let (list, old) = both_lists(&mut session, &manifest, manifest.previous)?;
+    if query.output.is_data() {
+        let version = json!({"manifest": *manifest, "by": author, "signed": manifest, "files": list.entries});
+        return query.output.print(&print::versioned(version), &mut std::io::stdout()).map(|()| Exit::Done);
+    }
+    let (policy, changes) = (&manifest.policy, list.changes_from(old.as_ref()));
+    print_line(format!(
+        "{} by {author}, {}, after {}, from {}",
+        manifest.number,
+        rfc3339_of_ms(manifest.time_ms),
+        manifest.previous,
+        source(&manifest)
+    ))?;
+    let times = format!(
+        "soak {}, limit {}, failures {}",
+        rough_duration(policy.soak_ms),
+        rough_duration(policy.limit_ms),
+        policy.failures
+    );
+    let details = [
+        ("message", manifest.message.clone()),
+        ("rules", times),
+        ("first", some_of(&manifest.first)),
+        ("reach", some_of(&policy.reach)),
+    ];
+    let lists = [
+        ("checks", some_of(&policy.checks)),
+        ("undo", some_of(&policy.undo)),
+        ("accepted removals", some_of(&manifest.removals)),
+    ];
+    details
+        .into_iter()
+        .chain(lists)
+        .filter(|(_, text)| !text.is_empty())
+        .try_for_each(|(name, text)| print_line(format!("{name}: {text}")))?;
+    let files = list
+        .entries
+        .iter()
+        .filter(|(_, entry)| **entry != BundleEntry::Directory)
+        .map(|(path, _)| (path.as_str(), ' '));
+    let files: std::collections::BTreeMap<_, _> = files.chain(changes).collect();
+    files.into_iter().try_for_each(|(path, mark)| print_line(format!("{mark} {path}"))).map(|()| Exit::Done)
+}
+
+pub(super) fn diff(
+    number: Option<u64>,
+    from: Option<u64>,
+    operator: &OperatorArgs,
+    style: ResultStyle,
+) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(operator, None)?;
+    let (manifest, _) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
+    let from = from.unwrap_or(manifest.previous);
+    if from > 0 {
+        session.version(from)?;
+    }
+    let (new, old) = both_lists(&mut session, &manifest, from)?;
+    for (path, mark) in new.changes_from(old.as_ref()) {
+        let mut content = |list: Option<&BundleList>| match list.and_then(|list| list.entries.get(path)) {
+            Some(BundleEntry::File { hash, size, .. }) => read_content(&mut session, *hash, *size).map(Some),
+            Some(BundleEntry::Link(target)) => Ok(Some(format!("a link to {target}\n").into_bytes())),
+            Some(BundleEntry::Directory) | None => Ok(None),
+        };
+        let change = ContentChange { before: content(old.as_ref())?, after: content(Some(&new))?, hidden: false };
+        print_line(format!("{mark} {path}"))?;
+        print_diff(&format_diff(&change, usize::MAX), style)?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,92 @@
+//! `mgmt obey`: sets the site whose versions this host takes. Only root on the host can do that.
+
+use serde_json::Value;
+
+use crate::cli::args::{HostDirArgs, ObeyArgs};
+use crate::cli::operate::dialog::print_line;
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::HostDir;
+use crate::common::plural::some_of;
+use crate::control::{ControlRequest, connect_to_agent};
+use crate::deploy::host::directory::{DeployDirectory, save_versioned};
+use crate::deploy::messages::OperatorRequest;
+use crate::deploy::records::{HostStage, OfferReport};
+use crate::deploy::signed::site::ObeyedSite;
+
+pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
+    let running = connect_to_agent(&args.host_dir).and_then(|agent| agent.local_status()).ok();
+    let hostname = running
+        .and_then(|status| status["hostname"].as_str().map(str::to_owned))
+        .or_else(|| args.host_dir.hostname.clone());
+    let host_dir = HostDir::from_args(&HostDirArgs { hostname, ..args.host_dir.clone() })?;
+    let site = if args.site.is_some() || args.none {
+        set(&host_dir, args.site.as_ref())?;
+        args.site.clone()
+    } else {
+        DeployDirectory::new(&host_dir.path()).obedience()?
+    };
+    print_line(format!(
+        "{} obeys {}",
+        host_dir.hostname,
+        site.map_or_else(|| "no site".to_owned(), |site| site.to_string())
+    ))
+    .map(|()| Exit::Done)
+}
+
+/// Stores the site, and tells the agent if one runs.
+pub(in crate::cli) fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Result<(), Failure> {
+    let directory = DeployDirectory::new(&host_dir.path());
+    if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = directory.obedience() {
+        return Err(failure);
+    }
+    save_versioned(&directory.path("obey"), &site)?;
+    let Ok(agent) = connect_to_agent(&HostDirArgs {
+        hostname: Some(host_dir.hostname.clone()),
+        prefix: Some(host_dir.prefix.clone()),
+    }) else {
+        return Ok(());
+    };
+    if agent.request_single(&ControlRequest::Fleet { question: serde_json::json!(OperatorRequest::ReadObedience) })?
+        != true
+        && site.is_some()
+    {
+        tracing::warn!("the agent that runs now takes no versions: restart it, as the service or as `mgmt run empty`");
+    }
+    Ok(())
+}
+
+/// What a host does with a version, after its name.
+pub(super) fn describe_offer(offer: &OfferReport) -> String {
+    let OfferReport { number, why, .. } = offer;
+    match offer.stage {
+        HostStage::Waits => format!("waits with {number}: {why}"),
+        HostStage::Has => format!("has {number}, and waits for its turn"),
+        HostStage::Takes => format!("takes {number}"),
+        HostStage::Watched => format!("has taken {number}, and is being watched"),
+        HostStage::Good => format!("is good with {number}"),
+        HostStage::Returns => format!("goes back from {number} {why}"),
+        HostStage::Back => format!("went back from {number} {why}"),
+    }
+}
+
+/// The lines about deploys in `mgmt status`.
+pub(in crate::cli) fn status_lines(deploy: &Value) -> Vec<String> {
+    let offer = serde_json::from_value::<OfferReport>(deploy["offer"].clone())
+        .ok()
+        .filter(|offer| offer.stage != HostStage::Good);
+    let Some((name, _)) = deploy["site"].as_str().and_then(|site| site.split_once(':')) else {
+        return Vec::from_iter(offer.map(|offer| format!("deploys: {}", offer.why)));
+    };
+    let runs = match deploy["runs"].as_u64() {
+        _ if deploy["takes_versions"] == false => "this run takes no versions".to_owned(),
+        Some(number) => format!("runs version {number}"),
+        None => "runs no version yet".to_owned(),
+    };
+    let unread = some_of(deploy["unread_files"].as_array().into_iter().flatten().filter_map(Value::as_str));
+    let first =
+        format!("obeys {name}: {runs}{}", offer.map_or(String::new(), |offer| format!("; {}", describe_offer(&offer))));
+    [first]
+        .into_iter()
+        .chain((!unread.is_empty()).then(|| format!("not read while a version is deployed: {unread}")))
+        .collect()
+}

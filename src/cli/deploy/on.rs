@@ -1,0 +1,182 @@
+//! `mgmt on`: one question to many hosts. Equal answers are shown once.
+
+use std::collections::BTreeMap;
+
+use clap::Parser as _;
+use serde_json::{Value, json};
+
+use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs};
+use crate::cli::operate::dialog::print_line;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::{counted, some_of};
+use crate::common::time::time_after;
+use crate::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan};
+use crate::deploy::signed::order::OrderAction;
+use crate::service::selector::ResourceSelector;
+
+use super::asking::ask_hosts;
+use super::link::AgentLink;
+use super::plan::plan_lines;
+use super::session::SiteSession;
+
+pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
+    let OnQuestionArgs { verb, json } = match OnQuestionArgs::try_parse_from(&args.question) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            return error
+                .print()
+                .map(|()| if error.use_stderr() { Exit::Usage } else { Exit::Done })
+                .map_err(|error| Failure::output(&error));
+        }
+    };
+    let (mut link, question) = prepare(args, &verb)?;
+    let (mut answered, mut has_failed) = (0, false);
+    ask_hosts(&mut link, &question, None, args.wait, |answers| {
+        answered += answers.len();
+        has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
+        if json || args.json {
+            return answers.iter().try_for_each(|(host, answer)| {
+                crate::cli::print::text(&format!("{}\n", json_line(host, answer)), &mut std::io::stdout())
+            });
+        }
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        answers.into_iter().for_each(|(host, answer)| {
+            groups.entry((!matches!(answer, FleetAnswer::Answer(_)), describe(&verb, &answer))).or_default().push(host)
+        });
+        groups.into_iter().try_for_each(|((_, lines), hosts)| print_group(&hosts, &lines))
+    })?;
+    if answered == 0 {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no host matches '{}': `mgmt members` lists the hosts", args.hosts),
+        ));
+    }
+    Ok(if has_failed { Exit::Failed } else { Exit::Done })
+}
+
+fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion), Failure> {
+    let checked = |targets: &[String]| {
+        let check =
+            |target: &String| match ResourceSelector::parse(target).map_err(|why| Failure::new(Exit::Usage, why))? {
+                ResourceSelector::Path(_) if !target.starts_with('/') => Err(Failure::new(
+                    Exit::Usage,
+                    format!("{target:?} is neither kind[name], a pattern nor an absolute path"),
+                )),
+                _ => Ok(target.clone()),
+            };
+        targets.iter().map(check).collect::<Result<Vec<_>, _>>()
+    };
+    let action = match verb {
+        OnQuestion::Status => return Ok((AgentLink::new(&args.operator), FleetQuestion::Status(args.hosts.clone()))),
+        OnQuestion::Facts { name } => {
+            return Ok((AgentLink::new(&args.operator), FleetQuestion::Facts(args.hosts.clone(), name.clone())));
+        }
+        OnQuestion::Plan => OrderAction::Plan { files: None, guards: true },
+        OnQuestion::Pause { targets, terms } => OrderAction::Pause {
+            targets: checked(targets)?,
+            length_ms: u64::try_from(terms.length.as_millis()).unwrap_or(u64::MAX),
+            message: terms.message.clone(),
+        },
+        OnQuestion::Resume { targets } => OrderAction::Resume { targets: checked(targets)? },
+    };
+    let mut session = SiteSession::open(&args.operator, None)?;
+    let order = session.sign_order(args.hosts.clone(), action)?;
+    Ok((session.link, FleetQuestion::Order(order)))
+}
+
+fn json_line(host: &str, answer: &FleetAnswer) -> Value {
+    let (value, error, is_silent) = match answer {
+        FleetAnswer::Answer(value) => (value, None, false),
+        FleetAnswer::Refused(why) => (&Value::Null, Some(why.as_str()), false),
+        FleetAnswer::Silent(why) => (&Value::Null, Some(why.as_str()), true),
+        FleetAnswer::Pending | FleetAnswer::NotMeant => (&Value::Null, Some("it is still at work"), true),
+    };
+    json!({"format_version": 1, "host": host, "answered": !is_silent, "answer": value, "error": error})
+}
+
+fn print_group(hosts: &[String], lines: &[String]) -> Result<(), Failure> {
+    let first = lines.first().map_or("", String::as_str);
+    match hosts {
+        _ if first.is_empty() => print_line(format!("no answer: {}", hosts.join(", "))),
+        [host] => print_line(format!("{host}: {first}")),
+        _ => print_line(format!("{} ({}): {first}", counted(hosts.len() as u64, "host"), some_of(hosts))),
+    }?;
+    lines.iter().skip(1).try_for_each(|line| print_line(format!("  {line}")))
+}
+
+fn texts(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// The lines of an answer; none for a silent host.
+fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
+    let value = match answer {
+        FleetAnswer::Answer(value) => value,
+        FleetAnswer::Refused(why) => return vec![format!("refused: {why}")],
+        FleetAnswer::Silent(_) | FleetAnswer::Pending | FleetAnswer::NotMeant => return Vec::new(),
+    };
+    let kept =
+        texts(&value["kept"]).into_iter().map(|pause| format!("paused on the host itself, and left so: {pause}"));
+    let summary = match verb {
+        OnQuestion::Status => return status_lines(value),
+        OnQuestion::Plan => match serde_json::from_value::<HostPlan>(value.clone()) {
+            Ok(plan) => return [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).collect(),
+            Err(_) => "its answer has an unknown form".to_owned(),
+        },
+        OnQuestion::Facts { name } => match value.as_object() {
+            Some(facts) => {
+                return [name.clone().unwrap_or_else(|| "facts".to_owned())]
+                    .into_iter()
+                    .chain(facts.iter().map(|(name, fact)| format!("{name}: {}", text(fact))))
+                    .collect();
+            }
+            None => Some(text(value)).filter(|text| !text.is_empty()).unwrap_or_else(|| "(empty)".to_owned()),
+        },
+        OnQuestion::Pause { .. } if texts(&value["paused"]).is_empty() => "no new pause".to_owned(),
+        OnQuestion::Pause { terms, .. } => format!(
+            "paused until {} by {}: {}",
+            time_after(terms.length),
+            text(&value["by"]),
+            texts(&value["paused"]).join(", ")
+        ),
+        OnQuestion::Resume { .. } if texts(&value["resumed"]).is_empty() => "no such pause".to_owned(),
+        OnQuestion::Resume { .. } => format!("resumed: {}", texts(&value["resumed"]).join(", ")),
+    };
+    [summary].into_iter().chain(kept).collect()
+}
+
+fn status_lines(status: &Value) -> Vec<String> {
+    let list = |name: &str| status[name].as_array().into_iter().flatten();
+    let state = match status["converged"] == true {
+        _ if list("problems").next().is_some() || status["error"].is_string() => "not converged",
+        true => "converged",
+        false => "working",
+    };
+    let version = status["deployed"].as_u64().map_or(String::new(), |number| format!(", version {number}"));
+    let summary = format!(
+        "{state}, {}{version}, mgmt {}",
+        counted(status["resources"].as_u64().unwrap_or(0), "resource"),
+        text(&status["version"])
+    );
+    let problem = |problem: &Value| {
+        format!(
+            "{} {}: {}",
+            text(&problem["standing"]),
+            text(&problem["resource"]),
+            problem["fault"].as_str().unwrap_or("-")
+        )
+    };
+    let more = status["more_problems"].as_u64().filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    let pauses = list("pauses").map(|pause| format!("paused by {}: {}", text(&pause["by"]), text(&pause["target"])));
+    [summary]
+        .into_iter()
+        .chain(status["error"].as_str().map(str::to_owned))
+        .chain(list("problems").map(problem))
+        .chain(more)
+        .chain(pauses)
+        .collect()
+}

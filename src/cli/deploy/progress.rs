@@ -1,0 +1,262 @@
+//! `mgmt deploy status`, and the decisions of a person about a deploy: `stop`, `continue` and `back`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::agent::signals::ProcessSignals;
+use crate::cli::args::{OperatorArgs, OutputArgs, SiteQueryArgs};
+use crate::cli::operate::dialog::print_line;
+use crate::cli::print;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::{counted, some_of};
+use crate::common::time::rough_duration;
+use crate::deploy::leader::rollout::OFF_AFTER;
+use crate::deploy::messages::{Publication, SiteHost, SiteSnapshot};
+use crate::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
+use crate::deploy::signed::order::{DeployDecision, OrderAction};
+use crate::deploy::signed::selector::HostSelector;
+
+use super::obey::describe_offer;
+use super::session::SiteSession;
+
+/// The pause between two questions: the first, and more for each host.
+const POLL_PAUSE: Duration = Duration::from_millis(150);
+const POLL_PAUSE_PER_HOST: Duration = Duration::from_millis(2);
+/// How long watching continues without an agent, and how long it waits for hosts that go back.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(super) fn is_off(host: &SiteHost) -> bool {
+    host.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) >= OFF_AFTER)
+}
+
+fn offer_of(host: &SiteHost, number: u64) -> Option<&OfferReport> {
+    host.report.offer.as_ref().filter(|offer| offer.number == number)
+}
+
+fn runs(host: &SiteHost) -> Option<u64> {
+    host.report.runs.map(|(number, _)| number)
+}
+
+/// The hosts that run the newest version, and all hosts.
+pub(super) fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
+    (snapshot.hosts.values().filter(|host| runs(host) == Some(snapshot.turn.number)).count(), snapshot.hosts.len())
+}
+
+/// Why a host does not run the newest version, if there is more to say than that its turn has not come.
+fn remark(host: &SiteHost) -> Option<String> {
+    match &host.report.offer {
+        _ if is_off(host) => Some(format!("has been off for {}", rough_duration(host.silent_ms.unwrap_or(0)))),
+        Some(offer) if ![HostStage::Good, HostStage::Has].contains(&offer.stage) => Some(describe_offer(offer)),
+        _ => None,
+    }
+}
+
+fn headline(snapshot: &SiteSnapshot) -> String {
+    let (turn, (good, hosts)) = (&snapshot.turn, good_hosts(snapshot));
+    let (number, why, share) = (turn.number, &turn.why, format!("{good} of {}", counted(hosts as u64, "host")));
+    match turn.state {
+        TurnState::Done if number == 0 => "no version yet".to_owned(),
+        TurnState::Done => format!("{number} is done: {share}"),
+        TurnState::Open => format!("{number} is under way: {share}"),
+        TurnState::Held => format!("{number} is held at {share}: {why}"),
+        TurnState::Stopped => format!("{number} stopped at {share}: {why}"),
+    }
+}
+
+fn print_data(session: &SiteSession, output: OutputArgs) -> Result<(), Failure> {
+    let (turn, host) = (
+        &session.snapshot.turn,
+        |host: &SiteHost| json!({"runs": runs(host), "offer": host.report.offer, "keys": host.report.keys, "labels": host.labels, "off": is_off(host)}),
+    );
+    let hosts: BTreeMap<_, _> = session.snapshot.hosts.iter().map(|(name, own)| (name, host(own))).collect();
+    let status = json!({"site": session.obeyed(), "number": turn.number, "state": turn.state, "wave": turn.wave, "why": turn.why, "done": turn.done, "hosts": hosts});
+    output.print(&print::versioned(status), &mut std::io::stdout())
+}
+
+pub(super) fn status(query: &SiteQueryArgs, follows: bool) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(&query.operator, None)?;
+    let (snapshot, number) = (&session.snapshot, session.snapshot.turn.number);
+    if follows {
+        return follow(&mut session, number, query.output);
+    } else if query.output.is_data() {
+        return print_data(&session, query.output).map(|()| Exit::Done);
+    }
+    print_line(format!("{}: {}", session.known.site.name, headline(snapshot)))?;
+    let mut versions = BTreeMap::<_, Vec<_>>::new();
+    snapshot.hosts.iter().for_each(|(name, host)| versions.entry(runs(host)).or_default().push(name));
+    for (version, hosts) in versions.into_iter().rev() {
+        print_line(format!(
+            "{}: {} ({})",
+            version.map_or_else(|| "no version".to_owned(), |number| number.to_string()),
+            counted(hosts.len() as u64, "host"),
+            some_of(hosts)
+        ))?;
+    }
+    for (name, host) in &snapshot.hosts {
+        let stored = |number| snapshot.manifests.iter().find(|manifest| manifest.number == number);
+        let twin =
+            host.report.runs.filter(|(number, hash)| stored(*number).is_some_and(|manifest| manifest.hash() != *hash));
+        let twin = twin.map(|(number, _)| {
+            format!("runs another version {number} than the mesh has: a master or a key may be in the wrong hands")
+        });
+        let keys = (host.report.keys < session.trust.list().version)
+            .then(|| format!("still obeys list {} of the keys", host.report.keys));
+        [remark(host), twin, keys].into_iter().flatten().try_for_each(|text| print_line(format!("{name} {text}")))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// What was printed last about the deploy and about each host.
+#[derive(Default)]
+struct ShownProgress {
+    turn: Option<(TurnState, DeployWave)>,
+    hosts: BTreeMap<String, HostStage>,
+}
+
+impl ShownProgress {
+    fn update(&mut self, snapshot: &SiteSnapshot) -> Result<(), Failure> {
+        let (turn, mut changed) = (&snapshot.turn, BTreeMap::<_, Vec<_>>::new());
+        for (name, offer) in snapshot.hosts.iter().filter_map(|(name, host)| Some((name, offer_of(host, turn.number)?)))
+        {
+            let stage = if offer.stage == HostStage::Watched { HostStage::Takes } else { offer.stage };
+            if self.hosts.insert(name.clone(), stage) != Some(stage)
+                && ![HostStage::Has, HostStage::Returns].contains(&stage)
+            {
+                changed
+                    .entry((stage == HostStage::Takes, describe_offer(&OfferReport { stage, ..offer.clone() })))
+                    .or_default()
+                    .push(name);
+            }
+        }
+        let ((good, hosts), is_new) =
+            (good_hosts(snapshot), self.turn.replace((turn.state, turn.wave)) != Some((turn.state, turn.wave)));
+        let wave = match (turn.state, turn.wave) {
+            (TurnState::Held, _) => {
+                Some(format!("{}. `mgmt deploy continue` starts without a first host", headline(snapshot)))
+            }
+            (TurnState::Open, DeployWave::Tenth) => Some("now a tenth, with one host of each group".to_owned()),
+            (TurnState::Open, DeployWave::Rest) => Some("now the rest, a quarter at a time".to_owned()),
+            _ => None,
+        };
+        let (beginning, ended): (Vec<_>, Vec<_>) = changed.into_iter().partition(|((begins, _), _)| *begins);
+        let ended = ended.into_iter().map(|((_, text), names)| match text.starts_with("is good") {
+            true => format!("  {}: good ({good} of {hosts})", some_of(names)),
+            false => format!("  {}: {text}", some_of(names)),
+        });
+        let beginning = beginning.into_iter().map(|((_, text), names)| format!("  {}: {text}", some_of(names)));
+        ended.chain(wave.filter(|_| is_new)).chain(beginning).try_for_each(print_line)
+    }
+}
+
+/// Shows a deploy until it has ended, and until the hosts that go back are back.
+pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs) -> Result<Exit, Failure> {
+    let runtime = crate::agent::runtime()?;
+    let mut signals =
+        runtime.block_on(async { ProcessSignals::listen() }).map_err(|error| Failure::new(Exit::Unavailable, error))?;
+    let (mut shown, mut answered_at, mut under_way_at) = (ShownProgress::default(), Instant::now(), Instant::now());
+    let continues = format!(
+        "the deploy of {number} continues: `mgmt deploy status --follow` shows it, `mgmt deploy stop` stops it"
+    );
+    loop {
+        let result = session.refresh();
+        let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
+        match result {
+            Err(failure) if answered_at.elapsed() > PATIENCE => {
+                return Err(Failure::new(failure.exit, format!("{}; {continues}", failure.message)));
+            }
+            Err(_) => {}
+            Ok(()) if turn.number > number => {
+                return Err(Failure::new(
+                    Exit::TryAgain,
+                    format!("{number} was replaced by {}: see `mgmt deploy show`", turn.number),
+                ));
+            }
+            // This member may be a moment behind the leader.
+            Ok(()) if turn.number < number && answered_at.elapsed() < PATIENCE => {}
+            Ok(()) => {
+                answered_at = Instant::now();
+                if !output.is_data() {
+                    shown.update(snapshot)?;
+                }
+                under_way_at = if turn.state.is_under_way() { answered_at } else { under_way_at };
+                let is_moving = |host: &SiteHost| match offer_of(host, number).map(|offer| offer.stage) {
+                    Some(HostStage::Takes | HostStage::Watched | HostStage::Good) => turn.back.is_some(),
+                    stage => stage == Some(HostStage::Returns),
+                };
+                let waits = snapshot.hosts.values().any(|host| is_moving(host) && !is_off(host))
+                    && under_way_at.elapsed() < PATIENCE;
+                if !turn.state.is_under_way() && !waits {
+                    return conclude(session, output);
+                }
+            }
+        }
+        let pause = POLL_PAUSE + POLL_PAUSE_PER_HOST * u32::try_from(snapshot.hosts.len()).unwrap_or(1000).min(1000);
+        if runtime.block_on(async { tokio::time::timeout(pause, signals.next()).await }).is_ok() {
+            return Err(Failure::new(Exit::TryAgain, format!("only the watching has ended; {continues}")));
+        }
+    }
+}
+
+fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> {
+    let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
+    let exit = if turn.state == TurnState::Done { Exit::Done } else { Exit::DeployStopped };
+    if output.is_data() {
+        return print_data(session, output).map(|()| exit);
+    }
+    print_line(headline(snapshot))?;
+    let others = || snapshot.hosts.iter().filter(|(_, host)| runs(host) != Some(turn.number));
+    if turn.state == TurnState::Done {
+        return others()
+            .filter(|_| turn.number > 0)
+            .try_for_each(|(name, host)| {
+                print_line(format!("late: {name} {}", remark(host).unwrap_or_else(|| "takes it now".to_owned())))
+            })
+            .map(|()| exit);
+    }
+    let untouched = others().filter(|(_, host)| {
+        offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
+    });
+    print_line(format!("{} never had it", counted(untouched.count() as u64, "host")))?;
+    let choices = if turn.back.is_some() { "" } else { "`mgmt deploy continue`, `mgmt deploy back`, " };
+    print_line(format!(
+        "Next: {choices}a new version{}",
+        turn.done.map_or(String::new(), |done| format!(", or `mgmt deploy rollback {done}`"))
+    ))
+    .map(|()| exit)
+}
+
+pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(operator, None)?;
+    let (number, decisions) = (session.snapshot.turn.number, session.snapshot.turn.decisions);
+    let order = session.sign_order(
+        HostSelector::default(),
+        OrderAction::Decide { manifest: session.version(number)?.0.hash(), decisions, decision },
+    )?;
+    session.publish(Publication::Decision(order))?;
+    match decision {
+        DeployDecision::Continue => follow(&mut session, number, OutputArgs::default()),
+        DeployDecision::Back => {
+            follow(&mut session, number, OutputArgs::default())?;
+            let remaining: Vec<_> = session
+                .snapshot
+                .hosts
+                .iter()
+                .filter(|(_, host)| runs(host) == Some(number))
+                .map(|(name, _)| name)
+                .collect();
+            let failure = Failure::new(
+                Exit::DeployStopped,
+                format!("{} will go back when the order arrives there", some_of(&remaining)),
+            );
+            if remaining.is_empty() { Ok(Exit::Done) } else { Err(failure) }
+        }
+        DeployDecision::Stop => {
+            session.refresh()?;
+            print_line(headline(&session.snapshot))?;
+            print_line("Hosts that have begun finish their trial. Next: `mgmt deploy continue`, `mgmt deploy back`, or a new version").map(|()| Exit::Done)
+        }
+    }
+}

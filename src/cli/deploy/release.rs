@@ -1,0 +1,332 @@
+//! `mgmt deploy PATH` and `mgmt deploy rollback`: plan a version on all hosts, sign it, and give it to the mesh.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cli::args::{DeployArgs, VersionArgs};
+use crate::cli::operate::dialog::{confirm, print_line};
+use crate::cli::print;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::{counted, some_of};
+use crate::common::time::unix_ms;
+use crate::deploy::files::blobs::BlobPart;
+use crate::deploy::files::bundle::BundleEntry;
+use crate::deploy::files::folder::SiteFolder;
+use crate::deploy::messages::{OperatorRequest, Publication};
+use crate::deploy::signed::keys::KeyRight;
+use crate::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
+use crate::deploy::signed::order::{OperatorOrder, OrderAction};
+use crate::deploy::signed::selector::HostSelector;
+use crate::deploy::signed::text::Signed;
+use crate::graph::deploy_settings::DeploySettings;
+use crate::graph::document::{self, YamlValue};
+use crate::graph::site_files::is_graph_member;
+
+use super::history::changed_files;
+use super::plan::FleetPlan;
+use super::progress::{follow, good_hosts};
+use super::session::SiteSession;
+
+/// A number above this is not from an honest count, and the next version does not follow it.
+const PLAUSIBLE_NUMBER_MAX: u64 = 1_000_000_000;
+/// More than the largest version takes.
+const UPLOAD_BATCHES_MAX: usize = 400;
+const MESSAGE_BYTES_MAX: usize = 1000;
+
+/// A version before it has a number.
+struct VersionDraft {
+    files: BundleId,
+    source: String,
+    dirty: bool,
+    message: String,
+    agent: [u64; 3],
+    policy: DeployPolicy,
+    first: HostSelector,
+}
+
+pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
+    let folder =
+        SiteFolder::read(args.path.as_deref().expect("the path is required"), args.root.as_deref(), args.empty)?;
+    let settings = read_settings(&folder, args.empty)?;
+    let invalid = |key: &str, why: &str| Failure::new(Exit::Graph, format!("deploy: {key}: {why}"));
+    let (usual, millis) =
+        (DeployPolicy::default(), |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let policy = DeployPolicy {
+        soak_ms: settings.soak.map_or(usual.soak_ms, millis),
+        limit_ms: settings.limit.map_or(usual.limit_ms, millis),
+        failures: settings.failures.unwrap_or_default(),
+        reach: settings.reach.unwrap_or_default(),
+        checks: settings.checks.unwrap_or_default(),
+        undo: settings.undo.unwrap_or_default(),
+    };
+    let draft = VersionDraft {
+        files: folder.id,
+        source: folder.source.clone(),
+        dirty: folder.dirty,
+        message: String::new(),
+        agent: parse_program_version(settings.agent.as_deref().unwrap_or("0.0.0"))
+            .ok_or_else(|| invalid("agent", "expected a version such as 0.1.0"))?,
+        first: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
+        policy,
+    };
+    let draft = draft.with_options(&args.version)?;
+    if !folder.untracked.is_empty() {
+        tracing::warn!(
+            "not sent, because git does not track them: {}",
+            crate::common::diagnostic::Escaped(&some_of(&folder.untracked))
+        );
+    }
+    release(SiteSession::open(&args.version.operator, settings.site.as_deref())?, &draft, Some(&folder), &args.version)
+}
+
+pub(super) fn rollback(number: u64, args: &VersionArgs) -> Result<Exit, Failure> {
+    let mut session = SiteSession::open(&args.operator, None)?;
+    let (old, author) = session.version(number)?;
+    session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
+    let message = format!("the files of {number}, by {author}");
+    let draft = VersionDraft {
+        files: old.files,
+        source: old.source.clone(),
+        dirty: old.dirty,
+        message,
+        agent: old.agent,
+        policy: old.policy.clone(),
+        first: HostSelector::default(),
+    };
+    release(session, &draft.with_options(args)?, None, args)
+}
+
+/// Reads the key `deploy`, and refuses a graph that cannot be parsed or has no resources.
+fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettings, Failure> {
+    let (graph, mut found, mut has_resources) = (&folder.list.graph, None::<(&str, DeploySettings)>, false);
+    let is_root = |path: &str| {
+        path == graph
+            || (path.rsplit_once('/').is_some_and(|(parent, _)| parent == graph) && is_graph_member(path.as_ref()))
+    };
+    for (path, entry) in folder.list.entries.iter().filter(|(path, _)| is_root(path)) {
+        has_resources |= matches!(entry, BundleEntry::Link(_));
+        let BundleEntry::File { hash, .. } = entry else { continue };
+        let (bytes, invalid) = (&folder.contents[hash], |problem: &crate::common::diagnostic::GraphProblem| {
+            Failure::new(Exit::Graph, problem.line(path))
+        });
+        if document::decode(bytes).is_ok_and(|text| document::is_blank(&text)) {
+            continue;
+        }
+        let document = document::parse(bytes).map_err(|problem| invalid(&problem))?;
+        let has_items = |node: document::YamlNode<'_>| match node.value() {
+            YamlValue::Map(mut kinds) => kinds.any(|kind| {
+                !kind.value.is_null() && !matches!(kind.value.value(), YamlValue::List(items) if items.count() == 0)
+            }),
+            YamlValue::List(mut items) => items.next().is_some(),
+            YamlValue::Scalar(scalar) => !scalar.is_null(),
+        };
+        has_resources |= ["resources", "types", "use", "collect"]
+            .into_iter()
+            .filter_map(|key| document.root().get(key))
+            .any(has_items);
+        let Some((settings, problems)) = document.root().get("deploy").map(DeploySettings::read) else { continue };
+        if let Some(problem) = problems.first() {
+            return Err(invalid(problem));
+        } else if let Some((other, _)) = found.replace((path, settings)) {
+            return Err(Failure::new(Exit::Graph, format!("both {other} and {path} have the key `deploy`: keep one")));
+        }
+    }
+    if !has_resources && !may_be_empty {
+        return Err(Failure::new(
+            Exit::Graph,
+            format!("cannot deploy {graph}: it has no resources. To let the hosts manage nothing, add --empty"),
+        ));
+    }
+    Ok(found.map(|(_, settings)| settings).unwrap_or_default())
+}
+
+impl VersionDraft {
+    fn with_options(mut self, args: &VersionArgs) -> Result<Self, Failure> {
+        let (policy, millis) = (&mut self.policy, |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        (policy.soak_ms, policy.limit_ms) =
+            (args.soak.map_or(policy.soak_ms, millis), args.limit.map_or(policy.limit_ms, millis));
+        policy.failures = args.failures.unwrap_or(policy.failures);
+        if !args.reach.is_empty() {
+            policy.reach.clone_from(&args.reach);
+        }
+        if args.no_checks || !args.check.is_empty() {
+            policy.checks.clone_from(&args.check);
+        }
+        policy.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
+        match args.message.len() {
+            0 => {}
+            1..=MESSAGE_BYTES_MAX => self.message.clone_from(&args.message),
+            _ => return Err(Failure::new(Exit::Usage, format!("a message has at most {MESSAGE_BYTES_MAX} bytes"))),
+        }
+        Ok(Self { first: args.first.clone().unwrap_or(self.first), ..self })
+    }
+}
+
+fn release(
+    mut session: SiteSession,
+    draft: &VersionDraft,
+    folder: Option<&SiteFolder>,
+    args: &VersionArgs,
+) -> Result<Exit, Failure> {
+    let previous = session.snapshot.turn.number;
+    if session.snapshot.turn.state.is_under_way() && !args.instead && !args.plan {
+        return Err(other_deploy(session, "is under way"));
+    }
+    let order = session
+        .sign_order(HostSelector::default(), OrderAction::Plan { files: Some(draft.files), guards: args.guards })?;
+    folder.into_iter().try_for_each(|folder| upload(&mut session, &order, folder))?;
+    session.link.call::<()>(&OperatorRequest::Distribute(order.clone()))?;
+    let plan = FleetPlan::ask(&mut session, order.clone())?;
+    show_plan(&session, &plan, args, folder.is_some_and(|folder| folder.list.entries.len() == 1))?;
+    if args.plan {
+        return Ok(Exit::Done);
+    }
+    let (first, held) = (plan.first_host(&session, &draft.first), plan.held());
+    if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no host of '{}' has answered with a plan, so none can go first", draft.first),
+        ));
+    } else if !held.is_empty() && !args.accept_removals && (args.yes || !io::stdin().is_terminal()) {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("{} would remove more than the limit: if that is right, add --accept-removals", some_of(&held)),
+        ));
+    }
+    let number = [previous, session.known.signed, session.known.site.lowest_number]
+        .into_iter()
+        .filter(|number| *number < PLAUSIBLE_NUMBER_MAX)
+        .max()
+        .unwrap_or(0)
+        + 1;
+    let removals = if held.is_empty() { "" } else { ", with these removals" };
+    confirm(
+        &format!(
+            "Deploy version {number} to {}{removals}, {} first?",
+            session.known.site.name,
+            first.as_deref().unwrap_or("no host")
+        ),
+        args.yes,
+    )?;
+    let (VersionDraft { files, source, dirty, message, agent, policy, .. }, list) =
+        (draft, session.trust.list().clone());
+    let manifest = DeployManifest {
+        site: session.site(),
+        keys: list.version,
+        number,
+        previous,
+        message: message.clone(),
+        time_ms: unix_ms(),
+        source: source.clone(),
+        dirty: *dirty,
+        agent: *agent,
+        files: *files,
+        first,
+        policy: policy.clone(),
+        removals: held.into_iter().collect(),
+    };
+    let manifest = session.sign(&manifest, &[(&list, list.need)], KeyRight::Deploy)?;
+    publish(session, manifest, order, args)
+}
+
+fn publish(
+    mut session: SiteSession,
+    manifest: Signed<DeployManifest>,
+    mut order: Signed<OperatorOrder>,
+    args: &VersionArgs,
+) -> Result<Exit, Failure> {
+    // The masters may have changed while the operator read the plan, or have removed the files.
+    if manifest.time_ms.abs_diff(order.time_ms) > crate::deploy::signed::order::ORDER_LIFE_MS / 10 {
+        order = session
+            .sign_order(HostSelector::default(), OrderAction::Plan { files: Some(manifest.files), guards: false })?;
+        session.link.call::<()>(&OperatorRequest::Distribute(order))?;
+    }
+    if let Err(failure) = session.publish(Publication::Version { manifest: manifest.clone(), instead: args.instead }) {
+        session.snapshot = session
+            .link
+            .call(&OperatorRequest::Site { site: session.site(), texts: true })
+            .map_err(|_| failure.clone())?;
+        let is_stored = session.snapshot.manifests.iter().any(|stored| stored.hash() == manifest.hash());
+        match session.snapshot.turn.number == manifest.previous {
+            _ if is_stored => {}
+            true => return Err(failure),
+            false => {
+                return Err(other_deploy(session, &format!("came first; yours was made from {}", manifest.previous)));
+            }
+        }
+    }
+    session.known.signed = manifest.number;
+    session.known.save()?;
+    let (number, author) = (manifest.number, session.author(&manifest).unwrap_or_default());
+    if !args.output.is_data() {
+        print_line(format!(
+            "{number} by {author}{}",
+            manifest.first.as_ref().map_or(String::new(), |first| format!("; {first} goes first"))
+        ))?;
+    } else if args.no_wait {
+        args.output.print(&print::versioned(json!({"number": number, "state": "open"})), &mut io::stdout())?;
+    }
+    if args.no_wait { Ok(Exit::Done) } else { follow(&mut session, number, args.output) }
+}
+
+fn upload(session: &mut SiteSession, order: &Signed<OperatorOrder>, folder: &SiteFolder) -> Result<(), Failure> {
+    let read = |hash, offset: u64, length: u64| {
+        let range = usize::try_from(offset).ok().zip(usize::try_from(offset.saturating_add(length)).ok());
+        let part = range.and_then(|(start, end)| folder.contents.get(&hash)?.get(start..end));
+        part.map(<[u8]>::to_vec)
+            .ok_or_else(|| io::Error::other("the agent asks for a file that the site does not have"))
+    };
+    let mut parts = Vec::new();
+    for _ in 0..UPLOAD_BATCHES_MAX {
+        let wanted: Vec<BlobPart> = session.link.call(&OperatorRequest::Upload(order.clone(), parts))?;
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        parts = BlobPart::fill(wanted, read).map_err(|error| Failure::new(Exit::Unavailable, error))?;
+    }
+    Err(Failure::new(Exit::Unavailable, "the agent asks for files without end"))
+}
+
+/// Fails if the graph is wrong on a host.
+fn show_plan(session: &SiteSession, plan: &FleetPlan, args: &VersionArgs, is_single_file: bool) -> Result<(), Failure> {
+    let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
+    if !args.output.is_data() {
+        plan.lines().into_iter().try_for_each(print_line)?;
+    } else if args.plan || !invalid.is_empty() {
+        args.output.print(&print::versioned(json!(plan)), &mut io::stdout())?;
+    }
+    if plan.lines().is_empty() {
+        tracing::warn!(
+            "no host obeys {} yet. On a member, run: mgmt obey {}",
+            session.known.site.name,
+            session.obeyed()
+        );
+    }
+    let hint = if is_single_file { ". The file was sent alone: --root DIR sends its folder too" } else { "" };
+    let message =
+        format!("nothing was deployed: the graph has errors on {}{hint}", counted(invalid.len() as u64, "host"));
+    if invalid.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Graph, message)) }
+}
+
+/// Tells the second of two operators what the first one has changed.
+fn other_deploy(mut session: SiteSession, state: &str) -> Failure {
+    let (number, (good, hosts)) = (session.snapshot.turn.number, good_hosts(&session.snapshot));
+    let (manifest, author) = match session.version(number) {
+        Ok(version) => version,
+        Err(failure) => {
+            return Failure::new(
+                Exit::TryAgain,
+                format!("version {number} {state}, and {}. --instead replaces it", failure.message),
+            );
+        }
+    };
+    let changes = changed_files(&mut session, &manifest)
+        .unwrap_or_else(|failure| format!("files that cannot be listed ({})", failure.message));
+    let message = if manifest.message.is_empty() { String::new() } else { format!(" '{}'", manifest.message) };
+    let text = format!(
+        "{number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. See: mgmt deploy diff {number}. To replace it: --instead"
+    );
+    Failure::new(Exit::TryAgain, crate::common::diagnostic::Escaped(&text))
+}

@@ -1,0 +1,264 @@
+//! One site, as the operator's machine remembers it and as the mesh has it.
+//!
+//! The memory is `$XDG_CONFIG_HOME/mgmt/sites/NAME`. The id of the site comes from there, never from the mesh.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cli::args::OperatorArgs;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::some_of;
+use crate::common::time::unix_ms;
+use crate::deploy::host::directory::{load_versioned, save_versioned};
+use crate::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::keys::{KeyList, KeyRight};
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::order::{OperatorOrder, OrderAction};
+use crate::deploy::signed::selector::HostSelector;
+use crate::deploy::signed::site::{ObeyedSite, check_name};
+use crate::deploy::signed::text::{Signed, SignedKind};
+use crate::deploy::signed::trust::SiteTrust;
+
+use super::link::AgentLink;
+use super::signing::{SigningKey, choose_keys, sign_with};
+
+/// Commands warn this long before the keys end.
+const END_WARNING_S: u64 = 30 * 86_400;
+
+/// What this machine remembers of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KnownSite {
+    /// With the newest version that was seen done.
+    pub(super) site: ObeyedSite,
+    /// The lists of keys, from the first.
+    pub(super) keys: Vec<Signed<KeyList>>,
+    /// The number of the last version that was signed here.
+    pub(super) signed: u64,
+    /// The files of the keys that signed last.
+    pub(super) identities: Vec<PathBuf>,
+}
+
+fn sites_directory() -> Result<PathBuf, Failure> {
+    let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let config = config.or_else(|| Some(std::env::home_dir()?.join(".config")));
+    Ok(config
+        .ok_or_else(|| Failure::new(Exit::CannotCreate, "there is no directory to remember sites in: set HOME"))?
+        .join("mgmt/sites"))
+}
+
+pub(super) fn known_sites() -> Result<Vec<String>, Failure> {
+    let directory = sites_directory()?;
+    let paths = mgmt_resources::system::files::paths_in(&directory)
+        .map_err(|error| Failure::path("read", &directory, &error))?;
+    Ok(paths
+        .iter()
+        .filter_map(|path| path.file_name()?.to_str())
+        .filter(|name| check_name(name).is_ok())
+        .map(str::to_owned)
+        .collect())
+}
+
+impl KnownSite {
+    pub(super) fn path(name: &str) -> Result<PathBuf, Failure> {
+        check_name(name).map_err(|why| Failure::new(Exit::Usage, why))?;
+        Ok(sites_directory()?.join(name))
+    }
+
+    pub(super) fn load(name: &str) -> Result<Option<Self>, Failure> {
+        load_versioned(&Self::path(name)?, "Remove it, and give the site once as --site NAME:SHA256:HASH")
+    }
+
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        save_versioned(&Self::path(&self.site.name)?, self)
+    }
+
+    /// The site that is named, or else the only known one, or else the one that this machine obeys.
+    fn find(wanted: Option<&str>, link: &mut AgentLink) -> Result<Self, Failure> {
+        let (names, usage) = (known_sites()?, |message: String| Failure::new(Exit::Usage, message));
+        let site: ObeyedSite = match (wanted, &names[..]) {
+            (Some(text), _) if text.contains(':') => text.parse().map_err(|why| usage(format!("--site: {why}")))?,
+            (Some(name), _) if let Some(known) = Self::load(name)? => return Ok(known),
+            (None, [only]) if let Some(known) = Self::load(only)? => return Ok(known),
+            (None, [_, _, ..]) => {
+                return Err(usage(format!(
+                    "several sites are known here: name one of {} with --site",
+                    some_of(&names)
+                )));
+            }
+            _ => {
+                let own: Option<ObeyedSite> =
+                    if link.is_remote() { None } else { link.call(&OperatorRequest::Obeyed).unwrap_or_default() };
+                let known = if names.is_empty() { String::new() } else { format!(" (only {})", some_of(&names)) };
+                let remedy = "create one with `mgmt deploy keys init NAME --key FILE`, or give its id once: --site NAME:SHA256:HASH";
+                let unknown = || {
+                    usage(format!(
+                        "no site{} is known here{known}: {remedy}",
+                        wanted.map_or(String::new(), |name| format!(" {name}"))
+                    ))
+                };
+                own.filter(|own| wanted.is_none_or(|name| name == own.name)).ok_or_else(unknown)?
+            }
+        };
+        match Self::load(&site.name)? {
+            Some(known) if known.site.id == site.id => Ok(known),
+            Some(_) => Err(usage(format!(
+                "{} has another id here: if the new one is right, remove {}",
+                site.name,
+                Self::path(&site.name)?.display()
+            ))),
+            None => Ok(Self { site, keys: Vec::new(), signed: 0, identities: Vec::new() }),
+        }
+    }
+}
+
+/// The work of one command on a site.
+pub(super) struct SiteSession {
+    pub(super) link: AgentLink,
+    pub(super) known: KnownSite,
+    pub(super) trust: SiteTrust,
+    pub(super) snapshot: SiteSnapshot,
+    identities: Vec<PathBuf>,
+}
+
+impl SiteSession {
+    /// Connects, and brings the lists of keys on both sides up to date. `named` is the site that a folder names.
+    pub(super) fn open(args: &OperatorArgs, named: Option<&str>) -> Result<Self, Failure> {
+        let mut link = AgentLink::new(args);
+        let mut known = KnownSite::find(args.via.site.as_deref().or(named), &mut link)?;
+        let (before, id, name) = (known.clone(), known.site.id, known.site.name.clone());
+        let snapshot: SiteSnapshot = link.call(&OperatorRequest::Site { site: id, texts: true })?;
+        let alarm = |why: String| {
+            Failure::new(
+                Exit::NotAllowed,
+                format!("the keys of {name} in the mesh are not right: {why}. A master may be in the wrong hands"),
+            )
+        };
+        if let Some((own, _)) = known.keys.iter().zip(&snapshot.keys).find(|(own, stored)| own.hash() != stored.hash())
+        {
+            return Err(alarm(format!("list {} differs from the one that is known here", own.version)));
+        }
+        for list in known.keys.iter().skip(snapshot.keys.len()) {
+            link.call::<()>(&OperatorRequest::Publish(id, Publication::Keys(list.clone())))?;
+        }
+        known.keys.extend(snapshot.keys.iter().skip(known.keys.len()).cloned());
+        let trust = known
+            .keys
+            .iter()
+            .try_fold(None, |trust, list| SiteTrust::advance(trust.as_ref(), id, list.clone()).map(Some))
+            .map_err(alarm)?;
+        let trust = trust.ok_or_else(|| {
+            Failure::new(Exit::Failed, format!("this mesh does not know the site {name}: check --site and --via"))
+        })?;
+        if trust.list().ends < unix_ms() / 1000 + END_WARNING_S {
+            tracing::warn!(
+                "the keys of {name} end on {:.10}: run `mgmt deploy keys renew`",
+                crate::common::time::rfc3339_of_ms(trust.list().ends * 1000)
+            );
+        }
+        let mut session = Self { link, known, trust, snapshot, identities: args.identity.clone() };
+        session.known.site.lowest_keys = session.trust.list().version;
+        // A key that was removed may have signed any number.
+        let lowest =
+            if before.site.lowest_keys == session.known.site.lowest_keys { before.site.lowest_number } else { 0 };
+        session.known.site.lowest_number = session.done().map_or(lowest, |done| lowest.max(done.number));
+        if session.snapshot.turn.number < session.known.signed {
+            tracing::warn!(
+                "version {} was signed here, and the mesh knows only {}: it was restored, or a master hides versions",
+                session.known.signed,
+                session.snapshot.turn.number
+            );
+        }
+        if session.known != before {
+            session.known.save()?;
+        }
+        Ok(session)
+    }
+
+    pub(super) const fn site(&self) -> ContentHash {
+        self.known.site.id
+    }
+
+    /// The line for hosts that join.
+    pub(super) fn obeyed(&self) -> ObeyedSite {
+        self.known.site.clone()
+    }
+
+    /// Reads the state of the deploy and of the hosts again.
+    pub(super) fn refresh(&mut self) -> Result<(), Failure> {
+        let SiteSnapshot { turn, hosts, .. } =
+            self.link.call(&OperatorRequest::Site { site: self.site(), texts: false })?;
+        (self.snapshot.turn, self.snapshot.hosts) = (turn, hosts);
+        Ok(())
+    }
+
+    /// Who has signed a version, by the list of keys of its time. `None` if that is not enough.
+    pub(super) fn author(&self, manifest: &Signed<DeployManifest>) -> Option<String> {
+        let list = self.known.keys.iter().find(|list| list.version == manifest.keys && manifest.site == self.site())?;
+        Some(list.signers(manifest, KeyRight::Deploy))
+            .filter(|signers| signers.len() >= list.need)
+            .map(|signers| signers.join(" and "))
+    }
+
+    /// A version whose signatures are right, and its author.
+    pub(super) fn version(&self, number: u64) -> Result<(Signed<DeployManifest>, String), Failure> {
+        let manifest =
+            self.snapshot.manifests.iter().find(|manifest| manifest.number == number).ok_or_else(|| match number {
+                0 => Failure::new(
+                    Exit::Failed,
+                    format!("{} has no version yet: run `mgmt deploy FOLDER`", self.known.site.name),
+                ),
+                _ => Failure::new(Exit::Failed, format!("the mesh has no version {number}: see `mgmt deploy list`")),
+            })?;
+        let forged = || {
+            Failure::new(
+                Exit::NotAllowed,
+                format!(
+                    "version {number} in the mesh is not signed by keys of the site: a master may be in the wrong hands"
+                ),
+            )
+        };
+        Ok((manifest.clone(), self.author(manifest).ok_or_else(forged)?))
+    }
+
+    /// The newest version that is done, if hosts accept it.
+    pub(super) fn done(&self) -> Option<Signed<DeployManifest>> {
+        let (manifest, _) = self.version(self.snapshot.turn.done?).ok()?;
+        self.trust.check_manifest(&manifest, 0).is_ok().then_some(manifest)
+    }
+
+    /// Signs with enough keys of each list, and remembers their files.
+    pub(super) fn sign<T: SignedKind>(
+        &mut self,
+        value: &T,
+        lists: &[(&KeyList, usize)],
+        right: KeyRight,
+    ) -> Result<Signed<T>, Failure> {
+        let given = self.identities.iter().map(|path| SigningKey::of_file(path)).collect::<Result<Vec<_>, _>>()?;
+        let remembered = self.known.identities.iter().filter_map(|path| SigningKey::of_file(path).ok());
+        let available = if given.is_empty() { remembered.chain(SigningKey::usual()).collect() } else { given };
+        let keys = choose_keys(&available, lists, right)?;
+        let signed = sign_with(value, &keys)?;
+        let files: Vec<_> = keys.into_iter().filter_map(|key| key.file).collect();
+        if !files.iter().all(|file| self.known.identities.contains(file)) {
+            self.known.identities = files;
+            self.known.save()?;
+        }
+        Ok(signed)
+    }
+
+    pub(super) fn sign_order(
+        &mut self,
+        hosts: HostSelector,
+        action: OrderAction,
+    ) -> Result<Signed<OperatorOrder>, Failure> {
+        let (list, (right, needs_all)) = (self.trust.list().clone(), action.authority());
+        let order = OperatorOrder { site: self.site(), time_ms: unix_ms(), hosts, action };
+        self.sign(&order, &[(&list, if needs_all { list.need } else { 1 })], right)
+    }
+
+    pub(super) fn publish(&mut self, publication: Publication) -> Result<(), Failure> {
+        self.link.call(&OperatorRequest::Publish(self.site(), publication))
+    }
+}

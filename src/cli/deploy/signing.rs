@@ -1,0 +1,117 @@
+//! Finds the SSH keys of the operator, and has `ssh-keygen` sign with them. It asks for passphrases and touches itself.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::common::diagnostic::Printable;
+use crate::common::failure::{Exit, Failure};
+use crate::deploy::signed::keys::{KeyList, KeyRight};
+use crate::deploy::signed::text::{OperatorKey, Signed, SignedKind};
+use crate::graph::document;
+
+/// A key that can sign here.
+#[derive(Debug, Clone)]
+pub(super) struct SigningKey {
+    pub(super) key: OperatorKey,
+    /// Its private file if that is there, or else its public one. `None` if only `ssh-agent` knows it.
+    pub(super) file: Option<PathBuf>,
+}
+
+/// Reads a file with one public key, and returns its comment too.
+pub(super) fn read_public_key(path: &Path) -> Result<(OperatorKey, String), Failure> {
+    let refusal = |why: &str| {
+        Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", Printable(&path.to_string_lossy())))
+    };
+    let bytes = document::read(path).map_err(|problem| refusal(&problem.message))?;
+    let text = document::decode(&bytes).map_err(|problem| refusal(&problem.message))?;
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let key = OperatorKey::parse(lines.next().ok_or_else(|| refusal("it is empty"))?).map_err(refusal)?;
+    if lines.next().is_some() { Err(refusal("it has more than one line: give one key in each file")) } else { Ok(key) }
+}
+
+impl SigningKey {
+    /// The key of a private file or of its `.pub` file.
+    pub(super) fn of_file(path: &Path) -> Result<Self, Failure> {
+        let path = std::path::absolute(path).map_err(|error| Failure::new(Exit::Usage, error))?;
+        let is_public = path.extension().is_some_and(|ending| ending == "pub");
+        let public = if is_public { path.clone() } else { path.with_added_extension("pub") };
+        Ok(Self { key: read_public_key(&public)?.0, file: Some(path) })
+    }
+
+    /// The keys in `~/.ssh` and in `ssh-agent`.
+    pub(super) fn usual() -> Vec<Self> {
+        let files = std::env::home_dir()
+            .and_then(|home| mgmt_resources::system::files::paths_in(&home.join(".ssh")).ok())
+            .unwrap_or_default();
+        let files = files
+            .into_iter()
+            .filter(|path| path.extension().is_some_and(|ending| ending == "pub") && path.with_extension("").exists());
+        let listed = Command::new("ssh-add")
+            .arg("-L")
+            .stdin(Stdio::null())
+            .output()
+            .map(|output| output.stdout)
+            .unwrap_or_default();
+        let of_agent = String::from_utf8_lossy(&listed)
+            .lines()
+            .filter_map(|line| Some(Self { key: OperatorKey::parse(line).ok()?.0, file: None }))
+            .collect::<Vec<_>>();
+        of_agent.into_iter().chain(files.filter_map(|path| Self::of_file(&path).ok())).collect()
+    }
+
+    fn sign(&self, namespace: &str, text: &str) -> Result<String, String> {
+        let run = || {
+            let mut public = tempfile::NamedTempFile::new()?;
+            writeln!(public, "{}", String::from(self.key.clone()))?;
+            let mut command = Command::new("ssh-keygen");
+            command
+                .args(["-q", "-Y", "sign", "-n", namespace, "-f"])
+                .arg(self.file.as_deref().unwrap_or(public.path()));
+            // From a file, so that standard input stays with the terminal for a passphrase.
+            let directory = tempfile::tempdir()?;
+            std::fs::write(directory.path().join("text"), text)?;
+            let status = command.arg(directory.path().join("text")).stdout(Stdio::null()).status()?;
+            if status.success() {
+                std::fs::read_to_string(directory.path().join("text.sig"))
+            } else {
+                Err(std::io::Error::other(status.to_string()))
+            }
+        };
+        let name = self.file.as_ref().map_or_else(|| self.key.fingerprint(), |file| file.display().to_string());
+        run().map_err(|error| format!("ssh-keygen cannot sign with {name} ({error}): it needs the private key beside that file or in ssh-agent, and OpenSSH 8.2 or newer"))
+    }
+}
+
+/// Chooses keys of these, so that `need` keys of each list have the right.
+pub(super) fn choose_keys(
+    available: &[SigningKey],
+    lists: &[(&KeyList, usize)],
+    right: KeyRight,
+) -> Result<Vec<SigningKey>, Failure> {
+    let mut chosen: Vec<SigningKey> = Vec::new();
+    for (list, need) in lists {
+        let listed = || list.keys.iter().filter(|listed| listed.may.contains(&right));
+        let fits = |key: &&SigningKey| listed().any(|listed| listed.key == key.key);
+        for key in available.iter().filter(fits) {
+            if chosen.iter().filter(fits).count() < *need && chosen.iter().all(|other| other.key != key.key) {
+                chosen.push(key.clone());
+            }
+        }
+        if chosen.iter().filter(fits).count() < *need {
+            let names = crate::common::plural::some_of(listed().map(|listed| &listed.name));
+            let message = format!(
+                "{need} of these keys of {} must sign: {names}. Name a key with -i FILE, or load it with ssh-add",
+                list.name
+            );
+            return Err(Failure::new(Exit::NotAllowed, message));
+        }
+    }
+    Ok(chosen)
+}
+
+pub(super) fn sign_with<T: SignedKind>(value: &T, keys: &[SigningKey]) -> Result<Signed<T>, Failure> {
+    value.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
+    Signed::new(value, |text| keys.iter().map(|key| key.sign(T::NAMESPACE, text)).collect())
+        .map_err(|why| Failure::new(Exit::NotAllowed, why))
+}

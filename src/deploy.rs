@@ -1,0 +1,12 @@
+//! Deploys: signed versions of a site, and how they reach the hosts that obey its keys.
+//!
+//! A host obeys keys, not the mesh: nothing in the store can make it run what no operator has signed. The decisions of
+//! the leader and of a host are functions on plain values. This module must not know the engine or the command line.
+
+pub mod files;
+pub mod host;
+pub mod leader;
+pub mod messages;
+pub mod peers;
+pub mod records;
+pub mod signed;

@@ -1,0 +1,255 @@
+//! Reads the files of a version from the folder of an operator, and refuses what must not reach every host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use mgmt_resources::system::files::{if_present, paths_in};
+
+use crate::common::diagnostic::Printable;
+use crate::common::failure::{Exit, Failure};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::manifest::BundleId;
+use crate::graph::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
+
+use super::bundle::{
+    BUNDLE_BYTES_MAX, BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_LIST_BYTES_MAX, BundleEntry, BundleList,
+    stays_inside,
+};
+
+const PRIVATE_KEY_NAMES: [&str; 6] = ["id_rsa", "id_dsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk"];
+/// The directories of version control systems.
+const SKIPPED_NAMES: [&str; 4] = [".git", ".hg", ".svn", ".jj"];
+
+/// A version in memory.
+#[derive(Debug)]
+pub struct SiteFolder {
+    /// The id of its list.
+    pub id: BundleId,
+    /// The list.
+    pub list: BundleList,
+    /// The list and all files, by hash.
+    pub contents: BTreeMap<ContentHash, Vec<u8>>,
+    /// The name of the folder, and the commit if it is in git.
+    pub source: String,
+    /// Whether files differ from that commit.
+    pub dirty: bool,
+    /// The files that are left out because git does not track them. Ignored ones are not named.
+    pub untracked: Vec<String>,
+}
+
+fn refusal(path: &Path, reason: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Graph, format!("cannot deploy {}: {reason}", Printable(&path.to_string_lossy())))
+}
+
+impl SiteFolder {
+    /// Reads a graph file alone, or a directory with everything in it. With `root`, all of that directory is taken.
+    /// With `may_be_empty`, a directory without files is a graph without resources.
+    ///
+    /// # Errors
+    /// It is no site, is too large, or has something that must not be sent.
+    pub fn read(path: &Path, root: Option<&Path>, may_be_empty: bool) -> Result<Self, Failure> {
+        let real = |path: &Path| path.canonicalize().map_err(|error| refusal(path, error));
+        let (given, graph) = (real(path)?, graph_path(&real(path)?));
+        let top = root.map_or_else(|| Ok(graph.parent().unwrap_or(Path::new("/")).to_owned()), real)?;
+        let taken = if root.is_some() { &top } else { &given };
+        let relative = graph.strip_prefix(&top).map_err(|_| refusal(path, "it is not inside of --root"))?;
+        let mut reader = FolderReader {
+            top: &top,
+            taken,
+            tracked: None,
+            entries: BTreeMap::new(),
+            contents: BTreeMap::new(),
+            size: 0,
+        };
+        let is_empty = given.is_dir() && paths_in(&given).is_ok_and(|paths| paths.iter().all(|path| is_skipped(path)));
+        if is_empty && !may_be_empty {
+            return Err(refusal(path, "it is empty. To let the hosts manage nothing, add --empty"));
+        } else if !graph.exists() && !is_empty {
+            let remedy = "name the folder of the site, or its graph file together with --root FOLDER";
+            return Err(refusal(path, format!("it has no {USUAL_GRAPH_FILE}, so it is no site: {remedy}")));
+        }
+        let git = if taken.is_dir() { GitState::read(taken)? } else { None };
+        reader.tracked = git.as_ref().map(|git| {
+            git.tracked
+                .iter()
+                .flat_map(|path| taken.join(path).ancestors().map(Path::to_owned).collect::<Vec<_>>())
+                .collect()
+        });
+        reader.add(taken, 0)?;
+        let graph_name = relative.to_string_lossy().into_owned();
+        if is_empty && !is_graph_directory(&graph) {
+            reader.add_file(graph_name.clone(), b"resources: {}\n".to_vec(), false);
+        } else if !reader.entries.contains_key(&graph_name) {
+            return Err(refusal(&graph, "git does not track it, and only tracked files are sent: run `git add`"));
+        }
+        let (list, mut contents) = (BundleList { graph: graph_name, entries: reader.entries }, reader.contents);
+        let bytes = serde_json::to_vec(&list).expect("a list has only texts and numbers");
+        BundleList::parse(&bytes).map_err(|reason| refusal(path, reason))?;
+        let id = BundleId { hash: ContentHash::of(&bytes), size: bytes.len() as u64 };
+        if id.size > BUNDLE_LIST_BYTES_MAX {
+            return Err(refusal(
+                path,
+                format!("the list of its paths has more than {} MiB", BUNDLE_LIST_BYTES_MAX >> 20),
+            ));
+        }
+        contents.insert(id.hash, bytes);
+        let name = taken.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let git = git.unwrap_or_default();
+        Ok(Self {
+            id,
+            list,
+            contents,
+            source: format!("{name} {}", git.commit).trim().to_owned(),
+            dirty: git.dirty,
+            untracked: git.untracked,
+        })
+    }
+}
+
+fn is_skipped(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| SKIPPED_NAMES.iter().any(|skipped| name == *skipped))
+}
+
+struct FolderReader<'p> {
+    /// Paths in the list start here.
+    top: &'p Path,
+    /// The file or directory that is taken.
+    taken: &'p Path,
+    /// The files that git tracks, and their directories.
+    tracked: Option<BTreeSet<PathBuf>>,
+    entries: BTreeMap<String, BundleEntry>,
+    contents: BTreeMap<ContentHash, Vec<u8>>,
+    size: u64,
+}
+
+impl FolderReader<'_> {
+    fn add(&mut self, path: &Path, depth: usize) -> Result<(), Failure> {
+        let unreadable = |error| refusal(path, error);
+        let name = path
+            .strip_prefix(self.top)
+            .ok()
+            .and_then(Path::to_str)
+            .ok_or_else(|| refusal(path, "its name is not UTF-8"))?
+            .to_owned();
+        let file = path.symlink_metadata().map_err(unreadable)?;
+        if self.entries.len() >= BUNDLE_ENTRIES_MAX || depth >= BUNDLE_DEPTH_MAX {
+            return Err(refusal(
+                self.taken,
+                format!(
+                    "it has more than {BUNDLE_ENTRIES_MAX} files, or {BUNDLE_DEPTH_MAX} levels. Is it the right folder?"
+                ),
+            ));
+        } else if file.is_dir() {
+            self.entries.extend((!name.is_empty()).then_some((name, BundleEntry::Directory)));
+            for member in paths_in(path).map_err(unreadable)? {
+                if !is_skipped(&member) && self.tracked.as_ref().is_none_or(|tracked| tracked.contains(&member)) {
+                    self.add(&member, depth + 1)?;
+                }
+            }
+        } else if file.is_symlink() {
+            let target = path.read_link().map_err(unreadable)?.to_string_lossy().into_owned();
+            let leads_to = if_present(path.canonicalize()).map_err(unreadable)?;
+            if !stays_inside(&name, &target) || leads_to.is_some_and(|real| !real.starts_with(self.taken)) {
+                return Err(refusal(
+                    path,
+                    format!(
+                        "it is a link to {}, which is absolute or leads out of the folder: copy the file in",
+                        Printable(&target)
+                    ),
+                ));
+            }
+            self.entries.insert(name, BundleEntry::Link(target));
+        } else if file.is_file() {
+            let (mut bytes, room) = (Vec::new(), BUNDLE_BYTES_MAX - self.size);
+            std::fs::File::open(path)
+                .and_then(|file| file.take(room + 1).read_to_end(&mut bytes))
+                .map_err(unreadable)?;
+            if bytes.len() as u64 > room {
+                return Err(refusal(
+                    path,
+                    format!(
+                        "with it the site has more than {} MiB: let hosts fetch large files with `download`",
+                        BUNDLE_BYTES_MAX >> 20
+                    ),
+                ));
+            } else if is_private_key(path, &bytes) {
+                return Err(refusal(
+                    path,
+                    "it is a private key, which every host could read: move it out, or put it into a secret (`mgmt explain secrets`)",
+                ));
+            }
+            self.add_file(name, bytes, file.mode() & 0o100 != 0);
+        } else {
+            return Err(refusal(path, "it is a device, pipe or socket: a site has only files, directories and links"));
+        }
+        Ok(())
+    }
+
+    fn add_file(&mut self, name: String, bytes: Vec<u8>, executable: bool) {
+        let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
+        self.size += size;
+        self.entries.insert(name, BundleEntry::File { hash, size, executable });
+        self.contents.insert(hash, bytes);
+    }
+}
+
+/// By its name, or by a line that starts a key and is followed by data. A template for such a file has no data.
+fn is_private_key(path: &Path, bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let lines = || text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    let starts_key = |line: &str| line.starts_with("-----BEGIN ") && line.ends_with("PRIVATE KEY-----");
+    let is_data = |line: &str| {
+        line.len() >= 40 && line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
+    };
+    path.file_name().is_some_and(|name| PRIVATE_KEY_NAMES.iter().any(|known| name == *known))
+        || lines()
+            .zip(lines().skip(1))
+            .any(|(line, next)| starts_key(line) && (is_data(next) || next.starts_with("Proc-Type:")))
+        || lines().any(|line| line.starts_with("AGE-SECRET-KEY-1") && line.len() > 60)
+}
+
+#[derive(Default)]
+struct GitState {
+    tracked: Vec<String>,
+    untracked: Vec<String>,
+    commit: String,
+    dirty: bool,
+}
+
+impl GitState {
+    /// `None` outside of a working tree, and in a directory of which git tracks nothing and that it ignores.
+    fn read(directory: &Path) -> Result<Option<Self>, Failure> {
+        if !directory.ancestors().any(|above| above.join(".git").exists()) {
+            return Ok(None);
+        }
+        let git = |arguments: &[&str]| {
+            let output = Command::new("git").arg("-C").arg(directory).args(arguments).stdin(Stdio::null()).output();
+            let output = output.map_err(|error| {
+                refusal(directory, format!("it is in a git working tree, and git does not run: {error}"))
+            })?;
+            match output.status.success() {
+                true => Ok(String::from_utf8_lossy(&output.stdout)
+                    .split_terminator('\0')
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>()),
+                false => Err(refusal(
+                    directory,
+                    format!("git fails there: {}", String::from_utf8_lossy(&output.stderr).trim()),
+                )),
+            }
+        };
+        let tracked = git(&["ls-files", "-z", "--recurse-submodules"])?;
+        let untracked = git(&["ls-files", "-z", "--others", "--exclude-standard", "--directory"])?;
+        if tracked.is_empty() && untracked.is_empty() {
+            return Ok(None);
+        }
+        let dirty = !git(&["status", "-z", "--untracked-files=no", "."])?.is_empty();
+        // A new repository has no commit.
+        let commit = git(&["rev-parse", "--short=12", "HEAD"])
+            .map_or_else(|_| String::new(), |lines| lines.concat().trim().to_owned());
+        Ok(Some(Self { tracked, untracked, commit, dirty }))
+    }
+}

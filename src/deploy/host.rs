@@ -1,0 +1,8 @@
+//! The part of deploys that each host does for itself: what it takes, when it is good, and when it goes back.
+
+pub mod choice;
+pub mod directory;
+pub mod probation;
+pub mod reach;
+pub mod rescue;
+pub mod state;

@@ -1,0 +1,124 @@
+//! Decides what a host does with what the store offers. Pure. Nothing in the offer is trusted.
+
+use std::time::Duration;
+
+use crate::deploy::records::{DeployTurn, HostPermit, SiteRecords, TurnState};
+use crate::deploy::signed::manifest::{DeployManifest, parse_program_version};
+use crate::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
+use crate::deploy::signed::site::ObeyedSite;
+use crate::deploy::signed::text::{Signed, SignedText};
+
+use super::state::HostDeployState;
+
+/// What the store has for one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SiteOffer {
+    /// The newest deploy.
+    pub turn: DeployTurn,
+    /// The permit of the host.
+    pub permit: Option<HostPermit>,
+    /// The manifest of the newest deploy.
+    pub newest: Option<SignedText>,
+    /// The manifest of the newest version that is done.
+    pub done: Option<SignedText>,
+}
+
+/// A version that is newer than what the host runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OfferedVersion {
+    /// Its number in the store.
+    pub number: u64,
+    /// Its manifest, or why that does not count.
+    pub manifest: Result<Signed<DeployManifest>, String>,
+    /// Whether the leader lets this host take it, or it is done.
+    pub is_permitted: bool,
+}
+
+impl SiteOffer {
+    /// Reads it from the store.
+    pub fn read(records: SiteRecords<'_>, host: &str) -> Self {
+        let turn = records.turn();
+        let (newest, done) =
+            (records.manifest_text(turn.number), turn.done.and_then(|number| records.manifest_text(number)));
+        Self { permit: records.get(&format!("go/{host}")), newest, done, turn }
+    }
+
+    /// The versions to deal with, in this order.
+    pub fn versions(&self, state: &HostDeployState, site: &ObeyedSite, now_ms: u64) -> Vec<OfferedVersion> {
+        let Self { turn, permit, newest, done } = self;
+        let has_permit = turn.state == TurnState::Open
+            && permit.as_ref().is_some_and(|permit| permit.number == turn.number && permit.is_open);
+        let done = turn.done.zip(done.as_ref()).map(|(number, text)| (number, text, true));
+        let newest = newest.as_ref().filter(|_| turn.state.is_under_way()).map(|text| (turn.number, text, has_permit));
+        let offered = |(number, text, is_permitted): (u64, &SignedText, bool)| {
+            let manifest = Signed::<DeployManifest>::try_from(text.clone());
+            if manifest.as_ref().is_ok_and(|manifest| manifest.site == site.id && !state.is_new(manifest)) {
+                return None;
+            }
+            let manifest =
+                manifest.and_then(|manifest| check_version(&manifest, number, state, site, now_ms).map(|()| manifest));
+            Some(OfferedVersion { number, manifest, is_permitted })
+        };
+        done.filter(|_| !has_permit).into_iter().chain(newest).filter_map(offered).collect()
+    }
+
+    /// Who has ordered to take back the version that the host tries or has just confirmed.
+    pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {
+        let version = state.active().filter(|_| state.trial.is_some() || state.way_back.is_some())?;
+        let order = Signed::<OperatorOrder>::try_from(self.turn.back.clone()?).ok()?;
+        let is_meant = matches!(order.action, OrderAction::Decide { manifest, decision: DeployDecision::Back, .. } if manifest == version.hash());
+        state.trust.as_ref().filter(|_| is_meant)?.check_lasting_order(&order).ok()
+    }
+
+    /// A warning if the site's keys have signed another version with the number of the one that runs.
+    pub fn twin(&self, state: &HostDeployState, now_ms: u64) -> Option<String> {
+        let (runs, trust) = state.runs.as_ref().zip(state.trust.as_ref())?;
+        let mut offered = self
+            .newest
+            .iter()
+            .chain(&self.done)
+            .filter_map(|text| Signed::<DeployManifest>::try_from(text.clone()).ok());
+        let has_twin = offered.any(|other| {
+            other.site == runs.site
+                && other.rank() == runs.rank()
+                && other.hash() != runs.hash()
+                && trust.check_manifest(&other, now_ms).is_ok()
+        });
+        has_twin.then(|| {
+            format!(
+                "two different versions have the number {}: a master or a key may be in the wrong hands",
+                runs.number
+            )
+        })
+    }
+}
+
+fn check_version(
+    manifest: &Signed<DeployManifest>,
+    number: u64,
+    state: &HostDeployState,
+    site: &ObeyedSite,
+    now_ms: u64,
+) -> Result<(), String> {
+    let trust =
+        state.trust.as_ref().filter(|trust| trust.site() == site.id && trust.list().version >= site.lowest_keys);
+    trust
+        .ok_or_else(|| format!("the mesh does not have list {} of the keys of {}", site.lowest_keys, site.name))?
+        .check_manifest(manifest, now_ms)?;
+    let [major, minor, patch] = manifest.agent;
+    if manifest.number != number {
+        Err(format!("it is signed as version {}", manifest.number))
+    } else if number < site.lowest_number && manifest.keys <= site.lowest_keys {
+        Err(format!("this host takes no version below {}", site.lowest_number))
+    } else if Some(manifest.agent) > parse_program_version(env!("CARGO_PKG_VERSION")) {
+        Err(format!("it needs mgmt {major}.{minor}.{patch}, and {} runs here", env!("CARGO_PKG_VERSION")))
+    } else {
+        Ok(())
+    }
+}
+
+/// How long a host must still wait that has known a manifest for `known_for`. Invented reports cannot hurry it.
+pub fn time_to_wait(manifest: &DeployManifest, host: &str, known_for: Duration, now_ms: u64) -> Duration {
+    let age = Duration::from_millis(now_ms.saturating_sub(manifest.time_ms)).max(known_for);
+    if manifest.first.as_deref() == Some(host) { Duration::ZERO } else { manifest.policy.soak().saturating_sub(age) }
+}

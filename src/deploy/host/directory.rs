@@ -1,0 +1,194 @@
+//! The folder `deploy` in the state directory of a host.
+//!
+//! | name | holds |
+//! | --- | --- |
+//! | `obey` | the site that the host obeys |
+//! | `labels` | the labels from its token |
+//! | `state` | its memory of deploys |
+//! | `files/` | the files of versions, by hash |
+//! | `site/` | the version that runs, unpacked again at each start |
+//! | `before/` | the restore point of the last deploy |
+//! | `unrestored/` | the last restore point of which a part could not be restored |
+//! | `rescue` | the program that ran before a version on trial |
+//! | `scratch/` | versions while they are planned or unpacked |
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use mgmt_resources::safety::restore_point::restore;
+use mgmt_resources::system::files::{
+    Durability, create_private_directories, if_present, ignore_missing, replace_file, sync_directory,
+};
+use mgmt_resources::system::tools::Tool;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::some_of;
+use crate::deploy::files::blobs::BlobStore;
+use crate::deploy::signed::manifest::BundleId;
+use crate::deploy::signed::selector::HostLabels;
+use crate::deploy::signed::site::ObeyedSite;
+
+use super::state::HostDeployState;
+
+const DEPLOY_FORMAT: u64 = 1;
+const UNDO_COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
+/// The labels of a token, as the host has found them when it joined. A master cannot change them afterwards.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinnedLabels {
+    /// The identity with which the host has joined.
+    pub peer: String,
+    /// The labels.
+    pub labels: HostLabels,
+}
+
+/// The folder of one host.
+#[derive(Debug, Clone)]
+pub struct DeployDirectory(PathBuf);
+
+/// Reads a versioned file with one value.
+///
+/// # Errors
+/// It cannot be read, is damaged, or is too new.
+pub fn load_versioned<T: DeserializeOwned>(path: &Path, remedy: &str) -> Result<Option<T>, Failure> {
+    let Some(bytes) = if_present(std::fs::read(path)).map_err(|error| Failure::path("read", path, &error))? else {
+        return Ok(None);
+    };
+    let damaged = |error: serde_json::Error| {
+        Failure::new(Exit::Disk, format!("cannot read {}: {error}. {remedy}", path.display()))
+    };
+    let mut file: Value = serde_json::from_slice(&bytes).map_err(damaged)?;
+    if file["format_version"].as_u64() > Some(DEPLOY_FORMAT) {
+        return Err(Failure::too_new(path.display()));
+    }
+    serde_json::from_value(file.get_mut("value").map(Value::take).unwrap_or_default()).map(Some).map_err(damaged)
+}
+
+/// Writes a versioned file with one value, durably.
+///
+/// # Errors
+/// It cannot be written.
+pub fn save_versioned(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
+    let text = format!("{}\n", json!({"format_version": DEPLOY_FORMAT, "value": value}));
+    let write = || {
+        if let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) {
+            create_private_directories(directory)?;
+            directory.parent().map_or(Ok(()), sync_directory)?;
+        }
+        replace_file(path, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
+    };
+    write().map(drop).map_err(|error| Failure::path("write", path, &error))
+}
+
+impl DeployDirectory {
+    /// The folder in this state directory.
+    pub fn new(host_directory: &Path) -> Self {
+        Self(host_directory.join("deploy"))
+    }
+
+    /// The path of a member.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// The site that the host obeys.
+    ///
+    /// # Errors
+    /// As for [`load_versioned`].
+    pub fn obedience(&self) -> Result<Option<ObeyedSite>, Failure> {
+        load_versioned(&self.path("obey"), "Run `mgmt obey SITE` again").map(Option::flatten)
+    }
+
+    /// The memory of the host.
+    ///
+    /// # Errors
+    /// As for [`load_versioned`].
+    pub fn state(&self) -> Result<HostDeployState, Failure> {
+        let remedy = "Remove it, and run `mgmt obey SITE@NUMBER` with the number of the newest version";
+        load_versioned(&self.path("state"), remedy).map(Option::unwrap_or_default)
+    }
+
+    /// The labels from the token of the host.
+    ///
+    /// # Errors
+    /// As for [`load_versioned`].
+    pub fn labels(&self) -> Result<Option<PinnedLabels>, Failure> {
+        load_versioned(&self.path("labels"), "Remove it: the host then reads its labels from the mesh")
+    }
+
+    /// A directory that is removed when it is dropped.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn scratch(&self) -> io::Result<tempfile::TempDir> {
+        create_private_directories(&self.path("scratch")).and_then(|()| tempfile::tempdir_in(self.path("scratch")))
+    }
+
+    /// Removes a directory with its members, so that a crash leaves all of it or nothing.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn discard(&self, name: &str) -> io::Result<()> {
+        if !self.path(name).exists() {
+            return Ok(());
+        }
+        let scratch = self.scratch()?;
+        std::fs::rename(self.path(name), scratch.path().join(name))?;
+        sync_directory(&self.0).and_then(|()| scratch.close())
+    }
+
+    /// Removes what a killed agent has left.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn clean(&self) -> io::Result<()> {
+        ignore_missing(std::fs::remove_dir_all(self.path("scratch")))
+    }
+
+    /// Puts a version into `site`, and returns the path of its graph. All versions have the same path, so that equal
+    /// resources stay untouched.
+    ///
+    /// # Errors
+    /// Its files are missing or damaged, or the disk fails.
+    pub fn install(&self, blobs: &BlobStore, bundle: BundleId) -> io::Result<PathBuf> {
+        let (scratch, site) = (self.scratch()?, self.path("site"));
+        let new = scratch.path().join("site");
+        let graph = blobs.unpack(bundle, &new)?;
+        if renameat_with(CWD, &new, CWD, &site, RenameFlags::EXCHANGE).is_err() {
+            // There is none yet, or the file system cannot exchange.
+            ignore_missing(std::fs::rename(&site, scratch.path().join("old")))?;
+            std::fs::rename(&new, &site)?;
+        }
+        Ok(site.join(graph.strip_prefix(&new).expect("the graph is in its version")))
+    }
+
+    /// Restores what the version on trial has changed, runs its `undo` commands, and notes what has failed.
+    /// The restore point is gone afterwards, so that a second call does nothing.
+    pub async fn restore(&self, state: &mut HostDeployState, paused: &[PathBuf]) {
+        let Some(trial) = state.trial.as_ref().filter(|_| self.path("before").exists()) else { return };
+        let mut problems: Vec<_> =
+            restore(&self.path("before"), paused).await.iter().map(ToString::to_string).collect();
+        for command in &trial.manifest.policy.undo {
+            let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
+            problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
+        }
+        for problem in &problems {
+            tracing::error!("deploy: not restored: {}", crate::common::diagnostic::Escaped(problem));
+        }
+        // After a failure its copies may be the only ones, so they stay until the next one.
+        let result = match problems.is_empty() {
+            true => self.discard("before"),
+            false => {
+                self.discard("unrestored").and_then(|()| std::fs::rename(self.path("before"), self.path("unrestored")))
+            }
+        };
+        problems.extend(result.err().map(|error| format!("cannot remove {}: {error}", self.path("before").display())));
+        if !problems.is_empty() {
+            state.note_unrestored(&some_of(problems));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Decides whether a version on trial is good, or the host goes back. Pure: times count from the start of the trial.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::common::time::rough_duration;
+use crate::deploy::signed::manifest::DeployPolicy;
+
+/// The same failure, or loss of a port, this many times ends the trial.
+const FAILURES_MAX: u32 = 3;
+/// The pause before a failed resource or test is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause between two tests that pass. Each one is a line in the log of the SSH server.
+const TEST_PAUSE: Duration = Duration::from_secs(15);
+const CHECKS_FAIL_MAX: Duration = Duration::from_secs(30);
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The resources that count, at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResourceHealth {
+    /// Those that have failed, with the reasons; the first causes first.
+    pub failed: Vec<(String, String)>,
+    /// One that is still at work or waits.
+    pub unsettled: Option<String>,
+    /// Whether any has changed since the trial began.
+    pub has_changed: bool,
+}
+
+/// The result of asking other hosts to connect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReachOutcome {
+    /// They reach what they reached before.
+    Reached,
+    /// They answer, and no longer reach a port.
+    Lost(String),
+    /// No member answers.
+    Silent,
+}
+
+/// What to do next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProbationStep {
+    /// Sample the resources again in a moment.
+    Wait,
+    /// Have the failed resources tried again.
+    Retry,
+    /// Run the checks.
+    RunChecks,
+    /// Ask other hosts to connect.
+    ProbeReach,
+    /// The version is good.
+    Good,
+    /// The host goes back, for this reason.
+    GoBack(String),
+}
+
+#[derive(Debug, Default)]
+struct RepeatedTest {
+    last_start: Option<Duration>,
+    /// The start of the first failure in a row, their number, and the last reason.
+    failing: Option<(Duration, u32, String)>,
+}
+
+impl RepeatedTest {
+    fn record(&mut self, start: Duration, failure: Option<String>) {
+        let (since, count) = self.failing.take().map_or((start, 0), |(since, count, _)| (since, count));
+        (self.last_start, self.failing) = (Some(start), failure.map(|why| (since, count + 1, why)));
+    }
+
+    /// A test is due once after `moment`, and regularly.
+    fn is_due(&self, moment: Option<Duration>, now: Duration) -> bool {
+        let (last, pause) =
+            (self.last_start.unwrap_or_default(), if self.failing.is_some() { RETRY_PAUSE } else { TEST_PAUSE });
+        now >= last + pause || (moment.is_some() && self.last_start < moment)
+    }
+}
+
+/// The trial of one version.
+#[derive(Debug)]
+pub struct Probation {
+    soak: Duration,
+    limit: Duration,
+    /// Since when all resources are right, apart from short work.
+    settled_since: Option<Duration>,
+    failures: BTreeMap<String, u32>,
+    retried_at: Option<Duration>,
+    verdict: Option<String>,
+    checks: RepeatedTest,
+    reach: RepeatedTest,
+    silence: RepeatedTest,
+}
+
+impl Probation {
+    /// A trial that begins.
+    pub fn new(policy: &DeployPolicy) -> Self {
+        let [checks, reach, silence] = Default::default();
+        Self {
+            soak: policy.soak(),
+            limit: policy.limit(),
+            settled_since: None,
+            failures: BTreeMap::new(),
+            retried_at: None,
+            verdict: None,
+            checks,
+            reach,
+            silence,
+        }
+    }
+
+    /// Whether the changes are made, and the host is being watched.
+    pub const fn is_settled(&self) -> bool {
+        self.settled_since.is_some()
+    }
+
+    /// Records the result of the checks.
+    pub fn record_checks(&mut self, start: Duration, result: Result<(), String>) {
+        self.checks.record(start, result.err());
+    }
+
+    /// Records whether other hosts could connect.
+    pub fn record_reach(&mut self, start: Duration, outcome: ReachOutcome) {
+        self.silence.record(start, (outcome == ReachOutcome::Silent).then(String::new));
+        match outcome {
+            ReachOutcome::Reached => self.reach.record(start, None),
+            ReachOutcome::Lost(why) => self.reach.record(start, Some(why)),
+            ReachOutcome::Silent => {}
+        }
+    }
+
+    /// Records a failure of a resource, or that a service had stopped by itself. The soak begins again.
+    pub fn record_failure(&mut self, resource: &str, fault: &str) {
+        let count = self.failures.entry(resource.to_owned()).or_default();
+        (*count, self.settled_since) = (*count + 1, None);
+        if *count >= FAILURES_MAX {
+            self.verdict.get_or_insert_with(|| format!("{resource}: {fault}"));
+        }
+    }
+
+    /// Takes a sample of the resources, and decides.
+    pub fn next(&mut self, health: &ResourceHealth, now: Duration) -> ProbationStep {
+        let retries = !health.failed.is_empty() && self.retried_at.is_none_or(|last| now >= last + RETRY_PAUSE);
+        if retries {
+            self.retried_at = Some(now);
+            health.failed.iter().for_each(|(resource, fault)| self.record_failure(resource, fault));
+        }
+        let is_right = health.failed.is_empty() && health.unsettled.is_none();
+        if is_right {
+            self.settled_since.get_or_insert(now);
+        }
+        // A host that nothing has changed has nothing to prove.
+        let soak_end = self.settled_since.map(|since| if health.has_changed { since + self.soak } else { since });
+        let has_soaked = soak_end.is_some_and(|end| now >= end);
+        let milestone = if has_soaked { soak_end } else { self.settled_since };
+        let problem = [&self.checks, &self.reach, &self.silence].into_iter().find_map(|test| test.failing.as_ref());
+        match self.verdict.clone().or_else(|| self.failed_test(now)) {
+            Some(why) => ProbationStep::GoBack(why),
+            None if retries => ProbationStep::Retry,
+            None if now > self.limit => {
+                let cause = problem.map(|(.., why)| why).filter(|why| !why.is_empty()).or(health.unsettled.as_ref());
+                let limit = rough_duration(self.limit.as_secs() * 1000);
+                ProbationStep::GoBack(format!(
+                    "it was not good within {limit}{}",
+                    cause.map_or(String::new(), |cause| format!(": {cause}"))
+                ))
+            }
+            // The longer wait comes first, so that a slow test cannot keep the other one from running.
+            None if self.silence.is_due(milestone, now)
+                && (self.silence.last_start <= self.checks.last_start || !self.checks.is_due(milestone, now)) =>
+            {
+                ProbationStep::ProbeReach
+            }
+            None if self.checks.is_due(milestone, now) => ProbationStep::RunChecks,
+            None if self.reach.failing.is_some() && self.reach.is_due(None, now) && self.silence.failing.is_none() => {
+                ProbationStep::ProbeReach
+            }
+            None if has_soaked && is_right && problem.is_none() => ProbationStep::Good,
+            None => ProbationStep::Wait,
+        }
+    }
+
+    fn failed_test(&self, now: Duration) -> Option<String> {
+        let checks =
+            self.checks.failing.as_ref().filter(|(since, ..)| self.checks.last_start >= Some(*since + CHECKS_FAIL_MAX));
+        let reach = self.reach.failing.as_ref().filter(|(_, count, _)| *count >= FAILURES_MAX);
+        let is_cut_off = self.silence.failing.as_ref().is_some_and(|(since, ..)| now >= *since + SILENCE_MAX);
+        reach
+            .or(checks)
+            .map(|(.., why)| why.clone())
+            .or_else(|| is_cut_off.then(|| format!("no member answered for {} s", SILENCE_MAX.as_secs())))
+    }
+}

@@ -1,0 +1,204 @@
+//! Goes back for an agent that a version has kept from starting.
+//!
+//! Before the first change, the service copies its program and enables a timer of systemd that runs the copy. The timer
+//! outlives a reboot. Its units are removed when the trial ends.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
+use mgmt_resources::system::tools::Tool;
+
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir};
+use crate::common::time::unix_ms;
+use crate::control::connect_to_agent;
+use crate::service::pauses::{HostPause, PauseFile};
+use crate::service::program::RUNNING_PROGRAM;
+
+use super::directory::{DeployDirectory, save_versioned};
+
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+const TIMER_INTERVAL_S: u64 = 10;
+/// How long the agent may be without an answer.
+const AGENT_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The service of a host, as its rescue needs to know it.
+#[derive(Debug, Clone)]
+pub struct RescuedService {
+    /// Its state directory.
+    pub host_dir: HostDir,
+    /// Its unit.
+    pub unit: String,
+    /// The path of its program.
+    pub program: PathBuf,
+}
+
+async fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
+    let result = Tool::new("systemctl").args(arguments).within(STOP_TIMEOUT).run_successfully().await;
+    result.map(drop).map_err(|fault| Failure::new(Exit::Unavailable, fault))
+}
+
+fn copy_program(from: &Path, to: &Path, mode: u32) -> Result<(), Failure> {
+    let copy = |file: &mut File| {
+        io::copy(&mut File::open(from)?, file)?;
+        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))
+    };
+    replace_file(to, mode, Durability::Durable, copy).map(drop).map_err(|error| Failure::path("write", to, &error))
+}
+
+/// A word of a command line in a unit.
+fn unit_word(word: &str) -> String {
+    format!(
+        "\"{}\"",
+        word.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$").replace('\n', "\\n")
+    )
+}
+
+impl RescuedService {
+    /// The service that this process is; `None` unless the systemd of the machine has started it.
+    pub fn of_this_process(host_dir: HostDir, program: PathBuf) -> Option<Self> {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        let unit = groups
+            .lines()
+            .filter(|line| line.contains("/system.slice/"))
+            .find_map(|line| line.rsplit('/').next().filter(|unit| unit.ends_with(".service")))?;
+        let is_main_process = std::env::var_os("NOTIFY_SOCKET").is_some() && rustix::process::geteuid().is_root();
+        is_main_process.then(|| Self { host_dir, unit: unit.to_owned(), program })
+    }
+
+    fn name(&self, ending: &str) -> String {
+        format!("{}-rescue.{ending}", self.unit.trim_end_matches(".service").replace('@', "-"))
+    }
+
+    fn directory(&self) -> DeployDirectory {
+        DeployDirectory::new(&self.host_dir.path())
+    }
+
+    /// Copies the program that runs, and starts the timer.
+    ///
+    /// # Errors
+    /// The disk or systemd fails.
+    pub async fn arm(&self) -> Result<(), Failure> {
+        let copy = self.directory().path("rescue");
+        let [copy_path, prefix, program] = [&copy, &self.host_dir.prefix, &self.program]
+            .map(|path| std::path::absolute(path).unwrap_or_default().to_string_lossy().into_owned());
+        let words = [
+            &copy_path,
+            "deploy",
+            "rescue",
+            "--prefix",
+            &prefix,
+            "--hostname",
+            &self.host_dir.hostname,
+            "--unit",
+            &self.unit,
+            "--program",
+            &program,
+        ];
+        let header = "# mgmt removes this unit when the version on trial is good, or has gone back.\n[Unit]\nDescription=Go back if mgmt does not start with a new version\n";
+        let service = format!(
+            "{header}[Service]\nType=oneshot\nLogLevelMax=notice\nExecStart={}\n",
+            words.map(unit_word).join(" ")
+        );
+        let timer = format!(
+            "{header}[Timer]\nOnActiveSec={TIMER_INTERVAL_S}\nOnUnitInactiveSec={TIMER_INTERVAL_S}\nAccuracySec=1\n[Install]\nWantedBy=timers.target\n"
+        );
+        tokio::task::block_in_place(|| {
+            copy_program(Path::new(RUNNING_PROGRAM), &copy, 0o700)?;
+            [("service", service), ("timer", timer)].iter().try_for_each(|(ending, text)| {
+                let path = Path::new(UNIT_DIRECTORY).join(self.name(ending));
+                replace_file(&path, 0o644, Durability::Durable, |file| file.write_all(text.as_bytes()))
+                    .map(drop)
+                    .map_err(|error| Failure::path("write", &path, &error))
+            })
+        })?;
+        // A state directory that is mounted with `noexec` would show only when the rescue is needed.
+        Tool::new(copy_path)
+            .arg("--version")
+            .run_successfully()
+            .await
+            .map_err(|fault| Failure::new(Exit::Unavailable, fault))?;
+        systemctl(&["enable", "--now", "--", &self.name("timer")]).await
+    }
+
+    /// Removes the timer and the copy, if they are there.
+    ///
+    /// # Errors
+    /// The disk or systemd fails.
+    pub async fn disarm(&self) -> Result<(), Failure> {
+        let [timer, service] = ["timer", "service"].map(|ending| Path::new(UNIT_DIRECTORY).join(self.name(ending)));
+        if timer.exists() {
+            systemctl(&["disable", "--now", "--", &self.name("timer")]).await?;
+        }
+        let remove = |path: &PathBuf| {
+            ignore_missing(std::fs::remove_file(path)).map_err(|error| Failure::path("remove", path, &error))
+        };
+        [timer, service, self.directory().path("rescue")].iter().try_for_each(remove)
+    }
+
+    /// Puts the copy of the program back, if the installed one differs.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn restore_program(&self) -> Result<(), Failure> {
+        let copy = self.directory().path("rescue");
+        match std::fs::read(&copy) {
+            Ok(old) if std::fs::read(&self.program).ok().as_ref() != Some(&old) => {
+                copy_program(&copy, &self.program, 0o755)
+            }
+            Ok(_) => Ok(()),
+            Err(error) => ignore_missing(Err(error)).map_err(|error| Failure::path("read", &copy, &error)),
+        }
+    }
+
+    /// What the timer runs: goes back if a version is on trial and the agent does not answer.
+    ///
+    /// # Errors
+    /// The disk or systemd fails. The timer then tries again.
+    pub async fn rescue(&self) -> Result<(), Failure> {
+        let directory = self.directory();
+        let agent =
+            HostDirArgs { hostname: Some(self.host_dir.hostname.clone()), prefix: Some(self.host_dir.prefix.clone()) };
+        let deadline = tokio::time::Instant::now() + AGENT_WAIT;
+        while tokio::time::Instant::now() < deadline {
+            if directory.state().is_ok_and(|state| state.trial.is_none()) {
+                return self.disarm().await;
+            } else if connect_to_agent(&agent).and_then(|agent| agent.local_status()).is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        // An operator who has paused everything works on the host, and may have stopped the agent.
+        let pauses = PauseFile::in_directory(&self.host_dir.path()).in_force().unwrap_or_default();
+        if pauses.iter().any(|pause| pause.target == crate::service::selector::ResourceSelector::Everything) {
+            return Ok(());
+        }
+        tracing::error!("deploy: {} does not answer with the version on trial: going back", self.unit);
+        // A unit that the version has removed cannot be stopped. The lock shows whether an agent still runs.
+        let stopped = systemctl(&["stop", "--", &self.unit]).await;
+        let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
+        let mut state = directory.state()?;
+        state.turn_back("its agent did not start", unix_ms());
+        save_versioned(&directory.path("state"), &state)?;
+        directory.restore(&mut state, &pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await;
+        save_versioned(&directory.path("state"), &state)?;
+        self.restore_program()?;
+        drop(lock);
+        systemctl(&["daemon-reload"]).await?;
+        systemctl(&["restart", "--no-block", "--", &self.unit]).await?;
+        self.disarm().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_path_stays_one_word_of_a_unit() {
+        assert_eq!(super::unit_word("/a b/%h$X\"\\\nExecStart=x"), r#""/a b/%%h$$X\"\\\nExecStart=x""#);
+    }
+}

@@ -1,0 +1,171 @@
+//! What a host remembers of deploys, and the steps from one stage to the next. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::deploy::messages::ReachResult;
+use crate::deploy::records::{HostReport, HostStage, OfferReport};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
+use crate::deploy::signed::selector::HostLabels;
+use crate::deploy::signed::text::Signed;
+use crate::deploy::signed::trust::SiteTrust;
+use crate::mesh::messages::printable;
+
+/// Beyond this number of refused versions, all up to the oldest of them are refused.
+const REFUSED_MAX: usize = 64;
+
+/// How a host was before its first change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialBaseline {
+    /// The resources that were not well, and that the version leaves as they are.
+    pub ignored: BTreeSet<String>,
+    /// The hosts that answered, with what they reached.
+    pub witnesses: BTreeMap<String, ReachResult>,
+}
+
+/// A version that has begun to change the host, and is not good yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionTrial {
+    /// The version.
+    pub manifest: Signed<DeployManifest>,
+    /// When it began, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// How the host was before.
+    pub baseline: TrialBaseline,
+    /// How often the agent has started since.
+    pub starts: u32,
+    /// Whether the host is going back.
+    pub returns: bool,
+}
+
+/// The version before the one that runs, while the way back is kept.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WayBack {
+    /// `None` for the host's own graph.
+    pub runs: Option<Signed<DeployManifest>>,
+}
+
+/// The memory of a host. It is on disk before each step that it describes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostDeployState {
+    /// The newest list of keys of the site that it obeys.
+    pub trust: Option<SiteTrust>,
+    /// Its last good version.
+    pub runs: Option<Signed<DeployManifest>>,
+    /// The version that it tries.
+    pub trial: Option<VersionTrial>,
+    /// Kept until the version that runs is done, so that an operator can take it back.
+    pub way_back: Option<WayBack>,
+    /// Its report on the last version that it has tried.
+    pub tried: Option<OfferReport>,
+    /// The versions from which it has gone back.
+    refused: BTreeSet<VersionRank>,
+    refused_up_to: Option<VersionRank>,
+    /// The orders that have changed something and have not ended, with their times.
+    pub orders: BTreeMap<ContentHash, u64>,
+}
+
+impl HostDeployState {
+    /// Whether a version of this site is above all that the host has run, and is not refused.
+    pub fn is_new(&self, manifest: &DeployManifest) -> bool {
+        let running = self.runs.as_ref().filter(|runs| runs.site == manifest.site).map(|runs| runs.rank());
+        Some(manifest.rank()) > running.max(self.refused_up_to) && !self.refused.contains(&manifest.rank())
+    }
+
+    /// The version whose graph is to run: that on trial, or else the last good one.
+    pub fn active(&self) -> Option<&Signed<DeployManifest>> {
+        self.trial.as_ref().filter(|trial| !trial.returns).map(|trial| &trial.manifest).or(self.runs.as_ref())
+    }
+
+    /// The files that must stay on disk.
+    pub fn bundles(&self) -> impl Iterator<Item = BundleId> {
+        let earlier = self.way_back.iter().flat_map(|way| &way.runs);
+        self.runs
+            .iter()
+            .chain(self.trial.iter().map(|trial| &trial.manifest))
+            .chain(earlier)
+            .map(|manifest| manifest.files)
+    }
+
+    /// Forgets what belongs to another site than this one. The version that runs stays until the new site has one.
+    pub fn obey(&mut self, site: ContentHash) {
+        if self.trust.as_ref().is_some_and(|trust| trust.site() != site) {
+            *self = Self { runs: self.runs.take(), trial: self.trial.take(), ..Self::default() };
+        }
+    }
+
+    /// Begins the trial of a version, of which it has reported this.
+    pub fn begin(
+        &mut self,
+        manifest: Signed<DeployManifest>,
+        offer: OfferReport,
+        baseline: TrialBaseline,
+        now_ms: u64,
+    ) {
+        self.trial = Some(VersionTrial { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
+        (self.way_back, self.tried) = (None, Some(OfferReport { stage: HostStage::Takes, ..offer }));
+    }
+
+    /// The version on trial is good.
+    pub fn confirm(&mut self) {
+        let Some(trial) = self.trial.take() else { return };
+        self.refused.retain(|rank| *rank > trial.manifest.rank());
+        self.way_back = Some(WayBack { runs: self.runs.replace(trial.manifest) });
+        self.set_stage(HostStage::Good, "");
+    }
+
+    /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
+    pub fn turn_back(&mut self, why: &str, now_ms: u64) {
+        if self.trial.is_none()
+            && let Some(way) = self.way_back.take()
+            && let Some(manifest) = std::mem::replace(&mut self.runs, way.runs)
+        {
+            self.trial = Some(VersionTrial {
+                manifest,
+                began_ms: now_ms,
+                baseline: TrialBaseline::default(),
+                starts: 0,
+                returns: false,
+            });
+        }
+        if let Some(trial) = self.trial.as_mut().filter(|trial| !trial.returns) {
+            trial.returns = true;
+            let seconds = now_ms.saturating_sub(trial.began_ms) / 1000;
+            self.set_stage(
+                HostStage::Returns,
+                &if seconds == 0 { format!("at once: {why}") } else { format!("after {seconds} s: {why}") },
+            );
+        }
+    }
+
+    /// Adds to the reason for going back what could not be restored.
+    pub fn note_unrestored(&mut self, problem: &str) {
+        self.tried.iter_mut().for_each(|offer| offer.why += &format!("; not restored: {}", printable(problem)));
+    }
+
+    /// The host is back, and refuses the version from now on.
+    pub fn finish_return(&mut self) {
+        self.refused.extend(self.trial.take().map(|trial| trial.manifest.rank()));
+        if self.refused.len() > REFUSED_MAX {
+            self.refused_up_to = self.refused.pop_first();
+        }
+        self.tried.iter_mut().for_each(|offer| offer.stage = HostStage::Back);
+    }
+
+    /// Sets the stage of the version that was tried last.
+    pub fn set_stage(&mut self, stage: HostStage, why: &str) {
+        self.tried.iter_mut().for_each(|offer| (offer.stage, offer.why) = (stage, printable(why)));
+    }
+
+    /// The report for a site, with what the host says about a version that it has not tried.
+    pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, labels: HostLabels) -> HostReport {
+        HostReport {
+            runs: self.runs.as_ref().filter(|runs| runs.site == site).map(|runs| (runs.number, runs.hash())),
+            offer: offer.or_else(|| self.tried.clone()),
+            keys: self.trust.as_ref().map_or(0, |trust| trust.list().version),
+            labels,
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The part of deploys that the leader does: it accepts signed texts, and gives hosts their permits.
+
+pub mod publish;
+pub mod rollout;
+pub mod task;

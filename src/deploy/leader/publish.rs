@@ -1,0 +1,179 @@
+//! Checks the signed texts that members bring for an operator, and writes them into the store.
+//!
+//! Hosts check them again. This check keeps a member without a key from blocking or steering deploys.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mgmt_store::client::ReadConsistency;
+use mgmt_store::command::{Txn, TxnOp};
+use mgmt_store::model::limits::LEVEL_DEPLOYS;
+use mgmt_store::{Keyspace, PeerRole, StoreCallError};
+
+use crate::common::failure::{Exit, Failure};
+use crate::common::time::unix_ms;
+use crate::deploy::messages::Publication;
+use crate::deploy::peers::STORE_TIMEOUT;
+use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::keys::KeyList;
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
+use crate::deploy::signed::text::Signed;
+use crate::deploy::signed::trust::SiteTrust;
+use crate::mesh::node::Node;
+
+use super::rollout::apply_decision;
+use super::task::{HostPresence, step_transaction};
+
+const SITES_MAX: usize = 16;
+/// The newest manifests that stay in the store, besides that of the version that is done.
+const MANIFESTS_KEPT: usize = 20;
+/// A transaction fails if the leader has decided a step meanwhile.
+const ATTEMPTS_MAX: usize = 10;
+
+/// The trust in a site, from its lists in the store.
+///
+/// # Errors
+/// The mesh has no such site.
+pub fn stored_trust(node: &Node, site: ContentHash) -> Result<SiteTrust, Failure> {
+    let lists = node.store.read(|keyspace| SiteRecords { keyspace, site }.key_lists(0));
+    follow_key_lists(None, site, lists)
+        .ok_or_else(|| Failure::new(Exit::TryAgain, "this member does not know the keys of the site yet"))
+}
+
+/// Stores a text for a member with this role. A text that is there already counts as stored.
+///
+/// # Errors
+/// Its signatures do not count, it does not follow what is there, or there is no quorum.
+pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, role: PeerRole) -> Result<(), Failure> {
+    let unavailable = |error: StoreCallError| Failure::new(Exit::TryAgain, format!("cannot store it: {error}"));
+    for _ in 0..ATTEMPTS_MAX {
+        let level = node
+            .client
+            .read(ReadConsistency::Linearizable(STORE_TIMEOUT), Keyspace::feature_level)
+            .await
+            .map_err(unavailable)?
+            .value;
+        if level < LEVEL_DEPLOYS {
+            return Err(Failure::new(
+                Exit::Outdated,
+                "deploys need this version of mgmt on all hosts: `mgmt status` shows the older ones",
+            ));
+        }
+        let (trust, presence) = (stored_trust(node, site), HostPresence::ask(node).await.unwrap_or_default());
+        let txn = node.store.read(|keyspace| {
+            let records = SiteRecords { keyspace, site };
+            match publication {
+                Publication::Keys(list) => keys_transaction(records, trust.ok(), list, role),
+                Publication::Version { manifest, instead } => version_transaction(records, &trust?, manifest, *instead),
+                Publication::Decision(order) => decision_transaction(records, &trust?, order, &presence),
+            }
+        })?;
+        let Some(txn) = txn else { return Ok(()) };
+        if node.client.txn(txn, STORE_TIMEOUT).await.map_err(unavailable)?.1 {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(Exit::TryAgain, "the deploy changes too quickly now: try again"))
+}
+
+fn not_allowed(why: String) -> Failure {
+    Failure::new(Exit::NotAllowed, why)
+}
+
+fn keys_transaction(
+    records: SiteRecords<'_>,
+    trust: Option<SiteTrust>,
+    list: &Signed<KeyList>,
+    role: PeerRole,
+) -> Result<Option<Txn>, Failure> {
+    let name = format!("keys/{}", list.version);
+    if trust.as_ref().is_some_and(|trust| trust.list().version >= list.version) {
+        return match records.get::<Signed<KeyList>>(&name).is_some_and(|stored| stored.hash() == list.hash()) {
+            true => Ok(None),
+            false => Err(Failure::new(
+                Exit::TryAgain,
+                "another operator has changed the keys meanwhile: see `mgmt deploy keys`",
+            )),
+        };
+    } else if trust.is_none() && role < PeerRole::Master {
+        return Err(not_allowed("a new site must come through a master or an admin: name one with --via".to_owned()));
+    } else if trust.is_none() && all_sites(records.keyspace).len() >= SITES_MAX {
+        return Err(not_allowed(format!("a mesh has at most {SITES_MAX} sites")));
+    }
+    SiteTrust::advance(trust.as_ref(), records.site, list.clone()).map_err(not_allowed)?;
+    let mut txn = Txn { compare: vec![records.unchanged(&name), records.unchanged("turn")], ..Txn::default() };
+    txn.then.push(put_record(records.site, &name, list));
+    // Hosts that know the new list refuse its manifest.
+    if records.turn().state.is_under_way() {
+        let turn = DeployTurn { state: TurnState::Stopped, why: "the keys have changed".to_owned(), ..records.turn() };
+        txn.then.push(put_record(records.site, "turn", &turn));
+    }
+    Ok(Some(txn))
+}
+
+fn version_transaction(
+    records: SiteRecords<'_>,
+    trust: &SiteTrust,
+    manifest: &Signed<DeployManifest>,
+    instead: bool,
+) -> Result<Option<Txn>, Failure> {
+    let (turn, manifests) = (records.turn(), records.manifests());
+    if manifests.get(&manifest.number).is_some_and(|stored| stored.hash() == manifest.hash()) {
+        return Ok(None);
+    }
+    trust
+        .check_manifest(manifest, unix_ms())
+        .map_err(|why| not_allowed(format!("version {} is refused: {why}", manifest.number)))?;
+    let is_newer = manifests.get(&turn.number).is_none_or(|last| last.rank() < manifest.rank());
+    if manifest.previous != turn.number || !is_newer || (turn.state.is_under_way() && !instead) {
+        return Err(Failure::new(Exit::TryAgain, format!("version {} has come first", turn.number)));
+    }
+    let mut by_age: Vec<_> = manifests.values().map(|manifest| manifest.rank()).collect();
+    by_age.sort_unstable();
+    let surplus: BTreeSet<_> = by_age.iter().rev().skip(MANIFESTS_KEPT - 1).map(|rank| rank.number).collect();
+    let surplus = surplus.into_iter().filter(|number| Some(*number) != turn.done).take(MANIFESTS_KEPT);
+    let mut then: Vec<_> =
+        surplus.map(|number| TxnOp::Delete { key: site_key(records.site, &format!("m/{number}")) }).collect();
+    let done = turn.done.filter(|done| *done != manifest.number);
+    then.push(put_record(records.site, &format!("m/{}", manifest.number), manifest));
+    then.push(put_record(
+        records.site,
+        "turn",
+        &DeployTurn { number: manifest.number, state: TurnState::Open, done, ..DeployTurn::default() },
+    ));
+    Ok(Some(Txn {
+        compare: vec![records.unchanged("turn"), records.unchanged(&format!("keys/{}", manifest.keys + 1))],
+        then,
+        otherwise: Vec::new(),
+    }))
+}
+
+fn decision_transaction(
+    records: SiteRecords<'_>,
+    trust: &SiteTrust,
+    order: &Signed<OperatorOrder>,
+    presence: &HostPresence,
+) -> Result<Option<Txn>, Failure> {
+    let (by, turn) = (trust.check_order(order, unix_ms()).map_err(not_allowed)?, records.turn());
+    let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", turn.number));
+    let (manifest, decision) = match (manifest, &order.action) {
+        (Some(stored), OrderAction::Decide { manifest, decisions, decision })
+            if stored.hash() == *manifest && turn.decisions == *decisions =>
+        {
+            (stored, *decision)
+        }
+        _ => return Err(Failure::new(Exit::TryAgain, "the deploy has changed meanwhile: see `mgmt deploy status`")),
+    };
+    if decision == DeployDecision::Continue {
+        trust
+            .check_manifest(&manifest, unix_ms())
+            .map_err(|why| not_allowed(format!("{} cannot continue: {why}. Deploy it again", turn.number)))?;
+    }
+    let hosts = presence.hosts(records, Duration::ZERO, |_| Duration::ZERO);
+    let mut step =
+        apply_decision(&manifest, &turn, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
+    step.turn.back = (decision == DeployDecision::Back).then(|| order.clone().into());
+    Ok(Some(step_transaction(records, &step)))
+}

@@ -1,0 +1,299 @@
+//! Decides which hosts may take a version now, and when its deploy has ended. Pure.
+//!
+//! A host gets one permit at most, and each permit ends in a bounded time. So every deploy ends, whatever hosts report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::common::time::rough_duration;
+use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, OfferReport, TurnState};
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::order::DeployDecision;
+
+/// A host that is silent for this long is off, and does not hold up a deploy.
+pub const OFF_AFTER: Duration = Duration::from_secs(30);
+/// A host that is silent for this long with a version on trial has failed. A host that is cut off is back by then.
+pub const LOST_AFTER: Duration = Duration::from_secs(120);
+/// How long hosts may take to fetch a version and to plan it.
+const REPORT_WAIT: Duration = Duration::from_secs(120);
+/// The most permits in one decision, so that they fit into a transaction.
+const PERMITS_MAX: usize = 200;
+
+/// What the leader knows of a host that obeys the site.
+#[derive(Debug, Clone)]
+pub struct RolloutHost {
+    /// Its name.
+    pub name: String,
+    /// Whether it is a master.
+    pub is_master: bool,
+    /// How long it has been silent.
+    pub silent: Duration,
+    /// Its report.
+    pub report: HostReport,
+    /// Its permit for this version, and for how long this leader has known it.
+    pub permit: Option<(HostPermit, Duration)>,
+}
+
+/// A decision of the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RolloutStep {
+    /// The deploy afterwards.
+    pub turn: DeployTurn,
+    /// The permits that are new or closed.
+    pub permits: BTreeMap<String, HostPermit>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum HostProgress {
+    /// It is expected to report.
+    Pending,
+    Ready,
+    Active,
+    Good,
+    Failed(String),
+    /// It takes the version when that is done.
+    Late(String),
+}
+
+impl RolloutHost {
+    fn offer(&self, number: u64) -> Option<&OfferReport> {
+        self.report.offer.as_ref().filter(|offer| offer.number == number)
+    }
+
+    fn group(&self, number: u64) -> Option<&str> {
+        let reported = self.offer(number).filter(|offer| offer.stage != HostStage::Waits).map(|offer| &offer.group);
+        self.permit.as_ref().map(|(permit, _)| &permit.group).or(reported).map(String::as_str)
+    }
+
+    fn progress(&self, manifest: &DeployManifest, turn_age: Duration) -> HostProgress {
+        let (name, offer, policy) = (&self.name, self.offer(manifest.number), &manifest.policy);
+        let (stage, why) = (offer.map(|offer| offer.stage), offer.map_or("", |offer| &offer.why));
+        let age = match &self.permit {
+            Some(_) if stage == Some(HostStage::Good) => return HostProgress::Good,
+            Some((permit, age)) if permit.is_open => Some(*age),
+            Some(_) => return HostProgress::Late(format!("{name} is left out")),
+            None => None,
+        };
+        let is_overdue = age.is_some_and(|age| age > policy.limit() + policy.soak() + LOST_AFTER);
+        match (stage, age) {
+            (Some(HostStage::Returns | HostStage::Back), Some(_)) => {
+                let version =
+                    self.report.runs.map_or_else(|| "its own graph".to_owned(), |(number, _)| number.to_string());
+                HostProgress::Failed(format!("{name} went back to {version} {why}"))
+            }
+            (Some(HostStage::Takes | HostStage::Watched), Some(_)) if self.silent >= LOST_AFTER => {
+                HostProgress::Failed(format!(
+                    "{name} took it, and has been silent for {}",
+                    rough_duration(self.silent.as_secs() * 1000)
+                ))
+            }
+            (Some(HostStage::Takes | HostStage::Watched), Some(_)) if is_overdue => {
+                HostProgress::Failed(format!("{name} took it, and was not good within the limit"))
+            }
+            (Some(HostStage::Takes | HostStage::Watched), Some(_)) => HostProgress::Active,
+            (Some(HostStage::Waits), _) => HostProgress::Late(format!("{name} waits: {why}")),
+            _ if self.silent >= OFF_AFTER => HostProgress::Late(format!("{name} is off")),
+            (_, Some(_)) if is_overdue => HostProgress::Late(format!("{name} has not begun")),
+            (_, Some(_)) => HostProgress::Active,
+            (Some(HostStage::Has), None) => HostProgress::Ready,
+            (None, None) if turn_age < REPORT_WAIT => HostProgress::Pending,
+            (_, None) => HostProgress::Late(format!("{name} has not reported that it is ready")),
+        }
+    }
+}
+
+struct Rollout<'r> {
+    manifest: &'r DeployManifest,
+    hosts: Vec<(&'r RolloutHost, HostProgress)>,
+    step: RolloutStep,
+}
+
+/// Decides the next step of a deploy that is under way. `turn_age` is how long this leader has known it so.
+pub fn decide_rollout(
+    manifest: &DeployManifest,
+    turn: &DeployTurn,
+    hosts: &[RolloutHost],
+    turn_age: Duration,
+) -> RolloutStep {
+    let mut rollout = Rollout::new(manifest, turn, hosts, turn_age);
+    (rollout.step.turn.state, rollout.step.turn.why) = rollout.advance();
+    let turn = &mut rollout.step.turn;
+    match turn.state {
+        TurnState::Held if turn_age > manifest.policy.limit() => turn.state = TurnState::Stopped,
+        TurnState::Done => turn.done = Some(turn.number),
+        TurnState::Open | TurnState::Held | TurnState::Stopped => {}
+    }
+    rollout.step
+}
+
+/// Applies the decision of a person.
+///
+/// # Errors
+/// The decision does not fit the state of the deploy.
+pub fn apply_decision(
+    manifest: &DeployManifest,
+    turn: &DeployTurn,
+    hosts: &[RolloutHost],
+    decision: DeployDecision,
+    by: &str,
+) -> Result<RolloutStep, String> {
+    let (mut rollout, number) = (Rollout::new(manifest, turn, hosts, Duration::ZERO), turn.number);
+    let (state, why) = match (decision, turn.state) {
+        (_, TurnState::Done) => {
+            return Err(format!("{number} is done: `mgmt deploy rollback NUMBER` deploys an earlier version again"));
+        }
+        _ if turn.back.is_some() => return Err(format!("{number} was taken back: deploy a new version")),
+        (DeployDecision::Stop, TurnState::Stopped) => {
+            return Err(format!("{number} has stopped already: {}", turn.why));
+        }
+        (DeployDecision::Continue, TurnState::Open) => return Err(format!("{number} is under way")),
+        (DeployDecision::Stop, _) => (TurnState::Stopped, format!("by {by}")),
+        (DeployDecision::Back, _) => (TurnState::Stopped, format!("taken back by {by}")),
+        (DeployDecision::Continue, _) => {
+            rollout.close_permits(|progress| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_)));
+            let is_unavailable =
+                |(_, progress): &(_, HostProgress)| matches!(progress, HostProgress::Failed(_) | HostProgress::Late(_));
+            if turn.wave == DeployWave::First && rollout.first().is_none_or(is_unavailable) {
+                rollout.step.turn.wave = DeployWave::Tenth;
+            }
+            (TurnState::Open, String::new())
+        }
+    };
+    rollout.step.turn = DeployTurn { state, why, decisions: turn.decisions.saturating_add(1), ..rollout.step.turn };
+    Ok(rollout.step)
+}
+
+impl<'r> Rollout<'r> {
+    fn new(manifest: &'r DeployManifest, turn: &DeployTurn, hosts: &'r [RolloutHost], turn_age: Duration) -> Self {
+        let hosts = hosts.iter().map(|host| (host, host.progress(manifest, turn_age))).collect();
+        Self { manifest, hosts, step: RolloutStep { turn: turn.clone(), permits: BTreeMap::new() } }
+    }
+
+    fn first(&self) -> Option<&(&'r RolloutHost, HostProgress)> {
+        self.hosts.iter().find(|(host, _)| self.manifest.first.as_ref() == Some(&host.name))
+    }
+
+    fn count(&self, progress: &HostProgress) -> usize {
+        self.hosts.iter().filter(|(_, other)| other == progress).count()
+    }
+
+    fn close_permits(&mut self, selects: impl Fn(&HostProgress) -> bool) {
+        let selected = self.hosts.iter().filter(|(_, progress)| selects(progress));
+        let open = selected
+            .filter_map(|(host, _)| Some((host, &host.permit.as_ref()?.0)))
+            .filter(|(_, permit)| permit.is_open);
+        self.step.permits.extend(
+            open.take(PERMITS_MAX)
+                .map(|(host, permit)| (host.name.clone(), HostPermit { is_open: false, ..permit.clone() })),
+        );
+    }
+
+    fn advance(&mut self) -> (TurnState, String) {
+        let failures: Vec<_> = self
+            .hosts
+            .iter()
+            .filter_map(|(_, progress)| if let HostProgress::Failed(why) = progress { Some(why) } else { None })
+            .collect();
+        if failures.len() > self.manifest.policy.failures {
+            let more = (failures.len() > 1).then(|| format!(" ({} hosts have failed)", failures.len()));
+            return (TurnState::Stopped, format!("{}{}", failures[0], more.unwrap_or_default()));
+        }
+        // A host that could not begin must not begin later, when its place is given to another one.
+        self.close_permits(|progress| matches!(progress, HostProgress::Late(_)));
+        if !self.step.permits.is_empty() {
+            return (TurnState::Open, String::new());
+        }
+        if self.step.turn.wave == DeployWave::First {
+            match self.first().cloned() {
+                Some((host, HostProgress::Ready)) => self.grant(host),
+                Some((_, HostProgress::Pending | HostProgress::Active)) => {}
+                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Held, why),
+                Some((host, HostProgress::Late(why))) => {
+                    let own = host.offer(self.manifest.number).filter(|offer| !offer.why.is_empty());
+                    return (
+                        TurnState::Stopped,
+                        own.map_or(why, |offer| format!("{} did not begin: {}", host.name, offer.why)),
+                    );
+                }
+                Some((_, HostProgress::Good | HostProgress::Failed(_))) | None => {
+                    self.step.turn.wave = DeployWave::Tenth
+                }
+            }
+        }
+        while self.step.turn.wave != DeployWave::First {
+            self.grant_wave();
+            if !self.step.permits.is_empty()
+                || self.count(&HostProgress::Active) + self.count(&HostProgress::Pending) > 0
+            {
+                break;
+            } else if self.step.turn.wave == DeployWave::Rest {
+                return self.conclusion();
+            }
+            self.step.turn.wave = DeployWave::Rest;
+        }
+        (TurnState::Open, String::new())
+    }
+
+    /// A version that no host has proven is not done.
+    fn conclusion(&self) -> (TurnState, String) {
+        let obstacle = self.hosts.iter().find_map(|(_, progress)| match progress {
+            HostProgress::Late(why) | HostProgress::Failed(why) => Some(why),
+            _ => None,
+        });
+        match obstacle.filter(|_| self.count(&HostProgress::Good) == 0) {
+            Some(why) => (TurnState::Held, format!("no host can take it: {why}")),
+            None => (TurnState::Done, String::new()),
+        }
+    }
+
+    fn grant(&mut self, host: &RolloutHost) {
+        let (number, wave) = (self.manifest.number, self.step.turn.wave);
+        let group = host.group(number).unwrap_or_default().to_owned();
+        self.step.permits.insert(host.name.clone(), HostPermit { number, wave, group, is_open: true });
+    }
+
+    /// Never more than a quarter of a group at once, nor of all hosts, nor two masters.
+    fn grant_wave(&mut self) {
+        let (number, is_tenth) = (self.manifest.number, self.step.turn.wave == DeployWave::Tenth);
+        let (mut sizes, mut active) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+        let (mut tried_groups, mut has_master, mut in_tenth) = (BTreeSet::new(), false, 0);
+        for (host, progress) in &self.hosts {
+            let Some(group) = host.group(number) else { continue };
+            let is_active = *progress == HostProgress::Active;
+            *sizes.entry(group).or_default() += 1;
+            *active.entry(group).or_default() += usize::from(is_active);
+            has_master |= is_active && host.is_master;
+            if is_active || *progress == HostProgress::Good {
+                tried_groups.insert(group);
+                in_tenth +=
+                    usize::from(host.permit.as_ref().is_some_and(|(permit, _)| permit.wave == DeployWave::Tenth));
+            }
+        }
+        let at_once = if self.count(&HostProgress::Good) == 0 { 1 } else { (self.hosts.len() / 4).max(1) };
+        let mut room = at_once.saturating_sub(self.count(&HostProgress::Active)).min(PERMITS_MAX);
+        let mut ready: Vec<_> =
+            self.hosts.iter().filter(|(_, progress)| *progress == HostProgress::Ready).map(|(host, _)| *host).collect();
+        // Masters go early in the last wave: they go one at a time, beside the others.
+        ready.sort_by_key(|host| {
+            (host.offer(number).is_none_or(|offer| offer.changes == 0), host.is_master == is_tenth, &host.name)
+        });
+        for wants_new_groups in [true, false] {
+            for host in &ready {
+                let group = host.group(number).unwrap_or_default();
+                let is_wanted = if wants_new_groups {
+                    !tried_groups.contains(group)
+                } else {
+                    !is_tenth || in_tenth < self.hosts.len().div_ceil(10)
+                };
+                let has_place =
+                    room > 0 && active[group] < (sizes[group] / 4).max(1) && !(has_master && host.is_master);
+                if is_wanted && has_place && !self.step.permits.contains_key(&host.name) {
+                    self.grant(host);
+                    tried_groups.insert(group);
+                    *active.entry(group).or_default() += 1;
+                    (room, in_tenth, has_master) = (room - 1, in_tenth + 1, has_master || host.is_master);
+                }
+            }
+        }
+    }
+}

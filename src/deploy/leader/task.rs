@@ -1,0 +1,179 @@
+//! Carries out the decisions about deploys while this host leads. Everything that it needs is in the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mgmt_store::command::Txn;
+use mgmt_store::{Space, StoreCallError};
+use tokio::time::{Instant, sleep};
+
+use crate::common::diagnostic::Escaped;
+use crate::deploy::peers::{STORE_TIMEOUT, changed_below};
+use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, put_record};
+use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::text::Signed;
+use crate::mesh::node::Node;
+
+use super::rollout::{RolloutHost, RolloutStep, decide_rollout};
+
+/// The time between two decisions: at least the first, and while a deploy is under way at most the second.
+const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const STEP_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The task rests this many times as long as a decision took.
+const REST_FACTOR: u32 = 4;
+
+/// What the leader sees of the hosts, apart from the store.
+#[derive(Debug, Default)]
+pub struct HostPresence {
+    /// How long each has been silent. A host that has announced its stop is missing.
+    pub silent: BTreeMap<String, Duration>,
+    /// The masters.
+    pub masters: BTreeSet<String>,
+}
+
+impl HostPresence {
+    /// Asks the leader. `None` if there is none.
+    pub async fn ask(node: &Node) -> Option<Self> {
+        let views = node.member_views().await?;
+        let status = node.replica.status();
+        let masters = status.members().filter(|(id, _)| status.voters().iter().any(|voters| voters.contains(id)));
+        let mut presence =
+            Self { masters: masters.map(|(_, member)| member.host.clone()).collect(), ..Self::default() };
+        node.store.read(|keyspace| {
+            let absences =
+                keyspace.hosts().filter_map(|(host, ..)| Some((host.to_string(), keyspace.absence(host)?.since_ms)));
+            let now_ms = crate::common::time::unix_ms();
+            presence.silent.extend(
+                absences.map(|(host, since_ms)| (host, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
+            );
+        });
+        presence.silent.extend(views.into_iter().map(|view| (view.host, Duration::from_millis(view.silent_ms))));
+        Some(presence)
+    }
+
+    /// The hosts that obey a site. `unknown` is the silence of a host that the leader has not checked yet.
+    pub(super) fn hosts(
+        &self,
+        records: SiteRecords<'_>,
+        unknown: Duration,
+        mut permit_age: impl FnMut(&str) -> Duration,
+    ) -> Vec<RolloutHost> {
+        let (number, mut permits) = (records.turn().number, records.permits());
+        let host = |(name, report): (String, _)| RolloutHost {
+            is_master: self.masters.contains(&name),
+            silent: self.silent.get(&name).copied().unwrap_or(unknown),
+            permit: permits
+                .remove(&name)
+                .filter(|permit| permit.number == number)
+                .map(|permit| (permit, permit_age(&name))),
+            report,
+            name,
+        };
+        records.reports().into_iter().filter(|(name, _)| mgmt_store::HostName::parse(name).is_ok()).map(host).collect()
+    }
+}
+
+/// The transaction for a step. It fails if another leader has decided meanwhile, or a host has used its permit.
+pub(super) fn step_transaction(records: SiteRecords<'_>, step: &RolloutStep) -> Txn {
+    let mut txn = Txn { compare: vec![records.unchanged("step"), records.unchanged("turn")], ..Txn::default() };
+    txn.then.push(put_record(records.site, "step", &()));
+    txn.then.extend((step.turn != records.turn()).then(|| put_record(records.site, "turn", &step.turn)));
+    for (host, permit) in &step.permits {
+        txn.compare.push(records.unchanged(&format!("h/{host}")));
+        txn.then.push(put_record(records.site, &format!("go/{host}"), permit));
+    }
+    txn
+}
+
+/// When this leader first saw a deploy, and each of its permits.
+struct TurnClock {
+    /// The number of the version, and of the decisions about it.
+    identity: (u64, u32),
+    since: Instant,
+    permits: BTreeMap<String, Instant>,
+}
+
+/// Runs until it is dropped.
+pub async fn lead_deploys(node: &Node) {
+    let mut clocks: BTreeMap<ContentHash, TurnClock> = BTreeMap::new();
+    loop {
+        node.replica.wait_for_group().await;
+        let (revision, start) = (node.store.revision(), Instant::now());
+        let turns: Vec<_> = node.store.read(|keyspace| {
+            let turns = all_sites(keyspace).into_iter().map(|site| (site, SiteRecords { keyspace, site }.turn()));
+            turns.filter(|(_, turn)| turn.state.is_under_way()).collect()
+        });
+        let leads = node.replica.leading_term().is_some();
+        clocks.retain(|site, clock| {
+            leads && turns.iter().any(|(other, turn)| other == site && clock.identity == (turn.number, turn.decisions))
+        });
+        if turns.is_empty() {
+            changed_below(node, &[Space::Deploys.prefix().to_owned()], revision).await;
+            sleep(STEP_INTERVAL_MIN).await;
+            continue;
+        }
+        let presence = if leads { HostPresence::ask(node).await } else { None };
+        for ((site, turn), presence) in turns.iter().zip(presence.iter().cycle()) {
+            let new = || TurnClock {
+                identity: (turn.number, turn.decisions),
+                since: Instant::now(),
+                permits: BTreeMap::new(),
+            };
+            if let Err(error) = step(node, *site, presence, clocks.entry(*site).or_insert_with(new)).await {
+                tracing::debug!(%error, "deploy: a decision was not stored; the next one follows");
+            }
+        }
+        sleep(if leads {
+            (start.elapsed() * REST_FACTOR).clamp(STEP_INTERVAL_MIN, STEP_INTERVAL_MAX)
+        } else {
+            STEP_INTERVAL_MAX
+        })
+        .await;
+        if leads {
+            let _due_or_changed = tokio::time::timeout(
+                STEP_INTERVAL_MAX,
+                changed_below(node, &[Space::Deploys.prefix().to_owned()], revision),
+            )
+            .await;
+        }
+    }
+}
+
+async fn step(
+    node: &Node,
+    site: ContentHash,
+    presence: &HostPresence,
+    clock: &mut TurnClock,
+) -> Result<(), StoreCallError> {
+    let age = clock.since.elapsed();
+    let decided = node.store.read(|keyspace| {
+        let records = SiteRecords { keyspace, site };
+        let turn = Some(records.turn())
+            .filter(|turn| turn.state.is_under_way() && (turn.number, turn.decisions) == clock.identity)?;
+        let hosts = presence
+            .hosts(records, age, |host| clock.permits.entry(host.to_owned()).or_insert_with(Instant::now).elapsed());
+        let step = match records
+            .get::<Signed<DeployManifest>>(&format!("m/{}", turn.number))
+            .filter(|manifest| manifest.number == turn.number)
+        {
+            Some(manifest) => decide_rollout(&manifest, &turn, &hosts, age),
+            None => {
+                let turn = DeployTurn {
+                    state: TurnState::Stopped,
+                    why: "the leader cannot read its manifest".to_owned(),
+                    ..turn.clone()
+                };
+                RolloutStep { turn, permits: BTreeMap::new() }
+            }
+        };
+        (step.turn != turn || !step.permits.is_empty()).then(|| (step_transaction(records, &step), step.turn))
+    });
+    let Some((txn, turn)) = decided else { return Ok(()) };
+    match (node.client.txn(txn, STORE_TIMEOUT).await?.1, turn.state) {
+        (true, TurnState::Done) => tracing::info!("deploy: {} is done", turn.number),
+        (true, TurnState::Stopped) => tracing::warn!("deploy: {} stopped: {}", turn.number, Escaped(&turn.why)),
+        _ => {}
+    }
+    Ok(())
+}

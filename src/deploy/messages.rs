@@ -1,0 +1,219 @@
+//! The requests about deploys and questions to hosts: from a command to its agent, and from there to other members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::common::plural::{counted, some_of};
+
+use super::files::blobs::BlobPart;
+use super::records::{DeployTurn, HostPermit, HostReport};
+use super::signed::hash::ContentHash;
+use super::signed::keys::KeyList;
+use super::signed::manifest::{BundleId, DeployManifest};
+use super::signed::order::OperatorOrder;
+use super::signed::selector::{HostLabels, HostSelector};
+use super::signed::text::Signed;
+
+/// The longest answer of a host to a question.
+pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// A signed text for the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "`instead` is the option of `mgmt deploy`")]
+pub enum Publication {
+    /// The next list of keys.
+    Keys(Signed<KeyList>),
+    /// A new version.
+    Version { manifest: Signed<DeployManifest>, instead: bool },
+    /// A decision about the newest deploy.
+    Decision(Signed<OperatorOrder>),
+}
+
+/// A question of an operator to hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FleetQuestion {
+    /// Their status.
+    Status(HostSelector),
+    /// Their facts, or the one with this name.
+    Facts(HostSelector, Option<String>),
+    /// A signed order.
+    Order(Signed<OperatorOrder>),
+}
+
+impl FleetQuestion {
+    /// The hosts that it is for.
+    pub fn hosts(&self) -> &HostSelector {
+        match self {
+            Self::Status(hosts) | Self::Facts(hosts, _) => hosts,
+            Self::Order(order) => &order.hosts,
+        }
+    }
+}
+
+/// What came back from one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FleetAnswer {
+    /// Its answer.
+    Answer(Value),
+    /// Why it does not do it.
+    Refused(String),
+    /// The question is not for this host.
+    NotMeant,
+    /// It is still at work. The same question gets the answer later.
+    Pending,
+    /// It has not answered, for this reason.
+    Silent(String),
+}
+
+/// A request from one member to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FleetRequest {
+    /// Send these parts of files → the parts.
+    Fetch(Vec<BlobPart>),
+    /// Store these parts of the files that an order to plan names → the parts to send next.
+    Upload(Signed<OperatorOrder>, Vec<BlobPart>),
+    /// To the leader: store this text of a site.
+    Publish(ContentHash, Publication),
+    /// Open connections to these ports of the sender → [`ReachResult`]
+    Reach(BTreeSet<u16>),
+    /// → [`FleetAnswer`]
+    Question(FleetQuestion),
+}
+
+/// What a host could connect to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReachResult {
+    /// The ports of the host that has asked.
+    pub ports: BTreeSet<u16>,
+    /// Whether a third host has answered an attempt, if only with a refusal.
+    pub reaches_others: bool,
+}
+
+/// A request of a command to its agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum OperatorRequest {
+    /// → the site that this host obeys, if any.
+    Obeyed,
+    /// Read again which site this host obeys.
+    ReadObedience,
+    /// → [`SiteSnapshot`], with its signed texts or without.
+    Site { site: ContentHash, texts: bool },
+    /// As [`FleetRequest::Upload`].
+    Upload(Signed<OperatorOrder>, Vec<BlobPart>),
+    /// Bring the files that this order names to a majority of the masters.
+    Distribute(Signed<OperatorOrder>),
+    /// Fetch the files of a version from other members.
+    Obtain(BundleId),
+    /// As [`FleetRequest::Fetch`].
+    Fetch(Vec<BlobPart>),
+    /// As [`FleetRequest::Publish`], through this host.
+    Publish(ContentHash, Publication),
+    /// Ask `hosts`, or else all that may be meant, and wait this long → a [`FleetAnswer`] by host.
+    Ask { question: FleetQuestion, hosts: Option<BTreeSet<String>>, wait_ms: u64 },
+}
+
+/// A site as the mesh has it. Nothing in it is verified.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct SiteSnapshot {
+    /// The lists of keys, from the first.
+    pub keys: Vec<Signed<KeyList>>,
+    /// The manifests.
+    pub manifests: Vec<Signed<DeployManifest>>,
+    /// The newest deploy.
+    pub turn: DeployTurn,
+    /// The hosts that obey it.
+    pub hosts: BTreeMap<String, SiteHost>,
+}
+
+/// A host that obeys a site.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SiteHost {
+    /// Its report.
+    pub report: HostReport,
+    /// Its last permit.
+    pub permit: Option<HostPermit>,
+    /// Its labels. Those of its token win.
+    pub labels: HostLabels,
+    /// Whether it is a master.
+    pub is_master: bool,
+    /// How long it has been silent, if the leader knows.
+    pub silent_ms: Option<u64>,
+}
+
+/// What would happen to a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PlannedOutcome {
+    /// It would fail.
+    Fails,
+    /// Its removals need consent.
+    Held,
+    /// It would change.
+    Changes,
+    /// That cannot be known beforehand.
+    Unknown,
+}
+
+/// One line of the plan of a host. It has no contents of files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedLine {
+    /// The resource.
+    pub resource: String,
+    /// What would happen to it.
+    pub outcome: PlannedOutcome,
+    /// The difference, or the reason.
+    pub text: String,
+}
+
+/// The plan of one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPlan {
+    /// Why the graph is not valid on this host.
+    pub errors: Vec<String>,
+    /// Its first lines, failures first.
+    pub lines: Vec<PlannedLine>,
+    /// The number of all its lines.
+    pub changes: usize,
+    /// Equal for hosts with like changes.
+    pub group: String,
+    /// Why the host would not take it now.
+    pub waits: Option<String>,
+    /// Whether the host is idle, and nothing fails there.
+    pub is_quiet: bool,
+    /// The changes that going back cannot undo.
+    pub irreversible: BTreeSet<String>,
+    /// What the host would export or announce differently.
+    pub shares: BTreeSet<String>,
+    /// What it takes from the mesh.
+    pub collects: BTreeSet<String>,
+}
+
+impl HostPlan {
+    /// The resources with this outcome.
+    pub fn resources(&self, outcome: PlannedOutcome) -> impl Iterator<Item = &str> {
+        self.lines.iter().filter(move |line| line.outcome == outcome).map(|line| line.resource.as_str())
+    }
+
+    /// Why the host cannot take a version with this plan, in which the removals of `accepted` are allowed.
+    pub fn obstacle(&self, accepted: &[String]) -> Option<String> {
+        let held: Vec<_> = self
+            .resources(PlannedOutcome::Held)
+            .filter(|resource| accepted.iter().all(|other| other != resource))
+            .collect();
+        match self.errors.first() {
+            Some(error) => Some(format!("the graph has {} here: {error}", counted(self.errors.len() as u64, "error"))),
+            None if !held.is_empty() => {
+                Some(format!("{} would remove too much: deploy with --accept-removals", some_of(held)))
+            }
+            None => self.waits.clone(),
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! The records of a site in the store, below `d/SITE/`. Only signed texts among them are trusted.
+//!
+//! | key | written by | holds |
+//! | --- | --- | --- |
+//! | `keys/N`, `m/NUMBER` | the leader, for an operator | the signed lists of keys and manifests |
+//! | `turn` | the leader | the state of the newest deploy |
+//! | `step` | the leader | nothing; its version orders the decisions of successive leaders |
+//! | `go/HOST` | the leader | the permit of a host |
+//! | `h/HOST` | that host | its report |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mgmt_store::command::{Compare, Relation, Test, TxnOp};
+use mgmt_store::{Key, Keyspace, Revision, Space};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::signed::hash::ContentHash;
+use super::signed::keys::KeyList;
+use super::signed::manifest::DeployManifest;
+use super::signed::selector::HostLabels;
+use super::signed::text::{Signed, SignedText};
+use super::signed::trust::SiteTrust;
+
+/// A longer report is ignored.
+const REPORT_BYTES_MAX: usize = 8 << 10;
+
+/// The state of a deploy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TurnState {
+    /// Hosts get permits.
+    Open,
+    /// It waits for a host that can take the version.
+    Held,
+    /// No further host takes it, until a person decides.
+    Stopped,
+    /// Every host takes it, also those that come later.
+    #[default]
+    Done,
+}
+
+impl TurnState {
+    /// Whether the leader has work to do.
+    pub const fn is_under_way(self) -> bool {
+        matches!(self, Self::Open | Self::Held)
+    }
+}
+
+/// The part of a deploy that gets permits now.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DeployWave {
+    /// The host that the manifest names.
+    #[default]
+    First,
+    /// A tenth, with one host of each group.
+    Tenth,
+    /// All others.
+    Rest,
+}
+
+/// The newest deploy of a site. The default is that of a site without one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeployTurn {
+    /// The number of its version.
+    pub number: u64,
+    /// Its state.
+    pub state: TurnState,
+    /// Its wave.
+    pub wave: DeployWave,
+    /// Why it is held or stopped.
+    pub why: String,
+    /// The newest version that is done.
+    pub done: Option<u64>,
+    /// How often a person has decided about it.
+    pub decisions: u32,
+    /// The order to go back.
+    pub back: Option<SignedText>,
+}
+
+/// The permit of a host to take a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPermit {
+    /// The version.
+    pub number: u64,
+    /// The wave that it belongs to.
+    pub wave: DeployWave,
+    /// The group that the host had reported.
+    pub group: String,
+    /// False if the deploy continues without this host.
+    pub is_open: bool,
+}
+
+/// How far a host is with a version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostStage {
+    /// It cannot take it now.
+    Waits,
+    /// It has the files, and has made its plan.
+    Has,
+    /// It is being changed.
+    Takes,
+    /// It is changed, and must stay well.
+    Watched,
+    /// It runs the version.
+    Good,
+    /// It is going back.
+    Returns,
+    /// It has gone back, and refuses the version.
+    Back,
+}
+
+/// What a host says about one version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfferReport {
+    /// The version.
+    pub number: u64,
+    /// How far the host is.
+    pub stage: HostStage,
+    /// The number of its changes.
+    pub changes: usize,
+    /// Equal for hosts with like changes.
+    pub group: String,
+    /// Why it waits, or has gone back.
+    pub why: String,
+}
+
+impl OfferReport {
+    /// The report of a host that cannot take a version now.
+    pub fn waiting(number: u64, why: &str) -> Self {
+        Self {
+            number,
+            stage: HostStage::Waits,
+            changes: 0,
+            group: String::new(),
+            why: crate::mesh::messages::printable(why),
+        }
+    }
+}
+
+/// What a host that obeys a site says about itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostReport {
+    /// The number of its last good version, and the hash of that manifest.
+    pub runs: Option<(u64, ContentHash)>,
+    /// The newest version that it has dealt with.
+    pub offer: Option<OfferReport>,
+    /// The version of the newest list of keys that it knows.
+    pub keys: u32,
+    /// Its labels.
+    pub labels: HostLabels,
+}
+
+/// The records of one site.
+#[derive(Clone, Copy)]
+pub struct SiteRecords<'k> {
+    /// The state of the store.
+    pub keyspace: &'k Keyspace,
+    /// The id of the site.
+    pub site: ContentHash,
+}
+
+/// The key of a record.
+pub fn site_key(site: ContentHash, name: &str) -> Key {
+    Key::parse(&format!("{}{site}/{name}", Space::Deploys.prefix()))
+        .expect("the names of records are numbers and host names")
+}
+
+/// The change that writes a record.
+pub fn put_record(site: ContentHash, name: &str, record: &impl Serialize) -> TxnOp {
+    let value = serde_json::to_vec(record).expect("a record has only texts and numbers");
+    TxnOp::Put { key: site_key(site, name), value: value.into(), lease: None }
+}
+
+/// The ids of all sites.
+pub fn all_sites(keyspace: &Keyspace) -> BTreeSet<ContentHash> {
+    let (mut sites, mut start) = (BTreeSet::new(), Space::Deploys.prefix().to_owned());
+    // `0` is the character after `/`.
+    let first_name = |start: &str| {
+        keyspace.range(start, "d0").next().and_then(|(key, _)| key.as_str().split('/').nth(1)).map(str::to_owned)
+    };
+    while let Some(name) = first_name(&start) {
+        sites.extend(ContentHash::parse(&name));
+        start = format!("{}{name}0", Space::Deploys.prefix());
+    }
+    sites
+}
+
+/// The labels that a host got from its token.
+pub fn token_labels(keyspace: &Keyspace, host: &str) -> HostLabels {
+    let entry = keyspace.get(&format!("{}{host}", Key::HOST_LABELS));
+    entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default()
+}
+
+impl SiteRecords<'_> {
+    /// A record. One that cannot be decoded counts as missing.
+    pub fn get<T: DeserializeOwned>(self, name: &str) -> Option<T> {
+        serde_json::from_slice(&self.keyspace.get(site_key(self.site, name).as_str())?.value).ok()
+    }
+
+    /// All records of a kind that have at most this size, by the last part of their keys.
+    fn all<T: DeserializeOwned>(self, kind: &str, bytes_max: usize) -> BTreeMap<String, T> {
+        let prefix = format!("{}/", site_key(self.site, kind));
+        let entries = self.keyspace.prefix(&prefix).filter(|(_, entry)| entry.value.len() <= bytes_max);
+        entries
+            .filter_map(|(key, entry)| {
+                Some((key.as_str()[prefix.len()..].to_owned(), serde_json::from_slice(&entry.value).ok()?))
+            })
+            .collect()
+    }
+
+    /// The comparison that holds while a record stays as it is.
+    pub fn unchanged(self, name: &str) -> Compare {
+        let key = site_key(self.site, name);
+        let revision = self.keyspace.get(key.as_str()).map_or(Revision(0), |entry| entry.mod_revision);
+        Compare::Key(key, Test::Modify(Relation::Equal, revision))
+    }
+
+    /// The newest deploy.
+    pub fn turn(self) -> DeployTurn {
+        self.get("turn").unwrap_or_default()
+    }
+
+    /// The text of a manifest.
+    pub fn manifest_text(self, number: u64) -> Option<SignedText> {
+        self.get(&format!("m/{number}"))
+    }
+
+    /// All manifests that can be parsed, by number.
+    pub fn manifests(self) -> BTreeMap<u64, Signed<DeployManifest>> {
+        let all = self.all::<Signed<DeployManifest>>("m", usize::MAX).into_iter();
+        all.filter(|(name, manifest)| *name == manifest.number.to_string())
+            .map(|(_, manifest)| (manifest.number, manifest))
+            .collect()
+    }
+
+    /// The lists of keys after this version, without a gap.
+    pub fn key_lists(self, after: u32) -> Vec<Signed<KeyList>> {
+        (after + 1..=super::signed::keys::KEY_LISTS_MAX)
+            .map_while(|version| self.get(&format!("keys/{version}")))
+            .collect()
+    }
+
+    /// The permits of all hosts.
+    pub fn permits(self) -> BTreeMap<String, HostPermit> {
+        self.all("go", REPORT_BYTES_MAX)
+    }
+
+    /// The reports of all hosts.
+    pub fn reports(self) -> BTreeMap<String, HostReport> {
+        self.all("h", REPORT_BYTES_MAX)
+    }
+}
+
+/// Follows lists of keys as far as their signatures are right.
+pub fn follow_key_lists(
+    mut trust: Option<SiteTrust>,
+    site: ContentHash,
+    lists: Vec<Signed<KeyList>>,
+) -> Option<SiteTrust> {
+    for list in lists {
+        let Ok(next) = SiteTrust::advance(trust.as_ref(), site, list) else { break };
+        trust = Some(next);
+    }
+    trust
+}

@@ -1,0 +1,115 @@
+//! The list of the keys of a site.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::hash::ContentHash;
+use super::site::check_name;
+use super::text::{OperatorKey, SIGNATURES_MAX, Signed, SignedKind};
+
+/// How long a list is valid: a year.
+pub const KEY_LIST_LIFE_S: u64 = 366 * 86_400;
+/// The highest version of a list. Each stays in the store, because a new host starts at the first.
+pub const KEY_LISTS_MAX: u32 = 200;
+const KEYS_MAX: usize = 32;
+
+/// What a key may sign.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyRight {
+    /// Change the list of keys
+    Keys,
+    /// Plan, deploy, stop and take back versions
+    Deploy,
+    /// Pause, resume and plan with `mgmt on`
+    Order,
+}
+
+impl KeyRight {
+    /// Its word in lists and options.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Keys => "keys",
+            Self::Deploy => "deploy",
+            Self::Order => "order",
+        }
+    }
+}
+
+/// One key of a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListedKey {
+    /// The name of its holder.
+    pub name: String,
+    /// The key.
+    pub key: OperatorKey,
+    /// Its rights.
+    pub may: BTreeSet<KeyRight>,
+}
+
+/// One version of the keys of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyList {
+    /// The name of the site.
+    pub name: String,
+    /// Counts from 1.
+    pub version: u32,
+    /// The hash of the version before.
+    pub previous: Option<ContentHash>,
+    /// When it ends, in seconds since 1970.
+    pub ends: u64,
+    /// The keys.
+    pub keys: Vec<ListedKey>,
+    /// How many keys must sign a list or a version.
+    pub need: usize,
+    /// The manifest of an earlier list that stays valid.
+    pub confirms: Option<ContentHash>,
+}
+
+impl KeyList {
+    /// The names of the keys with this right that have signed a text.
+    pub fn signers<T: SignedKind>(&self, text: &Signed<T>, right: KeyRight) -> Vec<&str> {
+        self.keys
+            .iter()
+            .filter(|key| key.may.contains(&right) && text.is_signed_by(&key.key))
+            .map(|key| key.name.as_str())
+            .collect()
+    }
+}
+
+impl SignedKind for KeyList {
+    const NAMESPACE: &'static str = "keys@mgmt";
+
+    fn validate(&self) -> Result<(), String> {
+        check_name(&self.name)?;
+        if self.keys.len() > KEYS_MAX || !(1..=KEY_LISTS_MAX).contains(&self.version) {
+            return Err(format!("a site has at most {KEYS_MAX} keys, and {KEY_LISTS_MAX} versions of their list"));
+        }
+        for (number, key) in self.keys.iter().enumerate() {
+            check_name(&key.name)?;
+            // One key under two names would count twice.
+            match self.keys[..number].iter().find(|other| other.name == key.name || other.key == key.key) {
+                Some(other) if other.key == key.key => {
+                    return Err(format!("this key is in the list already, as {}", other.name));
+                }
+                Some(_) => return Err(format!("two keys are named {}: give one as NAME=FILE", key.name)),
+                None => {}
+            }
+        }
+        if !(1..=SIGNATURES_MAX / 2).contains(&self.need) {
+            return Err(format!("the number of keys that must sign is 1 to {}", SIGNATURES_MAX / 2));
+        }
+        let is_short = |right: &KeyRight| self.keys.iter().filter(|key| key.may.contains(right)).count() < self.need;
+        match [KeyRight::Keys, KeyRight::Deploy].into_iter().find(is_short) {
+            Some(right) => Err(format!(
+                "the list needs at least {} with the right `{}`: add another key first",
+                crate::common::plural::counted(self.need as u64, "key"),
+                right.word()
+            )),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The manifest: one version of a site, with the rules of its deploy.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::hash::ContentHash;
+use super::text::SignedKind;
+
+/// The most ports of `reach`, and the most commands of `checks` and of `undo`.
+pub const POLICY_ITEMS_MAX: usize = 8;
+const TIME_MS_MAX: u64 = 24 * 3_600_000;
+
+/// The list of the files of a version, by its hash. Reading stops at these sizes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BundleId {
+    /// The hash of the list.
+    pub hash: ContentHash,
+    /// The size of the list.
+    pub size: u64,
+}
+
+/// How a version is tried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeployPolicy {
+    /// How long a host must be well before it is good.
+    pub soak_ms: u64,
+    /// A host that is not good after this time goes back.
+    pub limit_ms: u64,
+    /// How many hosts may fail before the deploy stops.
+    pub failures: usize,
+    /// TCP ports, besides that of SSH, which other hosts must still reach.
+    pub reach: Vec<u16>,
+    /// Shell commands that must pass before and after the change.
+    pub checks: Vec<String>,
+    /// Shell commands that run when a host has gone back.
+    pub undo: Vec<String>,
+}
+
+impl Default for DeployPolicy {
+    fn default() -> Self {
+        Self {
+            soak_ms: 120_000,
+            limit_ms: 1_800_000,
+            failures: 0,
+            reach: Vec::new(),
+            checks: Vec::new(),
+            undo: Vec::new(),
+        }
+    }
+}
+
+impl DeployPolicy {
+    /// See [`DeployPolicy::soak_ms`].
+    pub const fn soak(&self) -> Duration {
+        Duration::from_millis(self.soak_ms)
+    }
+
+    /// See [`DeployPolicy::limit_ms`].
+    pub const fn limit(&self) -> Duration {
+        Duration::from_millis(self.limit_ms)
+    }
+
+    /// Checks the limits.
+    ///
+    /// # Errors
+    /// The reason.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.limit_ms > TIME_MS_MAX || self.soak_ms >= self.limit_ms {
+            Err("`limit` must be longer than `soak`, and 24 hours at most".to_owned())
+        } else if [self.reach.len(), self.checks.len(), self.undo.len()].iter().any(|count| *count > POLICY_ITEMS_MAX) {
+            Err(format!("`reach`, `checks` and `undo` have at most {POLICY_ITEMS_MAX} items each"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The place of a version among others. A newer list of keys outranks any number that a stolen key has signed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VersionRank {
+    /// The version of the list of keys.
+    pub keys: u32,
+    /// The number of the version.
+    pub number: u64,
+}
+
+/// One version of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeployManifest {
+    /// The id of the site.
+    pub site: ContentHash,
+    /// The version of the list of keys that signs it.
+    pub keys: u32,
+    /// Its number.
+    pub number: u64,
+    /// The number of the last version that its author knew of; 0 if there was none.
+    pub previous: u64,
+    /// What its author says about it.
+    pub message: String,
+    /// When it was signed, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The folder, and the commit if it is in git.
+    pub source: String,
+    /// Whether files differed from that commit.
+    pub dirty: bool,
+    /// The oldest version of mgmt that may take it.
+    pub agent: [u64; 3],
+    /// Its files.
+    pub files: BundleId,
+    /// The host that takes it first.
+    pub first: Option<String>,
+    /// How it is tried.
+    pub policy: DeployPolicy,
+    /// The resources whose removals beyond the limit are accepted.
+    pub removals: Vec<String>,
+}
+
+impl DeployManifest {
+    /// Its place among other versions.
+    pub const fn rank(&self) -> VersionRank {
+        VersionRank { keys: self.keys, number: self.number }
+    }
+}
+
+impl SignedKind for DeployManifest {
+    const NAMESPACE: &'static str = "deploy@mgmt";
+
+    fn validate(&self) -> Result<(), String> {
+        self.policy.validate()
+    }
+}
+
+/// Parses a version of mgmt, such as `0.1.0`.
+pub fn parse_program_version(text: &str) -> Option<[u64; 3]> {
+    text.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
+}

@@ -1,0 +1,80 @@
+//! Orders: what an operator asks of hosts or of the leader, besides a new version.
+
+use serde::{Deserialize, Serialize};
+
+use super::hash::ContentHash;
+use super::keys::KeyRight;
+use super::manifest::BundleId;
+use super::selector::HostSelector;
+use super::text::SignedKind;
+
+/// An order counts for this long after its time, and before it on a host whose clock is late.
+pub const ORDER_LIFE_MS: u64 = 600_000;
+/// The longest pause that can be ordered from another host.
+pub const REMOTE_PAUSE_MS_MAX: u64 = 24 * 3_600_000;
+
+/// An order of an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OperatorOrder {
+    /// The id of the site.
+    pub site: ContentHash,
+    /// When it was signed, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The hosts that it is for.
+    pub hosts: HostSelector,
+    /// What is asked.
+    pub action: OrderAction,
+}
+
+/// What an order asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the fields are the arguments of the commands, described in `cli::args`")]
+pub enum OrderAction {
+    /// Plan these files, or else the graph that runs.
+    Plan { files: Option<BundleId>, guards: bool },
+    /// Pause resources, or else everything.
+    Pause { targets: Vec<String>, length_ms: u64, message: Option<String> },
+    /// End the pauses that orders have made.
+    Resume { targets: Vec<String> },
+    /// Decide about the deploy of this manifest. `decisions` counts earlier ones, so that none can be repeated.
+    Decide { manifest: ContentHash, decisions: u32, decision: DeployDecision },
+}
+
+/// What a person decides about a deploy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DeployDecision {
+    /// No further host takes it.
+    Stop,
+    /// It continues without the hosts that have failed.
+    Continue,
+    /// The hosts that have it go back.
+    Back,
+}
+
+impl OrderAction {
+    /// The right that it takes, and whether as many keys must sign as for a version: new guards run as root.
+    pub const fn authority(&self) -> (KeyRight, bool) {
+        match self {
+            Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
+            Self::Decide { .. } => (KeyRight::Deploy, false),
+            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } => (KeyRight::Order, false),
+        }
+    }
+}
+
+impl SignedKind for OperatorOrder {
+    const NAMESPACE: &'static str = "order@mgmt";
+
+    fn validate(&self) -> Result<(), String> {
+        match self.action {
+            OrderAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => Err(
+                "a pause from another host lasts 24 hours at most: use a shorter --for, or `mgmt pause` on the host"
+                    .to_owned(),
+            ),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides which signed texts of a site count, from the newest list of keys that is known.
+
+use serde::{Deserialize, Serialize};
+
+use crate::common::plural::counted;
+use crate::common::time::rfc3339_of_ms;
+
+use super::hash::ContentHash;
+use super::keys::{KeyList, KeyRight};
+use super::manifest::DeployManifest;
+use super::order::{ORDER_LIFE_MS, OperatorOrder};
+use super::text::{Signed, SignedKind};
+
+/// A list of keys to which a chain of signatures leads from the first list of its site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteTrust {
+    site: ContentHash,
+    list: Signed<KeyList>,
+}
+
+impl SiteTrust {
+    /// Starts with the first list of a site.
+    ///
+    /// # Errors
+    /// It is another list, or its own keys have not signed it.
+    pub fn from_first(site: ContentHash, list: Signed<KeyList>) -> Result<Self, String> {
+        if list.hash() != site || list.version != 1 {
+            return Err("the first list of keys is not that of this site".to_owned());
+        }
+        require(&list, &list, KeyRight::Keys, list.need)?;
+        Ok(Self { site, list })
+    }
+
+    /// Goes to the next list, or to the first one without `known`. A list that has ended can still sign the next.
+    ///
+    /// # Errors
+    /// It does not follow the known one, or lacks signatures of old keys or of new ones.
+    pub fn advance(known: Option<&Self>, site: ContentHash, next: Signed<KeyList>) -> Result<Self, String> {
+        let Some(Self { list, .. }) = known.filter(|known| known.site == site) else {
+            return Self::from_first(site, next);
+        };
+        if next.version != list.version + 1 || next.previous != Some(list.hash()) || next.name != list.name {
+            return Err(format!("list {} of the keys does not follow list {}", next.version, list.version));
+        }
+        require(list, &next, KeyRight::Keys, list.need)?;
+        require(&next, &next, KeyRight::Keys, next.need)?;
+        Ok(Self { site, list: next })
+    }
+
+    /// The id of the site.
+    pub const fn site(&self) -> ContentHash {
+        self.site
+    }
+
+    /// The list.
+    pub const fn list(&self) -> &Signed<KeyList> {
+        &self.list
+    }
+
+    /// Checks that a version may be taken at this time.
+    ///
+    /// # Errors
+    /// The reason.
+    pub fn check_manifest(&self, manifest: &Signed<DeployManifest>, now_ms: u64) -> Result<(), String> {
+        self.check_in_force(manifest.site, now_ms)?;
+        if self.list.confirms == Some(manifest.hash()) {
+            return Ok(());
+        } else if manifest.keys != self.list.version {
+            return Err(format!(
+                "it was signed under list {} of the keys, and list {} is in force",
+                manifest.keys, self.list.version
+            ));
+        }
+        require(&self.list, manifest, KeyRight::Deploy, self.list.need).map(drop)
+    }
+
+    /// Checks that an order counts at this time, and returns who gave it.
+    ///
+    /// # Errors
+    /// The reason.
+    pub fn check_order(&self, order: &Signed<OperatorOrder>, now_ms: u64) -> Result<String, String> {
+        self.check_in_force(order.site, now_ms)?;
+        if order.time_ms.abs_diff(now_ms) > ORDER_LIFE_MS {
+            return Err(format!(
+                "the order is of {}, more than 10 minutes from the time here: compare the clocks",
+                rfc3339_of_ms(order.time_ms.min(u64::MAX >> 8))
+            ));
+        }
+        self.check_lasting_order(order)
+    }
+
+    /// Like [`SiteTrust::check_order`], for an order that does not end.
+    ///
+    /// # Errors
+    /// The reason.
+    pub fn check_lasting_order(&self, order: &Signed<OperatorOrder>) -> Result<String, String> {
+        self.check_in_force(order.site, 0)?;
+        let (right, needs_all) = order.action.authority();
+        require(&self.list, order, right, if needs_all { self.list.need } else { 1 })
+    }
+
+    fn check_in_force(&self, site: ContentHash, now_ms: u64) -> Result<(), String> {
+        if site != self.site {
+            Err(format!("it is signed for another site than {}", self.list.name))
+        } else if now_ms / 1000 > self.list.ends {
+            Err(format!(
+                "the keys of {} ended on {:.10}: run `mgmt deploy keys renew`",
+                self.list.name,
+                rfc3339_of_ms(self.list.ends * 1000)
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Returns the names of the signers.
+fn require<T: SignedKind>(list: &KeyList, text: &Signed<T>, right: KeyRight, need: usize) -> Result<String, String> {
+    let signers = list.signers(text, right);
+    if signers.len() >= need {
+        return Ok(signers.join(" and "));
+    }
+    let (found, version, right) = (counted(signers.len() as u64, "valid signature"), list.version, right.word());
+    Err(format!("it has {found} by keys of list {version} with the right `{right}`, and needs {need}"))
+}

@@ -1,0 +1,80 @@
+//! The key `deploy` of a graph file: how the versions of its site are tried.
+
+use std::time::Duration;
+
+use crate::common::diagnostic::{GraphProblem, suggest_word};
+use crate::common::time::parse_seconds;
+use crate::graph::document::{YamlNode, YamlValue};
+
+/// The keys below `deploy`.
+pub const DEPLOY_KEYS: [&str; 9] = ["site", "first", "soak", "limit", "failures", "reach", "checks", "undo", "agent"];
+
+/// What an author has set. `mgmt explain deploy` describes the fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the fields are the keys")]
+pub struct DeploySettings {
+    pub site: Option<String>,
+    pub first: Option<String>,
+    pub soak: Option<Duration>,
+    pub limit: Option<Duration>,
+    pub failures: Option<usize>,
+    pub reach: Option<Vec<u16>>,
+    pub checks: Option<Vec<String>>,
+    pub undo: Option<Vec<String>>,
+    pub agent: Option<String>,
+}
+
+impl DeploySettings {
+    /// Reads the value of the key, and returns its problems too.
+    pub fn read(node: YamlNode<'_>) -> (Self, Vec<GraphProblem>) {
+        let (mut settings, mut problems) = (Self::default(), Vec::new());
+        let YamlValue::Map(pairs) = node.value() else {
+            let message = format!("must be a map such as {{soak: 2m}}, but this is {}", node.type_name());
+            return (
+                settings,
+                Vec::from_iter((!node.is_null()).then(|| GraphProblem::error(node.place(), "deploy", message))),
+            );
+        };
+        for pair in pairs.filter(|pair| !pair.value.is_null()) {
+            if !DEPLOY_KEYS.contains(&pair.key) {
+                problems.push(
+                    GraphProblem::error(pair.location, "deploy", format!("unknown key '{}'", pair.key))
+                        .hint(suggest_word(pair.key, DEPLOY_KEYS)),
+                );
+            } else if let Err(why) = settings.set(pair.key, pair.value) {
+                problems.push(GraphProblem::error(pair.value.place(), "deploy", format!("{}: {why}", pair.key)));
+            }
+        }
+        (settings, problems)
+    }
+
+    fn set(&mut self, key: &str, node: YamlNode<'_>) -> Result<(), String> {
+        let texts = || match node.value() {
+            YamlValue::List(items) => items.map(text).collect::<Result<Vec<_>, _>>(),
+            _ => text(node).map(|one| vec![one]),
+        };
+        let port = |port: String| port.parse().ok().filter(|port| *port > 0).ok_or("expected ports from 1 to 65535");
+        match key {
+            "site" => self.site = Some(text(node)?),
+            "first" => self.first = Some(texts()?.join(",")),
+            "soak" => self.soak = Some(parse_seconds(&text(node)?)?),
+            "limit" => self.limit = Some(parse_seconds(&text(node)?)?),
+            "failures" => self.failures = Some(text(node)?.parse().map_err(|_| "expected a number of hosts")?),
+            "reach" => self.reach = Some(texts()?.into_iter().map(port).collect::<Result<_, _>>()?),
+            "checks" => self.checks = Some(texts()?),
+            "undo" => self.undo = Some(texts()?),
+            _ => self.agent = Some(text(node)?),
+        }
+        Ok(())
+    }
+}
+
+fn text(node: YamlNode<'_>) -> Result<String, String> {
+    match node.value() {
+        YamlValue::Scalar(scalar) if scalar.text.contains("{{") => {
+            Err("it is the same for all hosts, so it takes no {{ expression }}".to_owned())
+        }
+        YamlValue::Scalar(scalar) if !scalar.is_null() => Ok(scalar.text.to_owned()),
+        _ => Err(format!("expected a text or a number, but this is {}", node.type_name())),
+    }
+}

@@ -1,0 +1,225 @@
+//! Everything that a master can put before a host. With `MGMT_SLOW=1` it tries 100,000 times.
+
+use std::time::Duration;
+
+use mgmt::deploy::files::blobs::{BlobPart, BlobStore};
+use mgmt::deploy::files::bundle::{BundleEntry, BundleList};
+use mgmt::deploy::host::choice::{SiteOffer, time_to_wait};
+use mgmt::deploy::host::state::HostDeployState;
+use mgmt::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
+use mgmt::deploy::signed::hash::ContentHash;
+use mgmt::deploy::signed::keys::{KeyList, KeyRight};
+use mgmt::deploy::signed::manifest::{BundleId, DeployManifest};
+use mgmt::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
+use mgmt::deploy::signed::selector::HostSelector;
+use mgmt::deploy::signed::site::ObeyedSite;
+use mgmt::deploy::signed::text::{Signed, SignedText};
+use mgmt::deploy::signed::trust::SiteTrust;
+
+use crate::signers::{START_MS, SeededDice, key_list, manifest, new_site, sign, sign_in};
+
+fn done_offer(number: u64, text: SignedText) -> SiteOffer {
+    SiteOffer {
+        turn: DeployTurn { number, done: Some(number), ..DeployTurn::default() },
+        done: Some(text),
+        ..SiteOffer::default()
+    }
+}
+
+fn accepts(offer: &SiteOffer, state: &HostDeployState, site: &ObeyedSite) -> bool {
+    offer.versions(state, site, START_MS).iter().any(|version| version.manifest.is_ok())
+}
+
+/// Changes a text, or takes the signatures of another one.
+fn alter(dice: &mut SeededDice, signed: &SignedText, others: &[SignedText]) -> SignedText {
+    let (mut text, mut signatures) = (signed.text.clone(), signed.signatures.clone());
+    let place = dice.below(text.len());
+    match dice.below(6) {
+        0 => text.truncate(place),
+        1 => text.insert(place, dice.pick(&[' ', '1', '9', 'a'])),
+        2 => {
+            let digits: Vec<_> =
+                text.match_indices(|letter: char| letter.is_ascii_digit()).map(|(place, _)| place).collect();
+            let place = dice.pick(&digits);
+            text.replace_range(place..=place, if &text[place..=place] == "7" { "8" } else { "7" });
+        }
+        3 => signatures.clear(),
+        4 => signatures.iter_mut().for_each(|signature| signature.truncate(dice.below(signature.len() - 40))),
+        _ => {
+            signatures =
+                dice.pick(&others.iter().filter(|other| other.text != text).collect::<Vec<_>>()).signatures.clone()
+        }
+    }
+    SignedText { text, signatures }
+}
+
+#[test]
+fn no_forgery_succeeds() {
+    let ((site, first), (_, staging)) = (new_site("prod"), new_site("staging"));
+    // Key 1 was removed, and key 3 may only give orders. Key 9 is that of the master.
+    let mut second = key_list("prod", Some(first.list()), &[2, 3]);
+    second.keys[1].may = [KeyRight::Order].into();
+    let trust = SiteTrust::advance(Some(&first), site.id, sign(&second, &[2])).unwrap();
+    let (runs, next) = (sign(&manifest(&trust, 57), &[2]), manifest(&trust, 58));
+    let mut state = HostDeployState::default();
+    (state.trust, state.runs, state.way_back) =
+        (Some(trust.clone()), Some(runs.clone()), Some(mgmt::deploy::host::state::WayBack { runs: None }));
+    let order = |site, action| OperatorOrder { site, time_ms: START_MS, hosts: HostSelector::default(), action };
+    let decision = |manifest, decision| order(site.id, OrderAction::Decide { manifest, decisions: 0, decision });
+    let (back, third) = (decision(runs.hash(), DeployDecision::Back), key_list("prod", Some(trust.list()), &[2, 9]));
+    let genuine: [SignedText; 3] = [sign(&next, &[2]).into(), sign(&third, &[2]).into(), sign(&back, &[2]).into()];
+    let mut forged: Vec<SignedText> = [1, 3, 9].map(|key| sign(&next, &[key]).into()).into();
+    forged.extend(
+        [
+            sign(&manifest(&trust, 56), &[2]),
+            runs.clone(),
+            sign(&manifest(&staging, 58), &[2]),
+            sign(&manifest(&first, 58), &[1]),
+            sign_in("order@mgmt", &next, &[2]),
+            sign_in("git", &next, &[2]),
+        ]
+        .map(Into::into),
+    );
+    forged.extend([&[9][..], &[1, 9], &[3, 9]].map(|keys| sign(&third, keys).into()));
+    forged.extend(
+        [
+            sign(&key_list("prod", Some(trust.list()), &[9]), &[2]),
+            sign(&key_list("prod", Some(first.list()), &[1, 9]), &[1]),
+            first.list().clone(),
+        ]
+        .map(Into::into),
+    );
+    forged.extend(
+        [sign(&back, &[1]), sign(&back, &[3]), sign(&OperatorOrder { site: staging.site(), ..back.clone() }, &[2])]
+            .map(Into::into),
+    );
+    forged.extend(
+        [decision(runs.hash(), DeployDecision::Stop), decision(ContentHash::of("other"), DeployDecision::Back)]
+            .map(|order| sign(&order, &[2]).into()),
+    );
+    let all = [&genuine[..], &forged].concat();
+
+    let succeeds = |text: &SignedText, dice: &mut SeededDice| {
+        let (number, stage) = (
+            dice.pick(&[58, 58, 58, 57, 56, u64::MAX]),
+            dice.pick(&[TurnState::Open, TurnState::Done, TurnState::Held]),
+        );
+        let mut offer = done_offer(number, text.clone());
+        (offer.turn.state, offer.turn.back, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
+        offer.permit = Some(HostPermit { number, wave: DeployWave::First, group: String::new(), is_open: true });
+        let lists = Vec::from_iter(Signed::<KeyList>::try_from(text.clone()));
+        accepts(&offer, &state, &site)
+            || offer.taken_back_by(&state).is_some()
+            || follow_key_lists(Some(trust.clone()), site.id, lists).as_ref() != Some(&trust)
+    };
+    let dice = &mut SeededDice(1);
+    assert!(genuine.iter().all(|text| (0..20).any(|_| succeeds(text, dice))), "the test can tell a success");
+    for attempt in 0..if std::env::var_os("MGMT_SLOW").is_some() { 100_000 } else { 3000 } {
+        let text = match dice.below(4) {
+            0 => dice.pick(&forged),
+            1 => {
+                let text = dice.pick(&forged);
+                // The right signature for the right text is no forgery.
+                Some(alter(dice, &text, &all)).filter(|altered| !genuine.contains(altered)).unwrap_or(text)
+            }
+            _ => alter(dice, &genuine[attempt % 3], &all),
+        };
+        assert!(!succeeds(&text, dice), "attempt {attempt}: {text:?}");
+    }
+}
+
+#[test]
+fn a_new_host_keeps_to_its_line_and_to_the_times() {
+    let (site, first) = new_site("prod");
+    let old = sign(&manifest(&first, 5), &[1]);
+    let second = KeyList { confirms: Some(old.hash()), ..key_list("prod", Some(first.list()), &[2]) };
+    let second = SiteTrust::advance(Some(&first), site.id, sign(&second, &[2])).unwrap();
+    let takes = |trust: &SiteTrust, line: &str, version: &Signed<DeployManifest>| {
+        let mut state = HostDeployState::default();
+        state.trust = Some(trust.clone());
+        accepts(
+            &done_offer(version.number, version.clone().into()),
+            &state,
+            &format!("{}@{line}", site.label()).parse().unwrap(),
+        )
+    };
+    let (stolen, too_new) = (
+        sign(&manifest(&first, u64::MAX), &[1]),
+        sign(&DeployManifest { agent: [99, 0, 0], ..manifest(&first, 6) }, &[1]),
+    );
+    assert_eq!(
+        [takes(&first, "5", &old), takes(&first, "6", &old), takes(&first, "0", &too_new)],
+        [true, false, false]
+    );
+    assert_eq!(
+        [takes(&second, "5/2", &old), takes(&second, "5/2", &stolen), takes(&first, "5/2", &stolen)],
+        [true, false, false]
+    );
+    let mut state = HostDeployState::default();
+    state.runs = Some(stolen);
+    assert!(state.is_new(&manifest(&second, 6)), "a new list outranks the highest number");
+
+    assert!(first.check_manifest(&old, START_MS + 31 * 86_400_000).unwrap_err().contains("ended"));
+    let pause = OperatorOrder {
+        site: site.id,
+        time_ms: START_MS,
+        hosts: HostSelector::default(),
+        action: OrderAction::Resume { targets: Vec::new() },
+    };
+    assert_eq!(
+        [0, 599_000, 601_000].map(|age| first.check_order(&sign(&pause, &[1]), START_MS + age).is_ok()),
+        [true, true, false]
+    );
+    let version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&first, 6) };
+    let wait = |host, known_s, now_ms| time_to_wait(&version, host, Duration::from_secs(known_s), now_ms).as_secs();
+    assert_eq!(
+        [wait("web1", 0, START_MS), wait("web2", 0, START_MS), wait("web2", 4, 0), wait("web2", 0, START_MS + 10_000)],
+        [0, 10, 6, 0]
+    );
+}
+
+#[test]
+fn only_the_signed_files_are_stored() {
+    let content = b"signed".to_vec();
+    let file = BundleEntry::File { hash: ContentHash::of(&content), size: 6, executable: false };
+    let list = |entries: &[(&str, BundleEntry)]| {
+        let entries =
+            entries.iter().cloned().chain([("graph.yaml", file.clone())]).map(|(path, entry)| (path.to_owned(), entry));
+        serde_json::to_vec(&BundleList { graph: "graph.yaml".to_owned(), entries: entries.collect() }).unwrap()
+    };
+    let link = |target: &str| BundleEntry::Link(target.to_owned());
+    for entries in [
+        &[("../a", file.clone())][..],
+        &[("/a", file.clone())],
+        &[("a", link("/etc"))],
+        &[("a", link("../b"))],
+        &[("a", link(".")), ("b", link("a/.."))],
+        &[("a", link(".")), ("a/b", file.clone())],
+    ] {
+        assert!(BundleList::parse(&list(entries)).is_err(), "{entries:?}");
+    }
+    let (scratch, list) = (tempfile::tempdir().unwrap(), list(&[]));
+    let (blobs, bundle) = (
+        BlobStore::new(scratch.path().join("files")),
+        BundleId { hash: ContentHash::of(&list), size: list.len() as u64 },
+    );
+    let send = |hash, bytes: &[u8]| {
+        blobs.receive(
+            bundle,
+            &BlobPart::fill(BlobPart::all_of(hash, bytes.len() as u64).collect(), |_, _, _| Ok(bytes.to_vec()))
+                .unwrap(),
+        )
+    };
+    assert_eq!(send(bundle.hash, &list).unwrap().len(), 1);
+    for (hash, bytes) in [
+        (ContentHash::of(&content), &b"forged"[..]),
+        (ContentHash::of(&content), b"signed and more"),
+        (ContentHash::of("other"), b"other"),
+    ] {
+        assert!(send(hash, bytes).is_err(), "{bytes:?}");
+    }
+    assert_eq!(send(ContentHash::of(&content), b"sig").unwrap().len(), 1);
+    assert!(blobs.unpack(bundle, &scratch.path().join("early")).is_err());
+    assert_eq!(send(ContentHash::of(&content), &content).unwrap(), []);
+    assert_eq!(std::fs::read(blobs.unpack(bundle, &scratch.path().join("site")).unwrap()).unwrap(), content);
+}

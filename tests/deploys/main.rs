@@ -1,0 +1,16 @@
+//! Deploys and questions to many hosts: with real agents on this machine, and the decisions alone on a stepped clock.
+//! The lab has the stories that need systemd or a network.
+
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+#[path = "../mesh_support/mod.rs"]
+mod mesh_support;
+
+mod bad_input;
+mod forgeries;
+mod keys;
+mod local_fleet;
+mod questions;
+mod signers;
+mod simulation;
+mod stories;

@@ -1,0 +1,181 @@
+//! Versions reach hosts, and hosts go back.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
+
+use crate::local_fleet::LocalFleet;
+use crate::mesh_support::host_process::HostCommandOutput;
+use crate::mesh_support::site_operator::SiteOperator;
+
+const WEB: [(&str, &str); 2] = [("web1", "--label role=web"), ("web2", "--label role=web")];
+const ALL: [&str; 3] = ["lb1", "web1", "web2"];
+
+#[test]
+fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
+    let fleet = LocalFleet::start(&WEB);
+    let anna = &fleet.anna;
+    let site = fleet.graph("  file:\n  - {name: '@@{{ facts.labels.name }}', path: '/x/{{ facts.labels.name }}', content: up, hosts: [role=web]}\n")
+        + &fleet.graph("use:\n- {module: modules/page.yaml, hosts: [role=web]}\ncollect:\n- {kind: file, pattern: 'HERE/', hosts: ['web*'], when: \"facts.labels.name == 'lb1'\"}\n").replace("deploy: {site: prod, soak: 0.2}\nresources:\n", "");
+    anna.write("site/graph.yaml", site);
+    let module = "  file:\n  - {name: page, path: 'HERE/page', template: page.j2}\n  - {name: large, path: 'HERE/large', source: large}\n  exec:\n  - {name: migrate, cmd: 'echo run >>HERE/runs', shell: /bin/sh}\n";
+    anna.write("site/modules/page.yaml", fleet.graph(module).replace("deploy: {site: prod, soak: 0.2}\n", ""));
+    anna.write("site/modules/page.j2", "I am {{ facts.labels.role }}\n");
+    let large: String = (0..60_000).map(|number| format!("{number}\n")).collect();
+    anna.write("site/modules/large", &large);
+    let expected = [
+        "2 hosts (web1, web2): 4 changes each, as web1",
+        "lb1: no changes",
+        "'file' changes on lb1",
+        "cannot be undone: exec[",
+        "not signed: file",
+    ];
+    anna.run("deploy site --plan").shows(0, &expected);
+    assert_eq!((fleet.read("web1", "page"), &anna.json("deploy status")["number"]), (None, &0.into()));
+
+    anna.run("deploy site -m first").shows(0, &["1 by anna; web1 goes first", "1 is done: 3 of 3 hosts"]);
+    assert_eq!(
+        (fleet.read("web2", "page").unwrap(), fleet.read("web2", "large").unwrap()),
+        ("I am web\n".to_owned(), large)
+    );
+    fleet.wait_until("lb1 has collected", || fleet.read("lb1", "web2").is_some());
+    fs::write(fleet.path("web1", "page"), "drift").unwrap();
+    fleet.wait_until("drift is repaired", || fleet.read("web1", "page").unwrap() == "I am web\n");
+
+    anna.write("site/modules/page.j2", "second\n");
+    anna.run("deploy site --first web2").shows(0, &["1 change each", "2 by anna; web2 goes first"]);
+    assert_eq!(fleet.read("web1", "runs").unwrap(), "run\n", "an equal command does not run again");
+    anna.run("deploy diff").shows(0, &["~ modules/page.j2", "+second"]);
+    anna.run("deploy show 1").shows(0, &["1 by anna", "message: first", "+ modules/large"]);
+    anna.run("deploy rollback 1").shows(0, &["3 is done"]);
+    assert_eq!(fleet.read("web1", "page").unwrap(), "I am web\n");
+    anna.run("deploy list").shows(0, &["the files of 1, by anna"]);
+}
+
+#[test]
+fn the_first_host_goes_back_alone_and_repeats_no_command() {
+    let mut fleet = LocalFleet::start(&WEB);
+    let old = "  file:\n  - {name: conf, path: 'HERE/conf', content: good, mode: '0640'}\n  - {name: tree, path: 'HERE/tree/', state: exists}\n  exec:\n  - {name: count, cmd: 'echo old >>HERE/runs', shell: /bin/sh}\n";
+    fleet.write_site(old);
+    fleet.anna.run("deploy site").shows(0, &[]);
+    fs::write(fleet.path("web1", "tree/unmanaged"), "data").unwrap();
+    fleet.write_site(
+        "  file:\n  - {name: conf, path: 'HERE/conf', content: bad, mode: '0600'}\n  - {name: added, path: 'HERE/added', content: new}\n  \
+         - {name: tree, path: 'HERE/tree/', state: absent, recurse: true, force: true}\n  \
+         exec:\n  - {name: count, cmd: 'echo new >>HERE/runs', shell: /bin/sh}\n  - {name: broken, cmd: 'false', after: 'file[conf]'}\n",
+    );
+    fleet
+        .anna
+        .run("deploy site")
+        .shows(5, &["2 stopped at 0 of 3 hosts: web1 went back to 1 after", "exec[broken]", "2 hosts never had it"]);
+    assert_eq!((fleet.read("web1", "conf").unwrap(), fleet.read("web1", "added")), ("good".to_owned(), None));
+    assert_eq!(fleet.path("web1", "conf").metadata().unwrap().permissions().mode() & 0o777, 0o640);
+    assert_eq!(fleet.read("web1", "tree/unmanaged").unwrap(), "data");
+    assert_eq!(ALL.map(|host| fleet.read(host, "runs").unwrap()), ["old\n", "old\nnew\n", "old\n"]);
+
+    // It refuses the version for good, also after a crash. With `continue`, the next host finds the same fault.
+    fleet.hosts.get("web1").kill();
+    fleet.hosts.get("web1").restart();
+    fleet.anna.run("deploy continue").shows(5, &["web2 went back to 1"]);
+    assert_eq!(fleet.read("web1", "runs").unwrap().matches("new").count(), 1);
+    fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; went back from 2"]);
+}
+
+#[test]
+fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
+    let fleet = LocalFleet::start(&WEB);
+    let (anna, bert) = (&fleet.anna, SiteOperator::new(fleet.scratch.path(), "bert", fleet.recipe("web2")));
+    anna.run(&format!("deploy keys add {}", bert.public_key())).shows(0, &["keys 2 by anna", "3 of 3 hosts know it"]);
+    fleet.deploy_motd("one");
+    fleet.write_motd(anna, "two");
+    anna.run("deploy site --soak 4 --no-wait -m faster").shows(0, &["2 by anna"]);
+    fleet.write_motd(&bert, "other");
+    bert.run(&format!("deploy site --site {}", fleet.site))
+        .shows(75, &["2 'faster' by anna", "It changes files/motd", "mgmt deploy diff 2", "--instead"]);
+    fleet.wait_until("the first host is good", || anna.json("deploy status")["hosts"]["web1"]["runs"] == 2);
+    bert.run("deploy stop").shows(0, &["2 stopped at", "by bert"]);
+    bert.run("deploy back").shows(0, &["taken back by bert"]);
+    assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["one"; 3]);
+    anna.run("deploy continue").shows(1, &["2 was taken back"]);
+
+    let both = [anna, &bert].map(|operator| {
+        operator
+            .command("deploy site --soak 3 --no-wait")
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap()
+    });
+    let mut both = both.map(|child| HostCommandOutput::of(&child.wait_with_output().unwrap()));
+    both.sort_by_key(|ended| ended.code);
+    let [first, second] = both;
+    first.shows(0, &["3 by "]);
+    second.shows(75, &["mgmt deploy diff 3"]);
+    bert.run("deploy site --instead").shows(0, &["4 is done"]);
+    assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["other"; 3]);
+}
+
+#[test]
+fn late_hosts_take_only_the_newest_version_that_is_done() {
+    let mut fleet = LocalFleet::start(&WEB);
+    fleet.deploy_motd("one");
+    // A paused host is late at once. One that is off is late after half a minute.
+    fleet.recipe("web2").run_command(["pause", "file[motd]"]).shows(0, &[]);
+    fleet.write_motd(&fleet.anna, "two");
+    fleet.anna.run("deploy site").shows(0, &["web2 would wait: file[motd] is paused until", "late: web2 waits with 2"]);
+    fleet.hosts.get("web2").kill();
+    fleet.recipe("web2").run_command(["resume"]).shows(0, &[]);
+    fleet.write_motd(&fleet.anna, "three");
+    fleet
+        .anna
+        .run("deploy site")
+        .shows(0, &["no answer: web2", "3 is done: 2 of 3 hosts", "late: web2 has been off for"]);
+    fleet.write_site("  exec:\n  - {name: broken, cmd: 'false'}\n");
+    fleet.anna.run("deploy site").shows(5, &[]);
+    fleet.hosts.get("web2").restart();
+    fleet.join("web3", "");
+    for host in ["web2", "web3"] {
+        fleet.wait_for_motd(host, "three");
+        let log = fleet.hosts.get(host).log();
+        assert!(!log.contains("takes version 2") && !log.contains("takes version 4"), "{log}");
+    }
+}
+
+#[test]
+fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
+    let mut fleet = LocalFleet::start(&[("m2", "--role master"), ("m3", "--role master"), ("web1", ""), ("web2", "")]);
+    fleet.anna.run("cluster size 3").shows(0, &[]);
+    fleet.hosts.wait_until_formed(3, 2);
+    fleet.anna.via = fleet.recipe("web2").clone();
+    fleet.write_motd(&fleet.anna, "one");
+    fleet.anna.run("deploy site --soak 2 --first web1 --no-wait").shows(0, &[]);
+    fleet.wait_for_motd("web1", "one");
+    let leader = fleet.hosts.members().leader.unwrap();
+    fleet.hosts.get(&leader).kill();
+    fleet.wait_for_motd("web2", "one");
+    fleet.hosts.get("web2").kill();
+    fleet.anna.via = fleet.recipe("web1").clone();
+    [&*leader, "web2"].into_iter().for_each(|host| fleet.hosts.get(host).restart());
+    fleet.anna.run("deploy status --follow").shows(0, &["1 is done"]);
+    for host in ["lb1", "m2", "m3", "web1", "web2"] {
+        fleet.wait_for_motd(host, "one");
+        assert_eq!(fleet.hosts.get(host).log().matches("takes version 1").count(), 1, "{host}");
+    }
+}
+
+#[test]
+fn removals_need_consent_and_a_check_that_fails_already_stops_the_deploy() {
+    let fleet = LocalFleet::start(&[]);
+    let anna = &fleet.anna;
+    fs::create_dir(fleet.path("lb1", "conf.d")).unwrap();
+    (0..5).for_each(|number| fs::write(fleet.path("lb1", &format!("conf.d/{number}")), "").unwrap());
+    fleet.write_site("  file:\n  - {name: conf, path: 'HERE/conf.d/', state: exists, recurse: true, purge: true, meta: {removals: 2}}\n");
+    anna.run("deploy site --yes").shows(1, &["needs consent: would remove 5 files", "--accept-removals"]);
+    anna.run("deploy site --accept-removals --check false").shows(5, &["lb1 did not begin: the check `false` fails"]);
+    assert!(fleet.read("lb1", "conf.d/0").is_some());
+    anna.run("deploy site --accept-removals --check true").shows(0, &["2 is done"]);
+    assert_eq!(fs::read_dir(fleet.path("lb1", "conf.d")).unwrap().count(), 0);
+
+    anna.run("obey --none").shows(0, &["lb1 obeys no site"]);
+    fleet.wait_until("it runs its own graph", || fleet.recipe("lb1").status().unwrap()["graph"]["name"] == "empty");
+}

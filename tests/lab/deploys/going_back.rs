@@ -1,0 +1,133 @@
+//! Versions that break a service, lock the operator out, cut the host off, or keep its agent from starting.
+
+use crate::tools::directory::RunOutput;
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+
+const HOSTS: [&str; 3] = ["lb1", "web1", "web2"];
+const RULES: &str = "flush ruleset\n";
+const SITE: &str = "deploy: {site: prod, soak: 1, first: web1}
+resources:
+  svc:
+  - {name: nginx, state: running, hosts: [role=web]}
+  - {name: nftables, state: running, hosts: [role=web]}
+  exec:
+  - {name: count, cmd: 'echo first >>/var/tmp/runs', shell: /bin/sh}
+  file:
+  - {name: /etc/nginx/conf.d/site.conf, source: site.conf, notify: 'svc[nginx]', hosts: [role=web]}
+  - {name: /etc/nftables.conf, source: nftables.conf, notify: 'svc[nftables]', hosts: [role=web]}
+";
+const SERVER: &str = "server { listen 8080; return 200 one; }\n";
+
+/// Three services that run version 1. The operator works on `web2`, and reaches the mesh through ssh to `lb1`.
+fn deployed_site() -> SiteHosts {
+    let site = SiteHosts::boot("healing", &HOSTS, "nginx openssh-server");
+    let (lb1, laptop, address) = (&site["lb1"], &site["web2"], site.network.address(1));
+    std::thread::scope(|scope| {
+        for host in HOSTS.map(|name| &site[name]) {
+            scope.spawn(|| host.sh("apt-get install -qy nginx openssh-server; ssh-keygen -A; systemctl restart ssh; rm -rf /var/lib/mgmt /etc/mgmt /root/.ssh /root/.config/mgmt; mkdir -p /etc/mgmt/graph.d /root/.ssh"));
+        }
+    });
+    lb1.write("/etc/mgmt/agent.yaml", &format!("mesh: {{new_cluster: true, listen: '{address}'}}\n"));
+    site["web1"].write("/etc/mgmt/graph.d/own.yaml", "resources: {noop: [{name: own}]}\n");
+    HOSTS.iter().for_each(|name| drop(site[name].sh("mgmt setup")));
+    lb1.wait_for("mgmt members", "lb1");
+    laptop.write(
+        "/root/.ssh/config",
+        &format!("Host lb1\nHostName {address}\nStrictHostKeyChecking no\nLogLevel error\n"),
+    );
+    lb1.write(
+        "/root/.ssh/authorized_keys",
+        &laptop.sh("ssh-keygen -qt ed25519 -N '' -C anna -f /root/.ssh/id_ed25519; cat /root/.ssh/id_ed25519.pub"),
+    );
+    lb1.sh(&format!(
+        "mgmt obey {}",
+        laptop.sh("HOME=/root mgmt deploy keys init prod --key /root/.ssh/id_ed25519.pub --via lb1")
+    ));
+    let line = laptop.sh("HOME=/root mgmt token create --uses 2 --label role=web --via lb1 2>&1 | grep 'mgmt join'");
+    ["web1", "web2"].iter().for_each(|name| drop(site[name].sh(&line)));
+    laptop.wait_for("HOME=/root mgmt deploy status --via lb1", "3 hosts (lb1, web1, web2)");
+    deploy(laptop, &[]).expect_code(0);
+    assert_eq!(site["web1"].sh("curl -s localhost:8080"), "one");
+    assert!(
+        site["web1"].sh("mgmt status").contains("not read while a version is deployed: /etc/mgmt/graph.d/own.yaml")
+    );
+    site
+}
+
+/// Deploys the first version with these files in place of its own.
+fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> RunOutput {
+    for (name, text) in [("graph.yaml", SITE), ("site.conf", SERVER), ("nftables.conf", RULES)].iter().chain(files) {
+        laptop.write(&format!("/root/site/{name}"), text);
+    }
+    laptop.run_any(&["env", "HOME=/root", "MGMT_VIA=lb1", "timeout", "280", "mgmt", "deploy", "/root/site"])
+}
+
+/// The version has stopped at `web1`, for this reason, and has left no trace.
+#[track_caller]
+fn assert_back(site: &SiteHosts, ended: RunOutput, reason: &str) {
+    let out = ended.expect_code(5).out;
+    assert!(
+        out.contains("web1 went back to 1")
+            && out.contains(reason)
+            && out.contains("2 hosts never had it")
+            && !out.contains("not restored"),
+        "{out}"
+    );
+    crate::tools::requirements::print_result(out.lines().find(|line| line.contains(" stopped at ")).unwrap());
+    let web1 = &site["web1"];
+    web1.wait_until_right();
+    assert_eq!(
+        site["lb1"].sh(&format!("curl -s {}:8080; ssh-keyscan {0} >/dev/null 2>&1", site.network.address(2))),
+        "one"
+    );
+    web1.wait_for("ls /etc/systemd/system/mgmt-rescue.* 2>&1", "No such file");
+}
+
+#[test]
+fn a_broken_service_and_a_closed_firewall_go_back() {
+    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    let site = deployed_site();
+    let (web1, laptop) = (&site["web1"], &site["web2"]);
+    let state = "cat /proc/sys/net/ipv4/tcp_keepalive_time /etc/hosts /etc/fstab; ls /etc/nginx/conf.d /etc/sysctl.d; findmnt /mnt; systemctl list-timers --no-legend 'mgmt-cron*' | wc -l; ls /etc/systemd/system | grep -v rescue";
+    let before = web1.shell(state);
+    let graph = SITE.replace("echo first", "echo second")
+        + "  - {name: /etc/nginx/conf.d/added.conf, content: '# added', hosts: [role=web]}
+  line:
+  - {name: extra, file: /etc/hosts, content: 192.0.2.1 extra}
+  sysctl:
+  - {name: net.ipv4.tcp_keepalive_time, value: '77'}
+  mount:
+  - {name: /mnt, device: tmpfs, type: tmpfs, state: exists}
+  cron:
+  - {name: report, cmd: 'true', time: daily}
+";
+    assert_back(&site, deploy(laptop, &[("graph.yaml", &graph), ("site.conf", "serwer {}\n")]), "svc[nginx]");
+    assert_eq!(web1.shell(state), before);
+    assert_eq!(HOSTS.map(|name| site[name].read("/var/tmp/runs").unwrap()), ["first\n", "first\nsecond\n", "first\n"]);
+    web1.sh("systemctl restart mgmt");
+    web1.wait_until_right();
+    assert_eq!(web1.read("/var/tmp/runs").unwrap(), "first\nsecond\n");
+
+    let firewall = |rule: &str| {
+        format!("{RULES}table inet filter {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}\n")
+    };
+    assert_back(
+        &site,
+        deploy(laptop, &[("nftables.conf", &firewall("tcp dport 22 drop"))]),
+        "no longer reached its port 22",
+    );
+    assert_back(
+        &site,
+        deploy(laptop, &[("nftables.conf", &firewall("iif != lo drop"))]),
+        "no member answered for 60 s",
+    );
+
+    // The new program passes for mgmt, and ends when it is started as the agent.
+    let program = "#!/bin/sh\ncase \"$*\" in --version) echo mgmt 9.9.9;; *--help) ;; *) exit 1;; esac\n";
+    let graph = format!("{SITE}  - {{name: /usr/local/bin/mgmt, source: mgmt, mode: '0755', hosts: [role=web]}}\n");
+    assert_back(&site, deploy(laptop, &[("graph.yaml", &graph), ("mgmt", program)]), "its agent did not start");
+    deploy(laptop, &[("site.conf", &SERVER.replace("one", "two"))]).expect_code(0);
+    assert_eq!(web1.sh("curl -s localhost:8080"), "two");
+}

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mgmt_consensus::identity::RaftId;
-use mgmt_store::Revision;
 use mgmt_store::client::watch::Filter;
+use mgmt_store::{Revision, StoreWatch};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -37,6 +37,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BATCHES_MAX: usize = 400;
 /// How long the other masters may take once a majority has the files. They fetch what they lack.
 const STRAGGLER_TIME: Duration = Duration::from_millis(500);
+/// A stream of other writes wakes a watch no more often than this.
+const WATCH_PAUSE: Duration = Duration::from_millis(25);
 
 fn to_query(request: &FleetRequest) -> PeerQuery {
     PeerQuery::Fleet { text: serde_json::to_string(request).expect("a request has only texts and numbers") }
@@ -108,12 +110,23 @@ pub async fn call_hosts<T: DeserializeOwned>(
 
 /// Waits for a change after a revision of a key with one of these prefixes. May return without one. Cancel safe.
 pub async fn changed_below(node: &Node, prefixes: &[String], after: Revision) {
-    let watch = async |prefix: &String| match node.watches.open(Filter::Prefix(prefix.clone()), after) {
-        // An error means that the history no longer has all changes.
-        Ok(mut watch) => while watch.next().await.is_ok_and(|batch| batch.events.is_empty()) {},
-        Err(_) => sleep(STORE_TIMEOUT).await,
+    let watches = prefixes.iter().map(|prefix| node.watches.open(Filter::Prefix(prefix.clone()), after));
+    let Ok(mut watches) = watches.collect::<Result<Vec<_>, _>>() else { return sleep(STORE_TIMEOUT).await };
+    // An error means that the history no longer has all changes.
+    let has_changed = |watch: &mut StoreWatch| loop {
+        match watch.try_next() {
+            Ok(Some(batch)) if batch.events.is_empty() => {}
+            result => break !matches!(result, Ok(None)),
+        }
     };
-    prefixes.iter().map(watch).collect::<FuturesUnordered<_>>().next().await;
+    loop {
+        let revision = node.store.revision();
+        if watches.iter_mut().any(has_changed) {
+            return;
+        }
+        sleep(WATCH_PAUSE).await;
+        node.store.changed_since(revision).await;
+    }
 }
 
 /// Runs work on the files of versions, on a thread that may block.

@@ -342,3 +342,21 @@ impl CommandOutcome {
         outcome_v1::decode(bytes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_mention_of_a_deploy_needs_its_level() {
+        let level = |text: &str| {
+            let key = Key::parse(text).unwrap();
+            let compared = Txn { compare: vec![Compare::Key(key.clone(), Test::Present(true))], ..Txn::default() };
+            let otherwise = Txn { otherwise: vec![TxnOp::Delete { key: key.clone() }], ..Txn::default() };
+            let release = CommandBody::Release { lock: key.clone(), lease: LeaseId(1) };
+            [CommandBody::Delete { key }, CommandBody::Txn(compared), CommandBody::Txn(otherwise), release]
+                .map(|body| body.level())
+        };
+        assert_eq!((level("k/a"), level("d/site/turn")), ([0; 4], [LEVEL_DEPLOYS; 4]));
+    }
+}

@@ -98,10 +98,7 @@ impl Drop for LocalFleet {
 fn recipe(scratch: &std::path::Path, name: &str) -> HostRecipe {
     fs::create_dir_all(scratch.join("files").join(name)).unwrap();
     let port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    HostRecipe::new(&scratch.join(format!("state-{name}")), name).with_args(&[
-        "--listen",
-        &port,
-        "--label",
-        &format!("name={name}"),
-    ])
+    HostRecipe::new(&scratch.join(format!("state-{name}")), name)
+        .with_args(&["--host-key", &scratch.join("anna/host_key").to_string_lossy()])
+        .with_args(&["--listen", &port, "--label", &format!("name={name}")])
 }

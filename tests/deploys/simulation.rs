@@ -69,7 +69,7 @@ struct SimulatedFleet {
 impl SimulatedFleet {
     fn new(seed: u64) -> Self {
         let (mut dice, (site, trust)) = (SeededDice(seed), new_site("prod"));
-        let (count, groups, has_liars) = (1 + dice.below(30), 1 + dice.below(4), seed % 3 == 0);
+        let (count, groups, has_liars) = (1 + dice.below(30), 1 + dice.below(4), seed.is_multiple_of(3));
         let host = |number| {
             let mut host = SimulatedHost {
                 name: format!("h{number:02}"),
@@ -91,7 +91,7 @@ impl SimulatedFleet {
             turn_since: 0,
             signed: BTreeMap::new(),
             forged: None,
-            has_faults: seed % 5 != 0,
+            has_faults: !seed.is_multiple_of(5),
         }
     }
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
+use mgmt::graph::secrets::{SecretRecipient, encrypt};
+
 use crate::local_fleet::LocalFleet;
 use crate::mesh_support::host_process::HostCommandOutput;
 use crate::mesh_support::site_operator::SiteOperator;
@@ -76,7 +78,7 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
     // It refuses the version for good, also after a crash. With `continue`, the next host finds the same fault.
     fleet.hosts.get("web1").kill();
     fleet.hosts.get("web1").restart();
-    fleet.anna.run("deploy continue").shows(5, &["web2 went back to 1"]);
+    fleet.anna.run("deploy continue").shows(5, &["went back to 1", "1 host never had it"]);
     assert_eq!(fleet.read("web1", "runs").unwrap().matches("new").count(), 1);
     fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; went back from 2"]);
 }
@@ -178,4 +180,35 @@ fn removals_need_consent_and_a_check_that_fails_already_stops_the_deploy() {
 
     anna.run("obey --none").shows(0, &["lb1 obeys no site"]);
     fleet.wait_until("it runs its own graph", || fleet.recipe("lb1").status().unwrap()["graph"]["name"] == "empty");
+}
+
+#[test]
+fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
+    let fleet = LocalFleet::start(&[]);
+    let (anna, secret) = (&fleet.anna, "correct-horse");
+    let host_key =
+        SecretRecipient::parse(&fs::read_to_string(anna.generate_key("host_key", &["-t", "ed25519"])).unwrap());
+    anna.write(
+        "graph.d/secrets.age",
+        encrypt(format!("password: {secret}\n").as_bytes(), &[host_key.unwrap()]).unwrap(),
+    );
+    let graph = fleet.graph("  file:\n  - {name: password, path: 'HERE/password', content: '{{ password }}'}\n");
+    anna.write(
+        "graph.d/a.yaml",
+        format!("\u{feff}values: {{password: ''}}\nlayers: [{{file: secrets.age}}]\n{graph}").replace('\n', "\r\n"),
+    );
+    anna.write(
+        "graph.d/b.yaml",
+        format!(
+            "graph: old\nresources:\n  file:\n  - {{name: b, path: {}, content: b, state: exists}}\n",
+            fleet.path("lb1", "b").display()
+        ),
+    );
+    let deployed = anna.run("deploy graph.d").shows(0, &["lb1: 2 changes"]);
+    assert_eq!(["password", "b"].map(|name| fleet.read("lb1", name).unwrap()), [secret, "b"]);
+    assert!(![deployed.out, anna.run("deploy diff").out, fleet.hosts.0["lb1"].log()].concat().contains(secret));
+
+    anna.run("deploy graph.d/a.yaml").shows(65, &["secrets.age", "--root DIR"]);
+    anna.run("deploy graph.d/a.yaml --root graph.d").shows(0, &["lb1: no changes", "2 is done"]);
+    anna.run("deploy graph.d/b.yaml --soak 0").shows(0, &["3 is done"]);
 }

@@ -6,6 +6,7 @@
 
 pub mod archives;
 pub mod credentials;
+pub mod deploys;
 pub mod exchange;
 pub mod expressions;
 pub mod log_files;
@@ -48,4 +49,5 @@ pub const TARGETS: &[Target] = &[
     Target { name: "collected", check: exchange::collected, read: exchange::read_collected },
     Target { name: "expression", check: expressions::expression, read: expressions::read_expression },
     Target { name: "archive", check: archives::archive, read: archives::read_archive },
+    Target { name: "deploy", check: deploys::deploy, read: deploys::read_deploy },
 ];

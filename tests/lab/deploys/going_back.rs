@@ -95,13 +95,13 @@ fn a_broken_service_and_a_closed_firewall_go_back() {
     let graph = SITE.replace("echo first", "echo second")
         + "  - {name: /etc/nginx/conf.d/added.conf, content: '# added', hosts: [role=web]}
   line:
-  - {name: extra, file: /etc/hosts, content: 192.0.2.1 extra}
+  - {name: extra, path: /etc/hosts, line: 192.0.2.1 extra}
   sysctl:
   - {name: net.ipv4.tcp_keepalive_time, value: '77'}
   mount:
-  - {name: /mnt, device: tmpfs, type: tmpfs, state: exists}
+  - {name: /mnt, device: tmpfs, fstype: tmpfs}
   cron:
-  - {name: report, cmd: 'true', time: daily}
+  - {name: report, cmd: 'true', schedule: 30 2 * * *}
 ";
     assert_back(&site, deploy(laptop, &[("graph.yaml", &graph), ("site.conf", "serwer {}\n")]), "svc[nginx]");
     assert_eq!(web1.shell(state), before);

@@ -1,5 +1,6 @@
 //! Answers requests on the control socket of a running agent.
 
+pub(super) mod deploy_state;
 mod host_requests;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,6 @@ use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_resources::HostServices;
 
 use super::brakes::AgentBrakes;
-use super::deploy::HostDeploys;
 use super::records::HostRecords;
 use crate::agent::event_reporter::RunCounters;
 use crate::common::event_log::EventHistory;
@@ -27,6 +27,7 @@ use crate::mesh::messages::peer_query::{CollectedExports, HostStatus, ResourcePr
 use crate::mesh::messages::printable;
 use crate::mesh::queries::server::{HostConvergence, StatusProvider};
 use crate::service::pauses::HostPause;
+use deploy_state::HostDeploys;
 
 /// Number of failed or contested resources that are reported to other hosts.
 const REPORTED_RESOURCES_MAX: usize = 10;

@@ -17,7 +17,7 @@ use crate::service::pauses::PauseFile;
 
 use super::brakes::AgentBrakes;
 use super::control_handler::AgentControlHandler;
-use super::deploy::HostDeploys;
+use super::control_handler::deploy_state::HostDeploys;
 use super::event_reporter::{EventReporter, RunCounters};
 use super::pending_refreshes::PendingRefreshFile;
 use super::records::HostRecords;

@@ -54,7 +54,7 @@ impl FleetQuestion {
     }
 }
 
-/// What came back from one host.
+/// The result of asking one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetAnswer {

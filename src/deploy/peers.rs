@@ -57,12 +57,18 @@ fn read_answer<T: DeserializeOwned>(answer: Result<PeerQueryAnswer, QueryError>)
     }
 }
 
-/// Sends a request to a member of the Raft group.
-async fn call_member<T: DeserializeOwned>(node: &Node, id: RaftId, request: &FleetRequest) -> Result<T, Failure> {
+/// Sends a request to a member of the Raft group. With `insists`, it is repeated while the member cannot be reached.
+async fn call_member<T: DeserializeOwned>(
+    node: &Node,
+    id: RaftId,
+    request: &FleetRequest,
+    insists: bool,
+) -> Result<T, Failure> {
     let deadline = Instant::now() + RETRY_TIME;
     loop {
         match query_member(&node.replica, id, to_query(request), BATCH_TIMEOUT).await {
             Err(QueryError::Rejected(_)) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Err(QueryError::NoAnswer(_)) if insists && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
             answer => return read_answer(answer),
         }
     }
@@ -164,7 +170,7 @@ pub async fn fetch_bundle(node: &Node, blobs: &Arc<BlobStore>, bundle: BundleId)
                 if wanted.is_empty() {
                     return Ok(());
                 }
-                let parts: Vec<BlobPart> = call_member(node, source, &FleetRequest::Fetch(wanted)).await?;
+                let parts: Vec<BlobPart> = call_member(node, source, &FleetRequest::Fetch(wanted), false).await?;
                 wanted = with_blobs(blobs, move |blobs| blobs.receive(bundle, &parts)).await?;
             }
             Err(Failure::new(Exit::Unavailable, "a member sends other files than were asked for"))
@@ -191,7 +197,8 @@ pub async fn distribute_bundle(
     let send = async |master: RaftId| {
         let mut parts = Vec::new();
         for _ in 0..BATCHES_MAX {
-            let wanted: Vec<BlobPart> = call_member(node, master, &FleetRequest::Upload(order.clone(), parts)).await?;
+            let wanted: Vec<BlobPart> =
+                call_member(node, master, &FleetRequest::Upload(order.clone(), parts), true).await?;
             if wanted.is_empty() {
                 return Ok(());
             }

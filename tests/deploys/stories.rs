@@ -212,3 +212,33 @@ fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
     anna.run("deploy graph.d/a.yaml --root graph.d").shows(0, &["lb1: no changes", "2 is done"]);
     anna.run("deploy graph.d/b.yaml --soak 0").shows(0, &["3 is done"]);
 }
+
+#[test]
+fn a_trial_outlives_a_crash_and_damaged_files_are_fetched_again() {
+    let mut fleet = LocalFleet::start(&WEB[..1]);
+    fleet.deploy_motd("one");
+    let restart = |fleet: &mut LocalFleet, meanwhile: &dyn Fn(&LocalFleet)| {
+        fleet.hosts.get("web1").kill();
+        meanwhile(fleet);
+        fleet.hosts.get("web1").restart();
+    };
+    restart(&mut fleet, &|fleet| {
+        fs::read_dir(fleet.recipe("web1").state_dir().join("deploy/files"))
+            .unwrap()
+            .for_each(|file| fs::write(file.unwrap().path(), "").unwrap());
+        fs::remove_file(fleet.path("web1", "motd")).unwrap();
+    });
+    fleet.wait_for_motd("web1", "one");
+
+    fleet.write_site("  file:\n  - {name: motd, path: 'HERE/motd', content: two}\n  exec:\n  - {name: hangs, cmd: 'sleep 30', after: 'file[motd]'}\n");
+    fleet.anna.run("deploy site --limit 4 --first web1 --no-wait").shows(0, &[]);
+    fleet.wait_for_motd("web1", "two");
+    restart(&mut fleet, &|_| {});
+    fleet
+        .anna
+        .run("deploy status --follow")
+        .shows(5, &["web1 went back to 1", "not good within 4 s: exec[hangs] is busy"]);
+    assert_eq!(fleet.read("web1", "motd").unwrap(), "one");
+    fleet.anna.run("deploy continue").shows(5, &["lb1 went back to 1"]);
+    fleet.anna.run("deploy continue").shows(5, &["no host can take it"]);
+}

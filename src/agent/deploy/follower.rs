@@ -9,6 +9,8 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::control_handler::deploy_state::graph_choice::SiteSwitch;
+use crate::agent::control_handler::deploy_state::{HostDeploys, locked};
 use crate::common::diagnostic::Escaped;
 use crate::common::failure::Failure;
 use crate::common::time::unix_ms;
@@ -24,8 +26,6 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::site::ObeyedSite;
 use crate::deploy::signed::text::Signed;
 use crate::mesh::node::Node;
-
-use super::{HostDeploys, SiteSwitch, locked};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a version that waits is planned again: at least the first, and the second as a multiple of the work.
@@ -145,6 +145,10 @@ impl SiteFollower {
             .store
             .read(|keyspace| keyspace.host_of(node.host.peer).map(|(host, _)| token_labels(keyspace, host.as_str())));
         let Some(labels) = labels else { return Ok(false) };
+        // A run that ends by itself takes no versions, and leaves no file without need.
+        if node.setup.transient && labels == known.labels {
+            return Ok(true);
+        }
         block_in_place(|| {
             save_versioned(&deploys.directory.path("labels"), &PinnedLabels { peer, labels: labels.clone() })
         })?;
@@ -174,11 +178,12 @@ impl SiteFollower {
                 .map_err(|error| Failure::path("remove", &deploys.directory.path("before"), &error))?;
             deploys.tidy(node).await;
         }
+        let repair_pause = self.repair_files(node).await;
         let versions = offer.versions(&state, site, unix_ms());
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
         });
-        let (mut last, mut pause) = (None, None::<Duration>);
+        let (mut last, mut pause) = (None, repair_pause);
         for OfferedVersion { number, manifest, is_permitted } in versions {
             let (report, next) = match manifest {
                 Ok(manifest) => self.consider(node, manifest, is_permitted, &offer).await,
@@ -200,6 +205,23 @@ impl SiteFollower {
         *locked(&deploys.offer) = last;
         let is_reported = self.report(node, site.id, Vec::new()).await;
         Ok(pause.into_iter().chain((!is_reported).then_some(WAIT_PAUSE / 3)).min())
+    }
+
+    /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
+    async fn repair_files(&self, node: &Node) -> Option<Duration> {
+        let deploys = &self.control.deploys;
+        let damaged = deploys.state().runs.filter(|_| locked(&deploys.damage).is_some());
+        if let Some(manifest) = damaged
+            && fetch_bundle(node, &deploys.blobs, manifest.files).await.is_ok()
+        {
+            drop(deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await);
+        }
+        let warning = locked(&deploys.damage)
+            .as_ref()
+            .map(|why| format!("{why}; nothing is managed until a member sends the files, or a new version arrives"));
+        let pause = warning.as_ref().map(|_| 3 * WAIT_PAUSE);
+        self.control.set_warning("version", warning);
+        pause
     }
 
     /// Plans a version, and takes it if it may. Returns the report on it, and when to consider it again.

@@ -1,19 +1,19 @@
 //! Answers the questions of `mgmt on` and `mgmt deploy --plan`, and carries out signed orders, each of them once.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_consensus::RaftMember;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, block_in_place};
+use tokio::task::block_in_place;
 
 use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::control_handler::deploy_state::locked;
+use crate::agent::control_handler::deploy_state::order_results::OrderResult;
 use crate::common::time::unix_ms;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
 use crate::deploy::peers::fetch_bundle;
-use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::order::{ORDER_LIFE_MS, OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
 use crate::mesh::messages::printable;
@@ -23,28 +23,10 @@ use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;
 
-use super::locked;
-
 /// The most orders in the time that one counts.
 const ORDERS_MAX: usize = 200;
 /// How long a question waits for the result of its order, before the answer is "pending".
 const RESULT_WAIT: Duration = Duration::from_millis(400);
-
-struct OrderResult {
-    time_ms: u64,
-    answer: watch::Receiver<FleetAnswer>,
-    task: AbortHandle,
-}
-
-impl Drop for OrderResult {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// The orders that still count, with their answers.
-#[derive(Default)]
-pub(super) struct OrderResults(Mutex<BTreeMap<ContentHash, OrderResult>>);
 
 fn still_counts(time_ms: u64) -> bool {
     unix_ms() <= time_ms.saturating_add(ORDER_LIFE_MS)
@@ -63,7 +45,7 @@ impl AgentControlHandler {
         let answer = match question {
             FleetQuestion::Status(_) => FleetAnswer::Answer(block_in_place(|| self.brief_status())),
             FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
-                FleetAnswer::Refused("only an admin of the mesh may read facts: ask through one with --via".to_owned())
+                FleetAnswer::Refused("only an admin of the mesh may ask this: name one with --via".to_owned())
             }
             FleetQuestion::Facts(_, None) => FleetAnswer::Answer(block_in_place(|| self.facts())),
             FleetQuestion::Facts(_, Some(name)) => match block_in_place(|| self.facts())

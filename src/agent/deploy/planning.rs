@@ -8,6 +8,7 @@ use mgmt_engine::{Graph, Id};
 use tokio::task::block_in_place;
 
 use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::control_handler::deploy_state::graph_choice::GraphChoice;
 use crate::agent::loading::open_site;
 use crate::agent::plan::{PlannedResult, plan_running_graph};
 use crate::common::diagnostic::Severity;
@@ -21,8 +22,6 @@ use crate::mesh::messages::printable;
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
-
-use super::switch::GraphChoice;
 
 /// The items of each list in a plan. With them an answer stays within its limit.
 const LINES_MAX: usize = 60;
@@ -128,7 +127,7 @@ impl AgentControlHandler {
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
             let (outcome, text) = match result {
-                // What is wrong already is no change of this version.
+                // An earlier failure is no change of this version.
                 _ if is_new && kept.contains(id) && unwell.contains(id) && !self.brakes.state().paused.contains(id) => {
                     continue;
                 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use crate::agent::control_handler::AgentControlHandler;
+use crate::agent::control_handler::deploy_state::locked;
 use crate::common::failure::{Exit, Failure};
 use crate::common::time::unix_ms;
 use crate::control::mesh::MeshControlReply;
@@ -27,8 +28,6 @@ use crate::deploy::signed::text::Signed;
 use crate::mesh::messages::printable;
 use crate::mesh::node::Node;
 use crate::mesh::queries::server::FleetResponder;
-
-use super::locked;
 
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);

@@ -9,6 +9,8 @@ use mgmt_resources::system::tools::Tool;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
+use crate::agent::control_handler::deploy_state::graph_choice::SiteSwitch;
+use crate::agent::control_handler::deploy_state::locked;
 use crate::common::diagnostic::Escaped;
 use crate::common::failure::Failure;
 use crate::common::time::unix_ms;
@@ -23,7 +25,6 @@ use crate::mesh::node::Node;
 use crate::service::selector::ResourceSelector;
 
 use super::follower::SiteFollower;
-use super::{SiteSwitch, locked};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,12 +105,10 @@ impl SiteFollower {
             .state()
             .trust
             .map(|trust| trust.list().signers(manifest, crate::deploy::signed::keys::KeyRight::Deploy).join(" and "));
-        self.note(format!(
-            "takes version {}{}: {}",
-            manifest.number,
-            by.filter(|by| !by.is_empty()).map_or(String::new(), |by| format!(" by {by}")),
-            manifest.message
-        ));
+        let by = by.filter(|by| !by.is_empty()).map_or(String::new(), |by| format!(" by {by}"));
+        self.note(
+            format!("takes version {}{by}: {}", manifest.number, manifest.message).trim_end_matches(": ").to_owned(),
+        );
         *locked(&self.changes_before) = Some(control.counters.changes());
         let loaded = deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
         let graph = control.engine.graph();
@@ -176,7 +175,7 @@ impl SiteFollower {
                     Instant::now() + REPORT_PAUSE
                 };
             }
-            control.refusal().map_or(Ok(()), Err)?;
+            locked(&deploys.damage).clone().or_else(|| control.refusal()).map_or(Ok(()), Err)?;
             let Some(health) = self.health(trial, changes_before) else {
                 // The time of an operator's pause does not count.
                 sleep(5 * SAMPLE_INTERVAL).await;

@@ -6,28 +6,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::args::host::PauseTermsArgs;
+use crate::cli::args::mesh::{REACH, ViaArgs};
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
 use crate::common::host_dir::HostDirArgs;
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::selector::HostSelector;
 use crate::deploy::signed::site::ObeyedSite;
-
-const REACH: &str = "Mesh, site and keys";
-
-/// The way to an agent on another machine.
-#[derive(Debug, Clone, Default, Args)]
-pub struct ViaArgs {
-    /// Reach the mesh through ssh to [USER@]HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine]
-    #[arg(long, value_name = "HOST", help_heading = REACH)]
-    pub via: Option<String>,
-    /// Run COMMAND there, such as 'sudo mgmt' [default: mgmt]
-    #[arg(long, value_name = "COMMAND", help_heading = REACH)]
-    pub via_command: Option<String>,
-    /// The site: its name, or the first time NAME:SHA256:HASH [default: the only one that is known here]
-    #[arg(long, value_name = "SITE", help_heading = REACH)]
-    pub site: Option<String>,
-}
 
 /// The agent, the site and the keys of an operator.
 #[derive(Debug, Clone, Default, Args)]

@@ -331,7 +331,7 @@ pub struct TokenCreateArgs {
     pub output: OutputArgs,
     /// The way to the agent, and the site that the hosts obey.
     #[command(flatten)]
-    pub via: super::deploy::ViaArgs,
+    pub via: ViaArgs,
 }
 
 /// `mgmt token revoke`
@@ -389,4 +389,21 @@ pub struct SnapshotRestoreArgs {
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
+}
+
+/// The heading of the options that lead to a site.
+pub(super) const REACH: &str = "Mesh, site and keys";
+
+/// The way to an agent on another machine.
+#[derive(Debug, Clone, Default, ArgGroup)]
+pub struct ViaArgs {
+    /// Reach the mesh through ssh to [USER@]HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine]
+    #[arg(long, value_name = "HOST", help_heading = REACH)]
+    pub via: Option<String>,
+    /// Run COMMAND there, such as 'sudo mgmt' [default: mgmt]
+    #[arg(long, value_name = "COMMAND", help_heading = REACH)]
+    pub via_command: Option<String>,
+    /// The site: its name, or the first time NAME:SHA256:HASH [default: the only one that is known here]
+    #[arg(long, value_name = "SITE", help_heading = REACH)]
+    pub site: Option<String>,
 }

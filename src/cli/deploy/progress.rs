@@ -219,7 +219,9 @@ fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> 
     let untouched = others().filter(|(_, host)| {
         offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
     });
-    print_line(format!("{} never had it", counted(untouched.count() as u64, "host")))?;
+    if let count @ 1.. = untouched.count() {
+        print_line(format!("{} never had it", counted(count as u64, "host")))?;
+    }
     let choices = if turn.back.is_some() { "" } else { "`mgmt deploy continue`, `mgmt deploy back`, " };
     print_line(format!(
         "Next: {choices}a new version{}",

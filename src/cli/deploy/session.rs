@@ -193,7 +193,7 @@ impl SiteSession {
         Ok(())
     }
 
-    /// Who has signed a version, by the list of keys of its time. `None` if that is not enough.
+    /// The signers of a version, by the list of keys of its time. `None` if they are too few.
     pub(super) fn author(&self, manifest: &Signed<DeployManifest>) -> Option<String> {
         let list = self.known.keys.iter().find(|list| list.version == manifest.keys && manifest.site == self.site())?;
         Some(list.signers(manifest, KeyRight::Deploy))

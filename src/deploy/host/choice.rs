@@ -62,7 +62,7 @@ impl SiteOffer {
         done.filter(|_| !has_permit).into_iter().chain(newest).filter_map(offered).collect()
     }
 
-    /// Who has ordered to take back the version that the host tries or has just confirmed.
+    /// The operator whose order takes back the version that the host tries or has just confirmed.
     pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {
         let version = state.active().filter(|_| state.trial.is_some() || state.way_back.is_some())?;
         let order = Signed::<OperatorOrder>::try_from(self.turn.back.clone()?).ok()?;

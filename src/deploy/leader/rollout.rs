@@ -241,7 +241,10 @@ impl<'r> Rollout<'r> {
             _ => None,
         });
         match obstacle.filter(|_| self.count(&HostProgress::Good) == 0) {
-            Some(why) => (TurnState::Held, format!("no host can take it: {why}")),
+            Some(why) => {
+                let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
+                (if may_come { TurnState::Held } else { TurnState::Stopped }, format!("no host can take it: {why}"))
+            }
             None => (TurnState::Done, String::new()),
         }
     }

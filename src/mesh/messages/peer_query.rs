@@ -42,7 +42,7 @@ pub enum PeerQuery {
     Farewell {},
     /// Checksums of its store → [`PeerQueryAnswer::Digests`]
     Digests {},
-    /// The facts of the host, for an admin → [`PeerQueryAnswer::Facts`]
+    /// The facts of the host → [`PeerQueryAnswer::Facts`]
     Facts {},
     /// A request about deploys, or an order of an operator. It carries its own authority → [`PeerQueryAnswer::Fleet`]
     Fleet {

@@ -225,9 +225,6 @@ impl PeerQueryServer {
                 let no_agent = || PeerQueryAnswer::refused(RejectionKind::TryAgain, "no agent runs on that host now");
                 answer.map_or_else(no_agent, |text| PeerQueryAnswer::Fleet { text })
             }
-            PeerQuery::Facts {} if !self.is_admin(from) => {
-                PeerQueryAnswer::refused(RejectionKind::Other, "only an admin of the mesh may read the facts of hosts")
-            }
             PeerQuery::Facts {} => match self.agent() {
                 Ok(agent) => tokio::task::spawn_blocking(move || PeerQueryAnswer::Facts(agent.facts()))
                     .await

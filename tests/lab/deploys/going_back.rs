@@ -26,28 +26,26 @@ fn deployed_site() -> SiteHosts {
     let (lb1, laptop, address) = (&site["lb1"], &site["web2"], site.network.address(1));
     std::thread::scope(|scope| {
         for host in HOSTS.map(|name| &site[name]) {
-            scope.spawn(|| host.sh("apt-get install -qy nginx openssh-server; ssh-keygen -A; systemctl restart ssh; rm -rf /var/lib/mgmt /etc/mgmt /root/.ssh /root/.config/mgmt; mkdir -p /etc/mgmt/graph.d /root/.ssh"));
+            scope.spawn(|| host.sh("apt-get install -qy nginx openssh-server; ssh-keygen -A; systemctl restart ssh; rm -rf /var/lib/mgmt /etc/mgmt ~root/.ssh; mkdir -p /etc/mgmt/graph.d ~root/.ssh"));
         }
     });
     lb1.write("/etc/mgmt/agent.yaml", &format!("mesh: {{new_cluster: true, listen: '{address}'}}\n"));
     site["web1"].write("/etc/mgmt/graph.d/own.yaml", "resources: {noop: [{name: own}]}\n");
     HOSTS.iter().for_each(|name| drop(site[name].sh("mgmt setup")));
     lb1.wait_for("mgmt members", "lb1");
-    laptop.write(
-        "/root/.ssh/config",
-        &format!("Host lb1\nHostName {address}\nStrictHostKeyChecking no\nLogLevel error\n"),
-    );
-    lb1.write(
-        "/root/.ssh/authorized_keys",
-        &laptop.sh("ssh-keygen -qt ed25519 -N '' -C anna -f /root/.ssh/id_ed25519; cat /root/.ssh/id_ed25519.pub"),
-    );
+    laptop.sh(&format!(
+        "printf 'Host lb1\\nHostName {address}\\nStrictHostKeyChecking no\\nLogLevel error\\n' >~root/.ssh/config"
+    ));
+    let key = laptop.sh("ssh-keygen -qt ed25519 -N '' -C anna -f ~root/.ssh/id_ed25519; cat ~root/.ssh/id_ed25519.pub");
+    lb1.sh(&format!("echo '{}' >~root/.ssh/authorized_keys", key.trim()));
     lb1.sh(&format!(
         "mgmt obey {}",
-        laptop.sh("HOME=/root mgmt deploy keys init prod --key /root/.ssh/id_ed25519.pub --via lb1")
+        laptop.sh("HOME=/srv/anna mgmt deploy keys init prod --key ~root/.ssh/id_ed25519.pub --via lb1")
     ));
-    let line = laptop.sh("HOME=/root mgmt token create --uses 2 --label role=web --via lb1 2>&1 | grep 'mgmt join'");
+    let line =
+        laptop.sh("HOME=/srv/anna mgmt token create --uses 2 --label role=web --via lb1 2>&1 | grep 'mgmt join'");
     ["web1", "web2"].iter().for_each(|name| drop(site[name].sh(&line)));
-    laptop.wait_for("HOME=/root mgmt deploy status --via lb1", "3 hosts (lb1, web1, web2)");
+    laptop.wait_for("HOME=/srv/anna mgmt deploy status --via lb1", "3 hosts (lb1, web1, web2)");
     deploy(laptop, &[]).expect_code(0);
     assert_eq!(site["web1"].sh("curl -s localhost:8080"), "one");
     assert!(
@@ -59,9 +57,9 @@ fn deployed_site() -> SiteHosts {
 /// Deploys the first version with these files in place of its own.
 fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> RunOutput {
     for (name, text) in [("graph.yaml", SITE), ("site.conf", SERVER), ("nftables.conf", RULES)].iter().chain(files) {
-        laptop.write(&format!("/root/site/{name}"), text);
+        laptop.write(&format!("/srv/anna/site/{name}"), text);
     }
-    laptop.run_any(&["env", "HOME=/root", "MGMT_VIA=lb1", "timeout", "280", "mgmt", "deploy", "/root/site"])
+    laptop.run_any(&["env", "HOME=/srv/anna", "MGMT_VIA=lb1", "timeout", "280", "mgmt", "deploy", "/srv/anna/site"])
 }
 
 /// The version has stopped at `web1`, for this reason, and has left no trace.

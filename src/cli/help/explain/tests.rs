@@ -52,6 +52,7 @@ fn the_list_names_kinds_and_topics() {
               waiting    values that are not there yet; `check` and
                          `once`
               secrets    encrypted value files
+              deploy     how `mgmt deploy` tries a version
 
             Details:  mgmt explain noop
         "#]],

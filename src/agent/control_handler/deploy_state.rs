@@ -1,0 +1,219 @@
+//! What the tasks and the requests of an agent share about deploys, and how an agent resumes them at its start.
+
+pub(in crate::agent) mod graph_choice;
+pub(in crate::agent) mod order_results;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mgmt_resources::HostServices;
+use serde_json::{Value, json};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::block_in_place;
+
+use crate::agent::settings::{GraphSource, RunSettings};
+use crate::common::failure::{Exit, Failure};
+use crate::common::host_dir::HostDir;
+use crate::common::time::unix_ms;
+use crate::deploy::files::blobs::BlobStore;
+use crate::deploy::host::directory::{DeployDirectory, save_versioned};
+use crate::deploy::host::rescue::RescuedService;
+use crate::deploy::host::state::HostDeployState;
+use crate::deploy::records::OfferReport;
+use crate::deploy::signed::manifest::BundleId;
+use crate::deploy::signed::selector::HostLabels;
+use crate::deploy::signed::site::ObeyedSite;
+use crate::exchange::ExchangeState;
+use crate::graph::assemble::GraphSite;
+use crate::mesh::control::handle::MeshHandle;
+use crate::service::pauses::{HostPause, PauseFile};
+
+use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
+use order_results::OrderResults;
+
+/// A version with which the agent has to start more often than this is not good.
+const TRIAL_STARTS_MAX: u32 = 3;
+
+/// The deploys of one host.
+pub(in crate::agent) struct HostDeploys {
+    pub(in crate::agent) directory: DeployDirectory,
+    pub(in crate::agent) blobs: Arc<BlobStore>,
+    pub(in crate::agent) mesh: MeshHandle,
+    pub(in crate::agent) exchange: ExchangeState,
+    /// False for a run with a graph file of its own, or one that ends by itself.
+    pub(in crate::agent) takes_versions: bool,
+    /// The graph that runs without a deployed version.
+    pub(in crate::agent) own_graph: GraphChoice,
+    /// The labels of options and settings.
+    pub(in crate::agent) own_labels: HostLabels,
+    pub(in crate::agent) rescue: Option<RescuedService>,
+    pub(in crate::agent) switches: mpsc::Sender<SiteSwitchRequest>,
+    pub(in crate::agent) obedience: Mutex<Option<ObeyedSite>>,
+    pub(in crate::agent) obedience_changed: Notify,
+    /// Locked while it is saved.
+    pub(in crate::agent) state: Mutex<HostDeployState>,
+    /// The report on a version that the host has not tried.
+    pub(in crate::agent) offer: Mutex<Option<OfferReport>>,
+    /// Why the version that is to run cannot be unpacked.
+    pub(in crate::agent) damage: Mutex<Option<String>>,
+    /// Held while a plan is made.
+    pub(in crate::agent) planning: tokio::sync::Mutex<()>,
+    pub(in crate::agent) orders: OrderResults,
+}
+
+pub(in crate::agent) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl HostDeploys {
+    /// Reads the state of the host, and points the settings to the version that is to run.
+    pub(in crate::agent) async fn open(
+        settings: &mut RunSettings,
+        host: &HostServices,
+        exchange: ExchangeState,
+    ) -> Result<(Self, mpsc::Receiver<SiteSwitchRequest>), Failure> {
+        let (directory, (switches, requests)) = (DeployDirectory::new(&settings.host_directory), mpsc::channel(1));
+        let host_dir = HostDir {
+            hostname: settings.hostname.clone(),
+            prefix: settings.host_directory.parent().map(Into::into).unwrap_or_default(),
+        };
+        let stays = settings.serve_control && !settings.exit_when_converged;
+        let mut deploys = Self {
+            blobs: Arc::new(BlobStore::new(directory.path("files"))),
+            mesh: MeshHandle::from_host_extensions(host),
+            takes_versions: stays && (host.is_service || settings.source == GraphSource::Empty),
+            own_graph: GraphChoice::of(settings),
+            own_labels: settings.options.site.facts.labels.clone(),
+            rescue: settings
+                .service
+                .as_ref()
+                .and_then(|start| RescuedService::of_this_process(host_dir, start.program.path().to_owned())),
+            directory,
+            exchange,
+            switches,
+            obedience: Mutex::default(),
+            obedience_changed: Notify::new(),
+            state: Mutex::default(),
+            offer: Mutex::default(),
+            damage: Mutex::default(),
+            planning: tokio::sync::Mutex::default(),
+            orders: OrderResults::default(),
+        };
+        match deploys.resume(settings, host).await {
+            // The service stays in its mesh. Its own graph must not take the place of a deployed one.
+            Err(failure) if host.is_service && failure.exit != Exit::Outdated => {
+                tracing::error!("{}", failure.message);
+                GraphChoice::unavailable(deploys.directory.path("missing")).apply_to(settings);
+                *locked(&deploys.offer) = Some(OfferReport::waiting(0, &failure.message));
+                deploys.takes_versions = false;
+            }
+            result => result?,
+        }
+        Ok((deploys, requests))
+    }
+
+    async fn resume(&self, settings: &mut RunSettings, host: &HostServices) -> Result<(), Failure> {
+        settings.options.site.facts.labels.extend(self.directory.labels()?.unwrap_or_default().labels);
+        let (obedience, mut state) = (self.directory.obedience()?, self.directory.state()?);
+        (*locked(&self.obedience), *locked(&self.state)) = (obedience, state.clone());
+        if !self.takes_versions {
+            return Ok(());
+        }
+        let unusable = |error| Failure::path("use", &self.directory.path(""), &error);
+        self.directory.clean().map_err(unusable)?;
+        if let Some(trial) = &mut state.trial {
+            trial.starts += 1;
+            if trial.starts > TRIAL_STARTS_MAX {
+                state.turn_back(&format!("its agent has started {} times", TRIAL_STARTS_MAX + 1), unix_ms());
+            }
+            self.update_or_log(|known| known.clone_from(&state));
+        }
+        let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
+        match &state.trial {
+            Some(trial) if trial.returns => {
+                self.restore(&pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await;
+                host.safety.set_repeats_no_commands(true);
+            }
+            Some(_) => host.safety.restore_point.open(&self.directory.path("before")).map_err(unusable)?,
+            None => {}
+        }
+        match state.active().map(|manifest| self.install(manifest.files, manifest.number)) {
+            Some(Ok(choice)) => choice.apply_to(settings),
+            // The host manages nothing until it has fetched the files again.
+            Some(Err(_)) if host.is_service => {
+                GraphChoice::unavailable(self.directory.path("missing")).apply_to(settings)
+            }
+            Some(Err(_)) | None => {}
+        }
+        Ok(())
+    }
+
+    pub(in crate::agent) fn state(&self) -> HostDeployState {
+        locked(&self.state).clone()
+    }
+
+    pub(in crate::agent) fn obedience(&self) -> Option<ObeyedSite> {
+        locked(&self.obedience).clone()
+    }
+
+    /// Changes the state if it can be saved.
+    pub(in crate::agent) fn update(&self, change: impl FnOnce(&mut HostDeployState)) -> Result<(), Failure> {
+        let mut known = locked(&self.state);
+        let mut state = known.clone();
+        change(&mut state);
+        if state != *known {
+            block_in_place(|| save_versioned(&self.directory.path("state"), &state))?;
+            *known = state;
+        }
+        Ok(())
+    }
+
+    /// Changes the state even if it cannot be saved: a full disk must not keep a host from going back.
+    pub(in crate::agent) fn update_or_log(&self, change: impl Fn(&mut HostDeployState)) {
+        if let Err(failure) = self.update(&change) {
+            tracing::error!("deploy: {}", failure.message);
+            change(&mut locked(&self.state));
+        }
+    }
+
+    pub(in crate::agent) async fn restore(&self, paused: &[PathBuf]) {
+        let mut state = self.state();
+        self.directory.restore(&mut state, paused).await;
+        self.update_or_log(|known| known.tried.clone_from(&state.tried));
+    }
+
+    /// The part of `mgmt status`; null on a host that obeys no site.
+    pub(in crate::agent) fn status(&self) -> Value {
+        let (site, state, offer) = (self.obedience(), self.state(), locked(&self.offer).clone());
+        if site.is_none() && offer.is_none() {
+            return Value::Null;
+        }
+        let own = self.own_graph.source.file().filter(|_| self.takes_versions && state.active().is_some());
+        let unread = own.map(|path| match GraphSite::open(path).directory() {
+            Some(directory) => crate::graph::site_files::list_directory(directory).unwrap_or_default(),
+            None => Vec::from_iter(path.exists().then(|| path.to_owned())),
+        });
+        json!({
+            "site": site,
+            "takes_versions": self.takes_versions,
+            "runs": state.runs.as_ref().map(|manifest| manifest.number),
+            "offer": offer.or(state.tried),
+            "unread_files": unread.unwrap_or_default().iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>(),
+        })
+    }
+
+    pub(in crate::agent) fn install(&self, bundle: BundleId, number: u64) -> Result<GraphChoice, Failure> {
+        let graph = block_in_place(|| self.directory.install(&self.blobs, bundle));
+        let graph = graph
+            .map_err(|error| Failure::path(&format!("unpack version {number} in"), &self.directory.path(""), &error));
+        *locked(&self.damage) = graph.as_ref().err().map(|failure| failure.message.clone());
+        graph.map(GraphChoice::unpacked)
+    }
+
+    pub(in crate::agent) async fn switch(&self, switch: SiteSwitch) -> Result<bool, String> {
+        let (reply, result) = oneshot::channel();
+        // A closed queue drops the reply, which ends the wait.
+        drop(self.switches.send((switch, reply)).await);
+        result.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))
+    }
+}

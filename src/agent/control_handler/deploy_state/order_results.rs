@@ -1,0 +1,26 @@
+//! The orders that this agent has received, so that a repeated question gets the same answer and causes no work.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::deploy::messages::FleetAnswer;
+use crate::deploy::signed::hash::ContentHash;
+
+pub(in crate::agent) struct OrderResult {
+    pub(in crate::agent) time_ms: u64,
+    pub(in crate::agent) answer: watch::Receiver<FleetAnswer>,
+    pub(in crate::agent) task: AbortHandle,
+}
+
+impl Drop for OrderResult {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The orders that still count, with their answers.
+#[derive(Default)]
+pub(in crate::agent) struct OrderResults(pub(in crate::agent) Mutex<BTreeMap<ContentHash, OrderResult>>);

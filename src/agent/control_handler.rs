@@ -2,6 +2,7 @@
 
 pub(super) mod deploy_state;
 mod host_requests;
+pub(super) mod operator_inputs;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

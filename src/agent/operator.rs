@@ -1,6 +1,5 @@
 //! Handles the inputs that come from running a host.
 
-pub(super) mod inputs;
 mod service;
 
 use std::ops::ControlFlow;
@@ -12,8 +11,8 @@ use mgmt_resources::safety::mounts::FSTAB;
 use crate::service::http::HttpServer;
 
 use super::Agent;
+use super::control_handler::operator_inputs::OperatorInput;
 use super::file_watches::FileSetWatch;
-use inputs::OperatorInput;
 
 impl Agent {
     /// Call it before the first graph.

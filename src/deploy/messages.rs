@@ -192,7 +192,7 @@ pub struct HostPlan {
     pub irreversible: BTreeSet<String>,
     /// What the host would export or announce differently.
     pub shares: BTreeSet<String>,
-    /// What it takes from the mesh.
+    /// The kinds of exports and the keys that it reads from the mesh.
     pub collects: BTreeSet<String>,
 }
 

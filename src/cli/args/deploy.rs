@@ -204,7 +204,7 @@ pub enum DeployKeysCommand {
         /// A public SSH key, as FILE or NAME=FILE
         #[arg(value_name = "FILE")]
         key: String,
-        /// What it may sign [default: all]
+        /// The rights of the key [default: all]
         #[arg(long, value_name = "RIGHTS", value_delimiter = ',')]
         may: Vec<KeyRight>,
         #[command(flatten)]

@@ -109,7 +109,7 @@ pub(super) fn status(query: &SiteQueryArgs, follows: bool) -> Result<Exit, Failu
     Ok(Exit::Done)
 }
 
-/// What was printed last about the deploy and about each host.
+/// The last printed state of the deploy and of each host.
 #[derive(Default)]
 struct ShownProgress {
     turn: Option<(TurnState, DeployWave)>,

@@ -159,7 +159,7 @@ impl DeployDirectory {
         let new = scratch.path().join("site");
         let graph = blobs.unpack(bundle, &new)?;
         if renameat_with(CWD, &new, CWD, &site, RenameFlags::EXCHANGE).is_err() {
-            // There is none yet, or the file system cannot exchange.
+            // `site` does not exist yet, or the file system cannot swap two directories.
             ignore_missing(std::fs::rename(&site, scratch.path().join("old")))?;
             std::fs::rename(&new, &site)?;
         }

@@ -33,7 +33,7 @@ pub struct HostPresence {
 }
 
 impl HostPresence {
-    /// Asks the leader. `None` if there is none.
+    /// Asks the leader. `None` if no leader answers.
     pub async fn ask(node: &Node) -> Option<Self> {
         let views = node.member_views().await?;
         let status = node.replica.status();

@@ -23,7 +23,7 @@ pub struct OperatorOrder {
     pub time_ms: u64,
     /// The hosts that it is for.
     pub hosts: HostSelector,
-    /// What is asked.
+    /// The requested action.
     pub action: OrderAction,
 }
 

@@ -397,7 +397,7 @@ pub(super) const REACH: &str = "Mesh, site and keys";
 /// The way to an agent on another machine.
 #[derive(Debug, Clone, Default, ArgGroup)]
 pub struct ViaArgs {
-    /// Reach the mesh through ssh to [USER@]HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine]
+    /// Reach the mesh through ssh to HOST or USER@HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine]
     #[arg(long, value_name = "HOST", help_heading = REACH)]
     pub via: Option<String>,
     /// Run COMMAND there, such as 'sudo mgmt' [default: mgmt]

@@ -33,6 +33,7 @@ fn main() {
     runtime.block_on(async {
         another_user().await;
         another_group().await;
+        another_umask().await;
         apart_without_systemd().await;
         orphans_are_reaped().await;
         everything_is_killed_at_once().await;
@@ -128,6 +129,14 @@ async fn another_group() {
     let out = run(directory.path(), &[("cmd", WHO), ("shell", "sh"), ("group", "daemon")]).await.unwrap();
     assert!(out.starts_with(&format!("0 {gid} ")), "{out}");
     eprintln!("ok: a command runs as another group");
+}
+
+async fn another_umask() {
+    let directory = open_directory();
+    let guard = ("ifcmd", "sh -c 'umask > \"$OUT\"'");
+    let set = [("cmd", "umask >> \"$OUT\""), ("shell", "sh"), guard, ("umask", "057")];
+    assert_eq!(run(directory.path(), &set).await.unwrap(), "0057\n0057\n");
+    eprintln!("ok: a command and its guard run with another umask");
 }
 
 /// The command leaves two generations of background processes, which end after it. They become our children, then

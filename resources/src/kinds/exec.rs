@@ -41,6 +41,10 @@ struct Exec {
     name: String,
     settings: Arc<CommandSettings>,
     command: CommandLine,
+    /// Runs in place of `command` for a refresh.
+    refreshcmd: Option<CommandLine>,
+    /// The exit codes of `command` and `refreshcmd` that count as success.
+    returns: Vec<u8>,
     timeout: Option<Duration>,
     refreshonly: bool,
     watchcmd: Option<CommandLine>,
@@ -63,6 +67,8 @@ enum RunReason {
     Tick,
     Poll,
     Newer(PathBuf),
+    /// `cmd` is due for this reason, and `refreshcmd` follows it.
+    AlsoRefreshed(Box<RunReason>),
 }
 
 impl fmt::Display for RunReason {
@@ -74,6 +80,7 @@ impl fmt::Display for RunReason {
             Self::Tick => f.write_str("runs again: its timer ticked"),
             Self::Poll => f.write_str("runs again: its poll is due"),
             Self::Newer(path) => write!(f, "runs again: {} is newer than at its last success", path.display()),
+            Self::AlsoRefreshed(reason) => write!(f, "{reason}, and is refreshed"),
         }
     }
 }
@@ -94,7 +101,7 @@ enum ExecDecision {
 impl Exec {
     /// All command lines of the resource.
     fn command_lines(&self) -> impl Iterator<Item = &CommandLine> {
-        let others = [&self.watchcmd, &self.ifcmd, &self.nifcmd, &self.donecmd];
+        let others = [&self.refreshcmd, &self.watchcmd, &self.ifcmd, &self.nifcmd, &self.donecmd];
         std::iter::once(&self.command).chain(others.into_iter().flatten())
     }
 
@@ -124,41 +131,63 @@ impl Exec {
             return Ok(any_change);
         }
         let directory = self.settings.directory(&self.command)?;
-        let mut paths = self.command.candidates(self.settings.path(), &directory);
-        paths.extend(self.command.script.clone());
+        let mut paths = Vec::new();
+        for line in std::iter::once(&self.command).chain(&self.refreshcmd) {
+            paths.extend(line.candidates(self.settings.path(), &directory));
+            paths.extend(line.script.clone());
+        }
         paths.extend(self.settings.cwd.clone());
         paths.extend(self.creates.clone());
         paths.extend(self.mtimes.iter().chain(&self.watchfiles).cloned());
         Ok(paths.iter().find_map(|path| planned.effect_on(path)).map(|(_, _, resource)| resource))
     }
 
-    fn run_reason(context: &CheckContext) -> RunReason {
-        match context.cause {
-            _ if context.refresh_pending => RunReason::Refreshed,
-            Cause::First | Cause::Reload => RunReason::NotRun,
-            Cause::Refresh => RunReason::Refreshed,
-            Cause::Drift => RunReason::Event,
-            Cause::Tick => RunReason::Tick,
-            Cause::Poll => RunReason::Poll,
+    fn run_reason(&self, decision: &ExecDecision, context: &CheckContext) -> RunReason {
+        let reason = match (decision, context.cause) {
+            (ExecDecision::Run(reason), _) => reason.clone(),
+            _ if context.refresh_pending && self.refreshcmd.is_none() => RunReason::Refreshed,
+            (_, Cause::First | Cause::Reload) => RunReason::NotRun,
+            (_, Cause::Refresh) => RunReason::Refreshed,
+            (_, Cause::Drift) => RunReason::Event,
+            (_, Cause::Tick) => RunReason::Tick,
+            (_, Cause::Poll) => RunReason::Poll,
+        };
+        match reason {
+            reason if !context.refresh_pending || self.refreshcmd.is_none() => reason,
+            reason if self.refreshonly || reason == RunReason::Refreshed => RunReason::Refreshed,
+            reason => RunReason::AlsoRefreshed(Box::new(reason)),
         }
     }
 
-    async fn run(&self, context: &ApplyContext) -> Result<(), Fault> {
+    /// `refreshcmd`, if it runs in place of `cmd` for this reason.
+    fn only_refreshcmd(&self, reason: &RunReason) -> Option<&CommandLine> {
+        self.refreshcmd.as_ref().filter(|_| *reason == RunReason::Refreshed)
+    }
+
+    /// Runs the commands that are due. Returns the exit code of the last one before `donecmd`.
+    async fn run(&self, reason: &RunReason, context: &ApplyContext) -> Result<u8, Fault> {
         // Recorded before the run, so that a file that changes during the run counts as newer.
         let mtimes = FileMtimes::read(&self.mtimes)?;
         let checked_settings = self.settings.check_settings().await?.with_fence(context.fence);
-        run::run_command(&self.settings, &checked_settings, &self.command, self.timeout, &context.stop).await?;
+        let start = |command, returns| {
+            run::run_command(&self.settings, &checked_settings, command, returns, self.timeout, &context.stop)
+        };
+        let runs_cmd = self.only_refreshcmd(reason).is_none();
+        let mut code = if runs_cmd { start(&self.command, self.returns.as_slice()).await? } else { 0 };
+        if let (Some(command), RunReason::Refreshed | RunReason::AlsoRefreshed(_)) = (&self.refreshcmd, reason) {
+            code = start(command, self.returns.as_slice()).await.map_err(|fault| name_command("refreshcmd", fault))?;
+        }
         if let Some(command) = &self.donecmd {
-            let result =
-                run::run_command(&self.settings, &checked_settings, command, self.timeout, &context.stop).await;
-            result.map_err(|fault| {
-                let message = format!("donecmd: {fault}");
-                fault.with_message(message)
-            })?;
+            start(command, run::ONLY_ZERO).await.map_err(|fault| name_command("donecmd", fault))?;
         }
-        if self.mtimes.is_empty() {
-            return Ok(());
+        // A file that has changed since the check still has to cause a run of `cmd`.
+        if !self.mtimes.is_empty() && (runs_cmd || self.refreshonly) {
+            self.save_mtimes(mtimes).await?;
         }
+        Ok(code)
+    }
+
+    async fn save_mtimes(&self, mtimes: FileMtimes) -> Result<(), Fault> {
         let (host, name) = (self.settings.host.clone(), self.name.clone());
         // Saving syncs a file, which takes milliseconds.
         let saved = tokio::task::spawn_blocking(move || mtimes.save(&host.saved_state, &name)).await;
@@ -197,13 +226,14 @@ impl Resource for Exec {
         if decision == ExecDecision::Converged {
             return Ok(CheckResult::Converged);
         }
+        let reason = self.run_reason(&decision, context);
         if let Some(event) = self.settings.host.safety.commands_wait_for() {
             return Ok(CheckResult::NotReady(event.into()));
         }
         // A missing user, directory or program is reported by the check, and so also by a plan.
         let checked_settings = self.settings.check_settings().await?;
-        checked_settings.locate(&self.command)?;
-        if let ExecDecision::Run(reason) = decision {
+        checked_settings.locate(self.only_refreshcmd(&reason).unwrap_or(&self.command))?;
+        if matches!(decision, ExecDecision::Run(_)) {
             return Ok(CheckResult::Drifted(reason));
         }
         if self.has_guards() && context.purpose == Purpose::PlanWithoutGuards {
@@ -217,15 +247,21 @@ impl Resource for Exec {
                 return Ok(CheckResult::Converged);
             }
         }
-        Ok(CheckResult::Drifted(Self::run_reason(context)))
+        Ok(CheckResult::Drifted(reason))
     }
 
-    async fn apply(&self, _: RunReason, context: &ApplyContext) -> Result<Applied, Fault> {
+    async fn apply(&self, reason: RunReason, context: &ApplyContext) -> Result<Applied, Fault> {
         let start = Instant::now();
-        self.run(context).await?;
-        let summary = format!("exit 0, {}", format_duration(start.elapsed()));
+        let code = self.run(&reason, context).await?;
+        let summary = format!("exit {code}, {}", format_duration(start.elapsed()));
         Ok(Applied::Changed { summary: summary.into(), refreshed: true })
     }
+}
+
+/// Starts the message of a fault with the parameter whose command has failed.
+fn name_command(field: &str, fault: Fault) -> Fault {
+    let message = format!("{field}: {fault}");
+    fault.with_message(message)
 }
 
 /// Whether there is an entry at the path. A dangling symbolic link counts.

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use crate::host::HostRef;
 use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations, field,
 };
 use crate::kinds::exec::command::{CommandLine, CommandLineError};
+use crate::kinds::exec::run::ONLY_ZERO;
 use crate::kinds::exec::scope::Isolation;
 use crate::kinds::exec::settings::{CommandSettings, ExecTuning};
 use crate::kinds::exec::shell_syntax::{ShellSyntax, find_shell_syntax, has_several_commands};
@@ -25,6 +26,9 @@ Runs `cmd` once after each start of mgmt, and again on every event: a change in 
 `watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
 the last success. With `refreshonly`, only a refresh causes a run.
+
+With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
+the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.
 
 A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its environment
 contains PATH, HOME, USER, LANG=C.UTF-8 and `env`, and MGMT_FENCE with the fencing token if the resource holds a
@@ -86,7 +90,19 @@ const FIELDS: &[ParamInfo] = &[
         "The user that all commands of the resource run as. Needs root.",
     ),
     field("group", ParamType::Text, "the user's", "The group that all commands of the resource run as. Needs root."),
-    field("isolate", ParamType::Bool, "false", "Run `cmd` and `donecmd` each in its own systemd scope."),
+    field(
+        "umask",
+        ParamType::Text,
+        "the umask of mgmt",
+        "The umask of all commands of the resource, as an octal number such as `027`.",
+    ),
+    field(
+        "returns",
+        ParamType::Texts,
+        "0",
+        "The exit codes of `cmd` and `refreshcmd` that count as success, such as `[0, 2]`.",
+    ),
+    field("isolate", ParamType::Bool, "false", "Run `cmd`, `refreshcmd` and `donecmd` each in its own systemd scope."),
     field(
         "unit",
         ParamType::TextMap,
@@ -94,8 +110,19 @@ const FIELDS: &[ParamInfo] = &[
         "With `isolate`: properties of the scope, such as `MemoryMax: 512M`, `CPUQuota: 50%` or `TasksMax: 100` \
          (systemd.resource-control(5)); also `Nice` and `OOMScoreAdjust`.",
     ),
-    field("timeout", ParamType::Seconds, "0 (none)", "Stop `cmd` or `donecmd` if it runs longer than this."),
+    field(
+        "timeout",
+        ParamType::Seconds,
+        "0 (none)",
+        "Stop `cmd`, `refreshcmd` or `donecmd` if it runs longer than this.",
+    ),
     field("refreshonly", ParamType::Bool, "false", "Run only on a refresh from a notify edge."),
+    field(
+        "refreshcmd",
+        ParamType::Text,
+        "`cmd`",
+        "The command that a refresh runs instead of `cmd`. It uses `shell`, but neither `args` nor `stdin`.",
+    ),
     field(
         "once",
         ParamType::Text,
@@ -173,6 +200,7 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
     let args = params.texts("args");
     let args = if args == [""] { Vec::new() } else { args };
     let input = params.text("stdin");
+    let refreshcmd = refreshcmd(params, issues);
     let command = command_line(params, &CMD, args, issues).map(|line| CommandLine { input, ..line });
     if command.is_none() && issues.problems.is_empty() {
         issues.problems.push(ParamProblem::new("cmd", "is required"));
@@ -185,6 +213,7 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
         env: environment(params, issues),
         user: params.non_empty_text("user"),
         group: params.non_empty_text("group"),
+        umask: umask(params, issues),
         sensitive: context.sensitive,
         isolation: isolation(params, issues),
         host: HostRef(Arc::clone(context.host)),
@@ -195,6 +224,8 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
     }
     Some(Exec {
         name: context.name.to_owned(),
+        refreshcmd,
+        returns: returns(params, issues),
         watchcmd: command_line(params, &WATCHCMD, Vec::new(), issues),
         ifequals: ifequals(params, issues),
         ifcmd: command_line(params, &IFCMD, Vec::new(), issues),
@@ -219,10 +250,44 @@ struct CommandFields {
 }
 
 const CMD: CommandFields = CommandFields { command: "cmd", shell: "shell", cwd: None };
+const REFRESHCMD: CommandFields = CommandFields { command: "refreshcmd", ..CMD };
 const WATCHCMD: CommandFields = CommandFields { command: "watchcmd", shell: "watchshell", cwd: Some("watchcwd") };
 const IFCMD: CommandFields = CommandFields { command: "ifcmd", shell: "ifshell", cwd: Some("ifcwd") };
 const NIFCMD: CommandFields = CommandFields { command: "nifcmd", shell: "nifshell", cwd: Some("nifcwd") };
 const DONECMD: CommandFields = CommandFields { command: "donecmd", shell: "doneshell", cwd: Some("donecwd") };
+
+/// Leaves `shell` in the parameters, because `cmd` needs it too.
+fn refreshcmd(params: &mut Params, issues: &mut ExecProblems) -> Option<CommandLine> {
+    let text = params.non_empty_text(REFRESHCMD.command)?;
+    let mut copy = params.clone();
+    copy.set(REFRESHCMD.command, ParamValue::Text(text));
+    command_line(&mut copy, &REFRESHCMD, Vec::new(), issues)
+}
+
+fn returns(params: &mut Params, issues: &mut ExecProblems) -> Vec<u8> {
+    let mut codes = Vec::new();
+    for text in params.texts("returns") {
+        match text.parse() {
+            Ok(code) => codes.push(code),
+            Err(_) => {
+                let message = format!("'{}' is not an exit code from 0 to 255", text.escape_debug());
+                issues.problems.push(ParamProblem::new("returns", message));
+            }
+        }
+    }
+    if codes.is_empty() { ONLY_ZERO.to_vec() } else { codes }
+}
+
+fn umask(params: &mut Params, issues: &mut ExecProblems) -> Option<u32> {
+    let text = params.non_empty_text("umask")?;
+    let digits = text.strip_prefix("0o").unwrap_or(&text);
+    let mask = u32::from_str_radix(digits, 8).ok().filter(|mask| *mask <= 0o777 && !digits.starts_with('+'));
+    if mask.is_none() {
+        let message = format!("'{}' is not an octal number from 000 to 777", text.escape_debug());
+        issues.problems.push(ParamProblem::new("umask", message));
+    }
+    mask
+}
 
 fn ifequals(params: &mut Params, issues: &mut ExecProblems) -> Option<String> {
     // An empty text is a value, too: `ifcmd` prints nothing.

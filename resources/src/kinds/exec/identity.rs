@@ -1,5 +1,5 @@
-//! The user and group that a command runs as, its priority, and its scope. If any of these differ from those of mgmt,
-//! the command is started through a second copy of mgmt. That copy changes its own identity while it has a single
+//! The user and group that a command runs as, its priority, umask and scope. If any of these differ from those of
+//! mgmt, the command is started through a second copy of mgmt. That copy changes its own identity while it has a single
 //! thread, and then replaces itself with the command. No code runs between fork and exec.
 
 use std::ffi::OsString;
@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
 
-use rustix::process::{Gid, Uid, getegid, geteuid, getgroups, setpriority_process};
+use rustix::fs::Mode;
+use rustix::process::{Gid, Uid, getegid, geteuid, getgroups, setpriority_process, umask};
 use rustix::stdio::dup2_stdin;
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -66,6 +67,7 @@ pub(super) struct PreExecSetup {
     pub(super) wait_for_input: bool,
     pub(super) nice: Option<i32>,
     pub(super) oom_score: Option<i32>,
+    pub(super) umask: Option<u32>,
     pub(super) change_to: Option<ProcessIds>,
 }
 
@@ -87,6 +89,9 @@ impl PreExecSetup {
         }
         if let Some(score) = self.oom_score {
             option("--oom-score", score.to_string());
+        }
+        if let Some(mask) = self.umask {
+            option("--umask", format!("{mask:03o}"));
         }
         if let Some(ProcessIds { uid, gid, groups }) = &self.change_to {
             let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
@@ -118,6 +123,7 @@ impl PreExecSetup {
                 "--hold" => setup.wait_for_input = true,
                 "--nice" => setup.nice = Some(value.parse().ok()?),
                 "--oom-score" => setup.oom_score = Some(value.parse().ok()?),
+                "--umask" => setup.umask = Some(u32::from_str_radix(value, 8).ok()?),
                 "--uid" => uid = Some(value.parse().ok()?),
                 "--gid" => gid = Some(value.parse().ok()?),
                 "--groups" => {
@@ -142,6 +148,9 @@ impl PreExecSetup {
         }
         if let Some(nice) = self.nice {
             setpriority_process(None, nice).map_err(|error| fault("set Nice", &error))?;
+        }
+        if let Some(mask) = self.umask {
+            umask(Mode::from_raw_mode(mask));
         }
         let Some(ProcessIds { uid, gid, groups }) = &self.change_to else { return Ok(()) };
         let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
@@ -223,7 +232,7 @@ pub fn become_and_exec(args: &[OsString]) -> Fault {
 
 fn prepare(args: &[OsString]) -> Result<Command, Fault> {
     let usage = || {
-        let syntax = "[--hold 0] [--nice N] [--oom-score N] [--uid N --gid N --groups N,…] -- PROGRAM …";
+        let syntax = "[--hold 0] [--nice N] [--oom-score N] [--umask N] [--uid N --gid N --groups N,…] -- PROGRAM …";
         Fault::new(format!("{RUN_AS_VERB} is for internal use only: {syntax}"))
     };
     let (setup, rest) = PreExecSetup::parse(args).ok_or_else(usage)?;
@@ -259,8 +268,14 @@ mod tests {
         let change_to = Some(ProcessIds { uid: 1, gid: 2, groups: vec![2, 3] });
         let setup = PreExecSetup { change_to, ..PreExecSetup::default() };
         assert_eq!(setup.arguments().join(" "), "__as --uid 1 --gid 2 --groups 2,3 --");
-        for setup in [setup, PreExecSetup { wait_for_input: true, nice: Some(-3), oom_score: Some(7), change_to: None }]
-        {
+        let other = PreExecSetup {
+            wait_for_input: true,
+            nice: Some(-3),
+            oom_score: Some(7),
+            umask: Some(0o27),
+            change_to: None,
+        };
+        for setup in [setup, other] {
             let arguments: Vec<OsString> =
                 setup.arguments().iter().skip(1).chain([&"x".into()]).map(Into::into).collect();
             assert_eq!(PreExecSetup::parse(&arguments), Some((setup, &[OsString::from("x")][..])));

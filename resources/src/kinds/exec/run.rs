@@ -27,6 +27,9 @@ async fn acquire_permit() -> SemaphorePermit<'static> {
 /// The exit status of a shell that finds no command with the given name.
 const COMMAND_NOT_FOUND: i32 = 127;
 
+/// The exit codes that count as success by default.
+pub(super) const ONLY_ZERO: &[u8] = &[0];
+
 /// Runs a guard, and returns whether it exited with 0 without printing exactly `refused_output`. Dropping the
 /// future stops the guard.
 ///
@@ -60,7 +63,7 @@ pub(super) async fn run_guard(
     }
 }
 
-/// Runs a command that has to succeed, for at most `limit`, unless `stop` is signalled.
+/// Runs a command for at most `limit`, unless `stop` is signalled. Returns its exit code, which is one of `returns`.
 ///
 /// # Errors
 /// The command could not be run, failed, took too long, or was stopped. If it was stopped or took too long, its whole
@@ -69,9 +72,10 @@ pub(super) async fn run_command(
     settings: &CommandSettings,
     checked_settings: &CheckedSettings<'_>,
     command: &CommandLine,
+    returns: &[u8],
     limit: Option<Duration>,
     stop: &StopSignal,
-) -> Result<(), Fault> {
+) -> Result<u8, Fault> {
     let _permit = tokio::select! {
         biased;
         () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started")),
@@ -100,9 +104,12 @@ pub(super) async fn run_command(
     }
     output.finish();
     match result {
-        Ok(status) if status.success() => Ok(()),
         Ok(status) => {
-            let message = format!("{}{}", describe_exit(status), output.last_lines());
+            if let Some(code) = returns.iter().find(|code| status.code() == Some(i32::from(**code))) {
+                return Ok(*code);
+            }
+            let remark = if status.success() { ", which is not in `returns`" } else { "" };
+            let message = format!("{}{remark}{}", describe_exit(status), output.last_lines());
             // A script may have removed itself.
             let program = checked_settings.locate(command).ok();
             let scripts = [program.as_deref(), command.script.as_deref()];

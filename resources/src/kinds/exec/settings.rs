@@ -34,6 +34,8 @@ pub(super) struct CommandSettings {
     pub(super) env: BTreeMap<String, String>,
     pub(super) user: Option<String>,
     pub(super) group: Option<String>,
+    /// `None` keeps the umask of mgmt.
+    pub(super) umask: Option<u32>,
     /// Whether output must not be logged or reported.
     pub(super) sensitive: bool,
     /// Set if `cmd` and `donecmd` run in their own scopes.
@@ -132,8 +134,12 @@ impl CheckedSettings<'_> {
     /// The program cannot be started.
     pub(super) async fn start(&self, line: &CommandLine) -> Result<ChildProcess, Fault> {
         let program = self.locate(line)?;
-        let setup = PreExecSetup { change_to: self.change_to.clone(), ..PreExecSetup::default() };
-        self.spawn(&mut self.command(line, &program, &setup)?, &program).await
+        self.spawn(&mut self.command(line, &program, &self.setup())?, &program).await
+    }
+
+    /// The part of the setup that all commands of the resource share.
+    fn setup(&self) -> PreExecSetup {
+        PreExecSetup { change_to: self.change_to.clone(), umask: self.settings.umask, ..PreExecSetup::default() }
     }
 
     /// Starts `line`, in its own scope if the resource is isolated.
@@ -145,8 +151,7 @@ impl CheckedSettings<'_> {
         let program = self.locate(line)?;
         let manager = isolation.manager(&self.settings.host, &self.settings.id);
         let (nice, oom_score) = (isolation.nice, isolation.oom_score);
-        let setup =
-            PreExecSetup { wait_for_input: manager.is_some(), nice, oom_score, change_to: self.change_to.clone() };
+        let setup = PreExecSetup { wait_for_input: manager.is_some(), nice, oom_score, ..self.setup() };
         let mut command = self.command(line, &program, &setup)?;
         let Some(manager) = manager else { return self.spawn(&mut command, &program).await };
         let mut child = self.spawn(command.stdin(Stdio::piped()), &program).await?;

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use mgmt_engine::resource::{PlannedEffect, SignalReceiver, StopSignal, Urgency, VertexTicket};
 
 mod guards;
+mod results;
 mod watch;
 
 use super::*;
@@ -58,6 +59,7 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         env: BTreeMap::new(),
         user: None,
         group: None,
+        umask: None,
         sensitive: false,
         isolation: None,
         host: crate::HostRef(test_host(directory.path())),
@@ -71,6 +73,8 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         name: "test".into(),
         settings: Arc::new(settings.clone()),
         command: sh(script),
+        refreshcmd: None,
+        returns: vec![0],
         timeout: None,
         refreshonly: false,
         watchcmd: None,

@@ -55,6 +55,12 @@ resources:
             "unchanged; a new group gets the next free number",
             "The number of the group. Ignored with `state: absent`.",
         ),
+        field(
+            "system",
+            ParamType::Bool,
+            "false",
+            "Create the group as a system group, with a low number. An existing group keeps its number.",
+        ),
     ],
     build,
 };
@@ -63,6 +69,8 @@ resources:
 struct Group {
     name: String,
     wanted: WantedGroup,
+    /// Whether a new group is one of the system.
+    system: bool,
     host: HostRef,
 }
 
@@ -198,6 +206,7 @@ impl Group {
             }
             (GroupProblem::Missing, _) => AccountCommand::new("groupadd"),
         };
+        let command = if self.system && problem == GroupProblem::Missing { command.arg("-r") } else { command };
         command.arg("--").arg(&self.name)
     }
 }
@@ -233,7 +242,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         }
     };
     let wanted = if absent { WantedGroup::Absent } else { WantedGroup::Exists { gid } };
-    let resource = Group { name, wanted, host: HostRef(Arc::clone(context.host)) };
+    let system = params.bool("system").unwrap_or(false);
+    let resource = Group { name, wanted, system, host: HostRef(Arc::clone(context.host)) };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
 }
 
@@ -278,6 +288,7 @@ mod tests {
         let group = |wanted| Group {
             name: "web".into(),
             wanted,
+            system: false,
             host: HostRef(Arc::new(HostServices::with(FileWatches::shared()))),
         };
         let existing = group(WantedGroup::Exists { gid: Some(7) });
@@ -295,6 +306,12 @@ mod tests {
         assert_eq!(
             group(WantedGroup::Absent).repair_command(GroupProblem::Present),
             command("groupdel", &["--", "web"])
+        );
+        let system = Group { system: true, ..group(WantedGroup::Exists { gid: None }) };
+        assert_eq!(system.repair_command(GroupProblem::Missing), command("groupadd", &["-r", "--", "web"]));
+        assert_eq!(
+            system.repair_command(GroupProblem::Number { actual: 8, wanted: 7 }),
+            command("groupmod", &["-g", "7", "--", "web"])
         );
     }
 }

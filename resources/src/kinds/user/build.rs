@@ -88,6 +88,12 @@ static FIELDS: &[ParamInfo] = &[
         "The home directory. For a new user it is created and filled from /etc/skel.",
     ),
     field("shell", ParamType::Text, "unchanged; a new user gets the default of the distribution", "The login shell."),
+    field(
+        "comment",
+        ParamType::Text,
+        "unchanged; a new user has none",
+        "The comment in /etc/passwd (the GECOS field), usually the full name. An empty text removes it.",
+    ),
     field("allowduplicateuid", ParamType::Bool, "false", "Allow a `uid` that another user already has."),
     field(
         "system",
@@ -105,7 +111,8 @@ static FIELDS: &[ParamInfo] = &[
         "password",
         ParamType::Text,
         "unchanged; a new user has none",
-        "The password as a hash, as `mkpasswd` prints it. `'!'` allows no login with a password.",
+        "The password as a hash, as `mkpasswd` prints it. `'!'`, `'!!'`, `'*'` and `'!*'` allow no login with a \
+         password. A `!` before a hash locks that password.",
     ),
     field(
         "expires",
@@ -169,6 +176,10 @@ fn parse_desired(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Desir
     desired.append = params.bool("append").unwrap_or(false);
     desired.system = params.bool("system").unwrap_or(false);
     desired.create_home = params.bool("create_home");
+    desired.comment = params.text("comment");
+    if desired.comment.as_ref().is_some_and(|comment| comment.contains(|c: char| c == ':' || c.is_control())) {
+        problems.push(ParamProblem::new("comment", "has to be one line without a colon or a control character"));
+    }
     if desired.append && desired.groups.is_none() {
         problems.push(ParamProblem::new("append", "needs groups, which are not given"));
     }

@@ -27,6 +27,8 @@ pub(crate) struct Desired {
     pub(crate) groups: Option<BTreeSet<String>>,
     pub(crate) home: Option<PathBuf>,
     pub(crate) shell: Option<PathBuf>,
+    /// The GECOS field. An empty text clears it.
+    pub(crate) comment: Option<String>,
     /// Whether `groups` are only added to the present ones.
     pub(crate) append: bool,
     /// Whether a new user is one of the system.
@@ -122,6 +124,10 @@ pub(super) enum UserDifference {
         actual: PathBuf,
         wanted: PathBuf,
     },
+    Comment {
+        actual: String,
+        wanted: String,
+    },
     /// The user is not in these groups, and stays in its other ones.
     NotInGroups(Vec<String>),
     Expiry(Expiry),
@@ -146,6 +152,7 @@ impl fmt::Display for UserDifference {
                 let actual = actual.to_string_lossy();
                 write!(f, "shell is {}, wanted {}", actual.escape_debug(), wanted.display())
             }
+            Self::Comment { actual, wanted } => write!(f, "comment is {actual:?}, wanted {wanted:?}"),
             Self::NotInGroups(groups) => write!(f, "not in groups {}", groups.join(" ")),
             Self::Expiry(wanted) => write!(f, "another expiry date, wanted {}", wanted.shown()),
             Self::Password(_) => f.write_str("another password"),
@@ -192,6 +199,7 @@ impl UserDifference {
             Self::Groups { wanted, .. } => format!("groups set to {}", join_or_none(wanted)),
             Self::Home { wanted, .. } => format!("homedir set to {}", wanted.display()),
             Self::Shell { wanted, .. } => format!("shell set to {}", wanted.display()),
+            Self::Comment { wanted, .. } => format!("comment set to {wanted:?}"),
             Self::NotInGroups(groups) => format!("added to groups {}", groups.join(" ")),
             Self::Expiry(wanted) => format!("expiry date set to {}", wanted.shown()),
             Self::Password(_) => "password set".to_owned(),
@@ -246,6 +254,9 @@ pub(super) fn differences(
     if let Some(wanted) = changed(&desired.shell, &user.shell) {
         differences.push(UserDifference::Shell { actual: user.shell.clone(), wanted });
     }
+    if let Some(wanted) = desired.comment.clone().filter(|wanted| *wanted != user.comment) {
+        differences.push(UserDifference::Comment { actual: user.comment.clone(), wanted });
+    }
     differences
 }
 
@@ -279,6 +290,9 @@ pub(super) fn create_command(name: &str, desired: &Desired, group_exists: bool) 
     if let Some(shell) = &desired.shell {
         command = command.arg("-s").arg(shell);
     }
+    if let Some(comment) = &desired.comment {
+        command = command.arg("-c").arg(comment);
+    }
     if let Some(expires) = desired.expires.as_ref().filter(|expires| expires.day.is_some()) {
         command = command.arg("-e").arg(&expires.date);
     }
@@ -311,6 +325,7 @@ pub(super) fn modify_command(name: &str, desired: &Desired, differences: &[UserD
             UserDifference::Groups { .. } => command.arg("-G").arg(join_commas(desired.groups.iter().flatten())),
             UserDifference::Home { wanted, .. } => command.arg("-d").arg(wanted),
             UserDifference::Shell { wanted, .. } => command.arg("-s").arg(wanted),
+            UserDifference::Comment { wanted, .. } => command.arg("-c").arg(wanted),
             UserDifference::NotInGroups(groups) => command.arg("-a").arg("-G").arg(join_commas(groups)),
             UserDifference::Expiry(wanted) => command.arg("-e").arg(&wanted.date),
         };

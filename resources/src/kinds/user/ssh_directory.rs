@@ -173,6 +173,7 @@ mod tests {
             name: "alice".to_owned(),
             uid: metadata.uid(),
             gid: metadata.gid(),
+            comment: String::new(),
             home: directory.path().to_owned(),
             shell: "/bin/sh".into(),
             groups: Vec::new(),

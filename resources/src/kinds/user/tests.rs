@@ -218,3 +218,23 @@ fn a_summary_names_the_new_values() {
     assert_eq!(groups.done_text(), "groups set to a b");
     assert_eq!(UserDifference::Uid { actual: 1, wanted: 2 }.done_text(), "uid set to 2");
 }
+
+#[test]
+fn the_comment_is_managed() {
+    let commented = |comment: &str| Desired { comment: Some(comment.to_owned()), ..Desired::default() };
+    assert_eq!(compared(&commented("")).0, "");
+    let (drift_text, command) = compared(&commented("Web,,,"));
+    assert_eq!(drift_text, r#"comment is "", wanted "Web,,,""#);
+    assert_eq!(command, account_command("usermod", "-c Web,,, -- web"));
+    assert_eq!(create_command("x", &commented("X"), false), account_command("useradd", "-c X -- x"));
+    let (_root, accounts) = accounts(PASSWD, GROUP);
+    let root = accounts.local_user("root").unwrap().unwrap();
+    let found = |comment| differences(&commented(comment), &GroupNumbers::default(), &root, &accounts);
+    assert_eq!(found("root"), []);
+    assert_eq!(modify_command("root", &commented(""), &found("")), Some(account_command("usermod", "-c '' -- root")));
+    for comment in ["a:b", "a\n", "a\rb"] {
+        assert!(refused("a", &[("comment", text(comment))]).starts_with("comment: has to be one line"));
+    }
+    let resource = |pairs: &[_]| built("a", pairs).unwrap().resource;
+    assert!(!resource(&[("comment", text(""))]).equals(&*resource(&[])));
+}

@@ -18,6 +18,8 @@ pub struct AccountUser {
     pub uid: u32,
     /// Number of the primary group.
     pub gid: u32,
+    /// The GECOS field, usually the full name.
+    pub comment: String,
     /// Home directory.
     pub home: PathBuf,
     /// Login shell.
@@ -138,9 +140,18 @@ pub(super) fn parse_user(line: &str) -> Option<AccountUser> {
     let name = parts.next().filter(|name| !name.is_empty() && !name.starts_with(['#', '+', '-']))?;
     let uid = parts.nth(1)?.parse().ok()?;
     let gid = parts.next()?.parse().ok()?;
-    let home = parts.nth(1)?;
+    let comment = parts.next()?.to_owned();
+    let home = parts.next()?;
     let shell = parts.next().filter(|shell| !shell.is_empty()).unwrap_or("/bin/sh");
-    Some(AccountUser { name: name.to_owned(), uid, gid, home: home.into(), shell: shell.into(), groups: Vec::new() })
+    Some(AccountUser {
+        name: name.to_owned(),
+        uid,
+        gid,
+        comment,
+        home: home.into(),
+        shell: shell.into(),
+        groups: Vec::new(),
+    })
 }
 
 /// `name:password:gid:member,member`.

@@ -1,10 +1,11 @@
-//! `svc`: keeps a systemd unit running or stopped, and enabled or disabled.
+//! `svc`: keeps a systemd unit running or stopped, and enabled, disabled or masked.
 
 mod crashes;
 mod decide;
 mod files;
 mod history;
 mod name;
+mod refresh_command;
 mod repair;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, Serv
 use decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
 use files::{UnitFileStamps, UnitFiles};
 use history::UnitHistory;
+use refresh_command::RefreshCommand;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -55,6 +57,10 @@ Starting or enabling a unit fails if its file is missing, unusable or masked, an
 masked unit that already runs satisfies `state: running`. Stopping and disabling such units is no error. An alias
 stands for the unit behind it. A template needs an instance name.
 
+`startup: masked` masks the unit, also one that is not installed yet, so that nothing can start it. A running unit keeps
+running without `state: stopped`. A unit whose file is in /etc/systemd/system cannot be masked. No value of `startup`
+removes a mask: use `systemctl unmask`.
+
 A unit without an install section (static, generated, transient) can be started but not enabled. That is logged once
 and is no failure. An indirect or linked unit is enabled as far as systemd allows. A script in `/etc/init.d` is enabled
 and disabled as with `systemctl`. Other generated units cannot be disabled: mask them instead.
@@ -65,7 +71,8 @@ warning is logged; all units are checked again when it is back.
 
 A refresh (a notify edge whose source changed) reloads the unit if it supports that and its own unit file is unchanged,
 and restarts it otherwise. Some services ignore a part of their configuration in a reload: use `refresh: restart` for
-them. A stopped unit is left alone, and a unit that has just been started is not restarted.
+them, or give a command in `refreshcmd`. A stopped unit is left alone, and a unit that has just been started is not
+refreshed.
 
 On a host without systemd as its init process, the resource fails.",
     example: "\
@@ -90,15 +97,23 @@ resources:
         ),
         field(
             "startup",
-            ParamType::Choice(&["enabled", "disabled", "undefined"]),
+            ParamType::Choice(&["enabled", "disabled", "masked", "undefined"]),
             "undefined (not managed)",
-            "Whether the unit starts at boot, or together with the units that its install section names.",
+            "Whether the unit starts at boot, or together with the units that its install section names. `masked` \
+             prevents every start.",
         ),
         field(
             "refresh",
             ParamType::Choice(&["reload", "restart"]),
             "reload if possible, or else restart",
             "What a notify edge does to the running unit. `reload` fails if the unit does not support it.",
+        ),
+        field(
+            "refreshcmd",
+            ParamType::Text,
+            "",
+            "A command that a notify edge runs instead of a reload or restart, if the unit runs. It runs with /bin/sh, \
+             for at most five minutes. Not allowed with `refresh`.",
         ),
         SERVICE_CHECK,
         field(
@@ -122,6 +137,7 @@ struct Svc {
     desired: DesiredUnitState,
     /// What a refresh does; `None` reloads the unit if that is enough.
     on_refresh: Option<RefreshAction>,
+    refreshcmd: Option<RefreshCommand>,
     check: Option<CheckCommand>,
     session: bool,
     sensitive: bool,
@@ -203,6 +219,7 @@ impl Resource for Svc {
         (self.desired.state != Some(RunState::Stopped)).then_some(match self.on_refresh {
             Some(RefreshAction::Reload) => "would be reloaded",
             Some(RefreshAction::Restart) => "would be restarted",
+            None if self.refreshcmd.is_some() => "would run its refreshcmd",
             None => "would be reloaded or restarted",
         })
     }
@@ -357,6 +374,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let startup = params.non_empty_text("startup").and_then(|text| match text.as_str() {
         "enabled" => Some(StartupState::Enabled),
         "disabled" => Some(StartupState::Disabled),
+        "masked" => Some(StartupState::Masked),
         _ => None,
     });
     let on_refresh = params.non_empty_text("refresh").and_then(|text| match text.as_str() {
@@ -367,12 +385,21 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let session = params.bool("session").unwrap_or(false);
     let unit = name::unit_name(context.original_name).map_err(|message| vec![ParamProblem::new("", message)])?;
     let is_own_unit = context.host.is_service && unit == "mgmt.service" && !session;
-    if is_own_unit && (state == Some(RunState::Stopped) || startup == Some(StartupState::Disabled)) {
+    if is_own_unit
+        && (state == Some(RunState::Stopped) || matches!(startup, Some(StartupState::Disabled | StartupState::Masked)))
+    {
         return Err(vec![ParamProblem::new(
             "",
             "the agent cannot stop or disable itself: use `systemctl disable --now mgmt`",
         )]);
     }
+    if state == Some(RunState::Running) && startup == Some(StartupState::Masked) {
+        return Err(vec![ParamProblem::new(
+            "startup",
+            "masked contradicts `state: running`: a masked unit cannot start",
+        )]);
+    }
+    let refreshcmd = parse_refreshcmd(params, on_refresh, is_own_unit).map_err(|problem| vec![problem])?;
     let on_refresh = if is_own_unit { Some(RefreshAction::Reload) } else { on_refresh };
     let files = UnitFiles::of(&unit, session);
     let desired = DesiredUnitState { state, startup };
@@ -381,6 +408,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         check: CheckCommand::parse(params, false)?,
         desired,
         on_refresh,
+        refreshcmd: refreshcmd.map(|text| RefreshCommand { text, session, sensitive: context.sensitive }),
         unit,
         session,
         sensitive: context.sensitive,
@@ -389,6 +417,20 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
         history: UnitHistory::default(),
     };
     Ok(BuiltResource { resource: Arc::new(svc), relations, warnings: Vec::new() })
+}
+
+fn parse_refreshcmd(
+    params: &mut Params,
+    on_refresh: Option<RefreshAction>,
+    is_own_unit: bool,
+) -> Result<Option<String>, ParamProblem> {
+    let problem = match params.non_empty_text("refreshcmd") {
+        Some(_) if on_refresh.is_some() => "cannot be combined with refresh: give only one of them",
+        Some(_) if is_own_unit => "is not allowed for the unit of the agent, which a refresh always reloads",
+        Some(text) if text.contains('\0') => "contains a zero byte, which no command accepts",
+        text => return Ok(text),
+    };
+    Err(ParamProblem::new("refreshcmd", problem))
 }
 
 fn relations(unit: &str, session: bool, files: &UnitFiles, desired: &DesiredUnitState) -> ResourceRelations {

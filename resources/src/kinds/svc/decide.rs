@@ -17,11 +17,12 @@ pub(super) enum RunState {
     Stopped,
 }
 
-/// Whether the unit has to be enabled.
+/// Whether the unit has to be enabled, disabled or masked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StartupState {
     Enabled,
     Disabled,
+    Masked,
 }
 
 /// What a refresh does to a running unit.
@@ -48,6 +49,7 @@ impl DesiredUnitState {
         let startup = self.startup.map(|startup| match startup {
             StartupState::Enabled => "enabled",
             StartupState::Disabled => "disabled",
+            StartupState::Masked => "masked",
         });
         [state, startup]
     }
@@ -86,6 +88,7 @@ pub(super) struct UnitDrift {
     pub(super) enable: bool,
     /// The unit has to be disabled. If true, it is enabled only until the next boot.
     pub(super) disable: Option<bool>,
+    pub(super) mask: bool,
     pub(super) start: bool,
     pub(super) stop: bool,
     /// The present enablement state, such as `static`, for messages.
@@ -97,7 +100,7 @@ pub(super) struct UnitDrift {
 
 impl UnitDrift {
     pub(super) fn is_empty(&self) -> bool {
-        !(self.reload || self.enable || self.disable.is_some() || self.start || self.stop)
+        !(self.reload || self.enable || self.disable.is_some() || self.mask || self.start || self.stop)
     }
 }
 
@@ -113,6 +116,10 @@ impl fmt::Display for UnitDrift {
         if self.disable.is_some() {
             differences.push(format!("is {}, wanted disabled", self.file_state));
         }
+        if self.mask {
+            let state = if self.file_state.is_empty() { "not installed" } else { &self.file_state };
+            differences.push(format!("is {state}, wanted masked"));
+        }
         if self.start {
             differences.push(format!("{}, wanted running", if self.failed { "has failed" } else { "is stopped" }));
         }
@@ -125,7 +132,7 @@ impl fmt::Display for UnitDrift {
 
 impl resource::Drift for UnitDrift {
     fn package_overlap(&self) -> PackageOverlap {
-        match self.stop || self.disable.is_some() {
+        match self.stop || self.disable.is_some() || self.mask {
             true => PackageOverlap::ChangesOptional,
             false => PackageOverlap::ChangesRequired,
         }
@@ -153,6 +160,7 @@ pub(super) fn decide(desired: &DesiredUnitState, unit: &SystemdUnit) -> Result<U
     match desired.startup {
         Some(StartupState::Enabled) => drift.enable = needs_enabling(unit)?,
         Some(StartupState::Disabled) => drift.disable = needs_disabling(unit)?,
+        Some(StartupState::Masked) => drift.mask = unit.file_state != "masked",
         None => {}
     }
     let awaited = match desired.state {

@@ -76,6 +76,11 @@ impl UnitFiles {
         }
     }
 
+    /// The place of the link that masks the unit with this name.
+    pub(super) fn mask_link(&self, name: &str) -> Option<PathBuf> {
+        self.link_dirs.first().map(|directory| directory.join(name))
+    }
+
     /// The present state of these paths, to detect later changes.
     pub(super) fn stamps(&self) -> UnitFileStamps {
         let drop_ins = self.drop_ins.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();

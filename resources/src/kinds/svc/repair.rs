@@ -9,8 +9,9 @@ use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
 
 use crate::kinds::svc::crashes::CRASHES_MAX;
 use crate::kinds::svc::decide::{RefreshAction, UnitDecision, UnitDrift};
+use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::kinds::svc::{Svc, describe_triggers};
-use crate::safety::restore_point::EarlierState;
+use crate::safety::restore_point::{EarlierState, PathChange};
 use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, SystemdUnit};
 use crate::system::tools::Tool;
 
@@ -80,6 +81,9 @@ impl Svc {
     }
 
     async fn set_startup(&self, drift: &UnitDrift) -> Result<Option<&'static str>, Fault> {
+        if drift.mask {
+            return self.mask().await.map(|()| Some("masked"));
+        }
         if !drift.enable && drift.disable.is_none() {
             return Ok(None);
         }
@@ -102,6 +106,19 @@ impl Svc {
         // As `systemctl` does it, so that systemd notices the changed links.
         self.manager().reload().await?;
         Ok(Some(summary))
+    }
+
+    async fn mask(&self) -> Result<(), Fault> {
+        let name = self.manager().read_unit(&self.unit).await?.id;
+        let link = self.files.mask_link(&name);
+        self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
+        self.manager().mask(&[&name]).await.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
+        self.manager().reload().await?;
+        // The file of a transient unit has priority over the link.
+        match self.manager().read_unit(&name).await?.file_state.as_str() {
+            "masked" => Ok(()),
+            state => Err(Fault::new(format!("cannot mask {name}: it is still {state}"))),
+        }
     }
 
     /// Starts the unit. Returns false if another program has requested something else meanwhile.
@@ -258,6 +275,9 @@ impl Svc {
         if !matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating) {
             return Ok(Applied::Unchanged);
         }
+        if let Some(command) = &self.refreshcmd {
+            return self.run_refreshcmd(command, &unit, context).await;
+        }
         self.run_check(context).await?;
         // Between two automatic restarts, no process runs that could reload anything.
         if !unit.awaits_restart() && self.reload_suffices(&unit)? {
@@ -277,6 +297,24 @@ impl Svc {
         }
         self.confirm_running("restart", context).await?;
         Ok(Applied::changed("restarted"))
+    }
+
+    async fn run_refreshcmd(
+        &self,
+        command: &RefreshCommand,
+        unit: &SystemdUnit,
+        context: &ApplyContext,
+    ) -> Result<Applied, Fault> {
+        // No process runs, and the next one reads the new configuration.
+        if unit.awaits_restart() {
+            return Ok(Applied::Unchanged);
+        }
+        self.run_check(context).await?;
+        // The command may restart the unit.
+        self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
+        command.run(&context.stop).await?;
+        self.confirm_running("refreshcmd", context).await?;
+        Ok(Applied::changed("ran refreshcmd"))
     }
 
     /// Whether a refresh has to reload the running unit instead of restarting it.

@@ -225,6 +225,7 @@ fn svc(host: &Arc<crate::HostServices>, name: &str, pairs: &[(&'static str, &str
         },
         check: None,
         on_refresh: None,
+        refreshcmd: None,
         files: UnitFiles::of(&unit, false),
         unit,
         session: false,
@@ -273,4 +274,33 @@ async fn without_systemd_the_fault_names_the_init_process() {
     let svc = svc(&Arc::new(host), "nginx", &[("state", "running")]).unwrap();
     let fault = svc.check(&CheckContext::for_cause(mgmt_engine::resource::Cause::First)).await.unwrap_err();
     assert_eq!(fault.to_string(), "this needs systemd, but the init process of this host is 'runit'");
+}
+
+#[test]
+fn a_unit_is_masked_across_boots() {
+    let masked = DesiredUnitState { state: None, startup: Some(StartupState::Masked) };
+    for (load, file_state, expected) in [
+        (LoadState::Loaded, "enabled", "is enabled, wanted masked"),
+        (LoadState::Loaded, "generated", "is generated, wanted masked"),
+        (LoadState::Missing, "", "is not installed, wanted masked"),
+        (LoadState::Masked, "masked-runtime", "is masked-runtime, wanted masked"),
+        (LoadState::Masked, "masked", "fine"),
+    ] {
+        assert_eq!(decision_text(&masked, &SystemdUnit { load, file_state: file_state.into(), ..unit() }), expected);
+    }
+    let stopped = DesiredUnitState { state: Some(RunState::Stopped), ..masked };
+    assert_eq!(decision_text(&stopped, &unit()), "is enabled, wanted masked; is running, wanted stopped");
+    assert_eq!(built(&host(), "u", &[("startup", "masked")]).unwrap().relations.keeps[0].value, "masked");
+    let link = UnitFiles::of("u.service", false).mask_link("u.service");
+    assert_eq!(link, Some("/etc/systemd/system/u.service".into()));
+}
+
+#[test]
+fn contradicting_parameters_are_refused() {
+    let host = host();
+    let field = |pairs: &[_]| built(&host, "u", pairs).unwrap_err()[0].field;
+    assert_eq!(field(&[("state", "running"), ("startup", "masked")]), "startup");
+    assert_eq!(field(&[("refresh", "reload"), ("refreshcmd", "x")]), "refreshcmd");
+    let resource = built(&host, "u", &[("refreshcmd", "x")]).unwrap().resource;
+    assert_eq!(resource.planned_refresh(), Some("would run its refreshcmd"));
 }

@@ -249,6 +249,14 @@ impl ServiceManager {
         self.remove_links("DisableUnitFiles", units, runtime).await
     }
 
+    /// Masks units with links to `/dev/null`, which stay across boots.
+    ///
+    /// # Errors
+    /// systemd refuses the request, or cannot be reached.
+    pub async fn mask(&self, units: &[&str]) -> Result<(), Fault> {
+        self.call("MaskUnitFiles", &(units, false, false)).await.map(drop)
+    }
+
     /// Removes the links to `/dev/null` that mask units.
     ///
     /// # Errors

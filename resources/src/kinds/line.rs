@@ -5,23 +5,14 @@
 
 mod encoding;
 mod text;
+pub(super) mod text_file;
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use mgmt_engine::resource::BoxedFuture;
-use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
-
-use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
-    ResourceRelations, field,
-};
-use crate::kinds::check_command::{CheckCommand, FILE_CHECK};
-use crate::kinds::file::edited::{PartDrift, PartlyManagedFile};
+use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
+use crate::kinds::check_command::FILE_CHECK;
 use crate::system::lines::pattern::LinePattern;
-use crate::system::paths::normalize_path;
 
 use text::{InsertPosition, ManagedPart, PartEdit};
+use text_file::{CREATE_FILE, build_resource, parse_path};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -113,36 +104,9 @@ static FIELDS: &[ParamInfo] = &[
     ),
     field("before", ParamType::Text, "", "The former name of `above`. With it, all lines of the file count."),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the line or block exists."),
-    field("create", ParamType::Bool, "false", "Create the file if it is missing."),
+    CREATE_FILE,
     FILE_CHECK,
 ];
-
-#[derive(Debug, PartialEq)]
-struct LineResource(PartlyManagedFile<PartEdit>);
-
-impl Resource for LineResource {
-    type Drift = PartDrift;
-
-    fn uses_shipped_things(&self) -> bool {
-        true
-    }
-
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        self.0.validate_present()
-    }
-
-    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        self.0.watch(signal)
-    }
-
-    async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
-        self.0.check(context).await
-    }
-
-    async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        self.0.apply(drift, context).await
-    }
-}
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
@@ -154,30 +118,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
     let edits = Some(part.edited_lines(&path, absent));
     let edit = PartEdit { part, absent, position, create, sensitive: context.sensitive };
-    let wants = vec![
-        DependencyKey::Path(path.clone()),
-        DependencyKey::NearestParent(path.clone()),
-        DependencyKey::PackageOf(path.clone()),
-    ];
-    let line =
-        LineResource(PartlyManagedFile::new(&path, edit, context).with_check(CheckCommand::parse(params, true)?));
-    let edited_file = Some(line.0.edited_file());
-    Ok(BuiltResource {
-        resource: Arc::new(line),
-        relations: ResourceRelations { wants, edits, edited_file, ..ResourceRelations::default() },
-        warnings: Vec::new(),
-    })
-}
-
-fn parse_path(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<PathBuf> {
-    let problem = match params.non_empty_text("path") {
-        None => "is required: the file to edit".to_owned(),
-        Some(path) if !path.starts_with('/') || path.contains('\0') => format!("{path} is not an absolute path"),
-        Some(path) if path.ends_with('/') => "ends with a slash, but has to be a file".to_owned(),
-        Some(path) => return Some(normalize_path(Path::new(&path))),
-    };
-    problems.push(ParamProblem::new("path", problem));
-    None
+    let mut built = build_resource(&path, edit, params, context)?;
+    built.relations.edits = edits;
+    Ok(built)
 }
 
 /// Parses where a missing part is added.

@@ -6,12 +6,9 @@ use mgmt_engine::resource::Fault;
 
 use crate::kind::ParamProblem;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::line::encoding::TextEncoding;
+use crate::kinds::line::text_file::{PartChange, edit_text};
 use crate::system::lines::TextLines;
 use crate::system::lines::pattern::{EditedLines, LinePattern};
-
-/// Packages bring most files with lines to edit. A file of one line in their place could do harm.
-const MISSING_FILE: &str = "the file does not exist";
 
 /// The wanted part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,27 +82,12 @@ impl ManagedPart {
 
 impl FileEdit for PartEdit {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
-        if before.is_none() && self.absent {
-            return Ok(None);
-        }
-        if before.is_none() && !self.create {
-            return Err(Fault::missing(MISSING_FILE));
-        }
-        let before = before.unwrap_or_default();
-        let encoding = TextEncoding::detect(before);
-        let text = encoding.decode(before)?;
-        let mut lines = TextLines::parse(&text);
-        let Some((difference, change)) = (match &self.part {
-            ManagedPart::Line { line, versions } => self.edit_line(&mut lines, line.as_deref(), versions.as_ref())?,
-            ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(&mut lines, wanted, begin, end)?,
-        }) else {
-            return Ok(None);
-        };
-        Ok(Some(EditedVersion { after: encoding.encode(lines.to_bytes()), difference, change }))
+        edit_text(before, self.absent, self.create, |lines| match &self.part {
+            ManagedPart::Line { line, versions } => self.edit_line(lines, line.as_deref(), versions.as_ref()),
+            ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
+        })
     }
 }
-
-type PartChange = Option<(&'static str, &'static str)>;
 
 impl PartEdit {
     fn edit_line(
@@ -369,7 +351,7 @@ mod tests {
     #[test]
     fn a_missing_file_is_created_only_with_create() {
         let fault = PartEdit { create: false, ..line("b") }.new_version(None).unwrap_err();
-        assert_eq!(fault.to_string(), MISSING_FILE);
+        assert_eq!(fault.to_string(), "the file does not exist");
         assert_eq!(line("b").new_version(None).unwrap().unwrap().after, b"b\n");
     }
 

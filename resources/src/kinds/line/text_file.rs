@@ -1,0 +1,109 @@
+//! A resource that manages a part of a text file: its common parameters, its relations, and the way from the bytes of the
+//! file to lines and back. The kinds `line` and `ini` share it. Must not know what the part is.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal,
+};
+
+use crate::kind::{
+    BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+};
+use crate::kinds::check_command::CheckCommand;
+use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
+use crate::kinds::line::encoding::TextEncoding;
+use crate::system::lines::TextLines;
+use crate::system::paths::normalize_path;
+
+/// The parameter `create`.
+pub(crate) const CREATE_FILE: ParamInfo =
+    field("create", ParamType::Bool, "false", "Create the file if it is missing.");
+
+/// Packages bring most files with lines to edit. A file of one line in their place could do harm.
+const MISSING_FILE: &str = "the file does not exist";
+
+/// The difference that an edit has found and the change that it has made, for messages. `None`: the part is right.
+pub(crate) type PartChange = Option<(&'static str, &'static str)>;
+
+#[derive(Debug, PartialEq)]
+struct TextPartResource<E>(PartlyManagedFile<E>);
+
+impl<E: FileEdit> Resource for TextPartResource<E> {
+    type Drift = PartDrift;
+
+    fn uses_shipped_things(&self) -> bool {
+        true
+    }
+
+    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.0.validate_present()
+    }
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        self.0.watch(signal)
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
+        self.0.check(context).await
+    }
+
+    async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        self.0.apply(drift, context).await
+    }
+}
+
+/// Builds the resource for an edit. Takes the parameter `check`.
+pub(crate) fn build_resource(
+    path: &Path,
+    edit: impl FileEdit,
+    params: &mut Params,
+    context: &BuildContext<'_>,
+) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let wants = vec![
+        DependencyKey::Path(path.to_path_buf()),
+        DependencyKey::NearestParent(path.to_path_buf()),
+        DependencyKey::PackageOf(path.to_path_buf()),
+    ];
+    let file = PartlyManagedFile::new(path, edit, context).with_check(CheckCommand::parse(params, true)?);
+    let edited_file = Some(file.edited_file());
+    Ok(BuiltResource {
+        resource: Arc::new(TextPartResource(file)),
+        relations: ResourceRelations { wants, edited_file, ..ResourceRelations::default() },
+        warnings: Vec::new(),
+    })
+}
+
+/// Takes the parameter `path`.
+pub(crate) fn parse_path(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<PathBuf> {
+    let problem = match params.non_empty_text("path") {
+        None => "is required: the file to edit".to_owned(),
+        Some(path) if !path.starts_with('/') || path.contains('\0') => format!("{path} is not an absolute path"),
+        Some(path) if path.ends_with('/') => "ends with a slash, but has to be a file".to_owned(),
+        Some(path) => return Some(normalize_path(Path::new(&path))),
+    };
+    problems.push(ParamProblem::new("path", problem));
+    None
+}
+
+/// Applies `edit` to the lines of a file, and keeps its encoding. A missing file is right if the part is to be `absent`.
+pub(crate) fn edit_text(
+    before: Option<&[u8]>,
+    absent: bool,
+    create: bool,
+    edit: impl FnOnce(&mut TextLines<'_>) -> Result<PartChange, Fault>,
+) -> Result<Option<EditedVersion>, Fault> {
+    if before.is_none() && absent {
+        return Ok(None);
+    }
+    if before.is_none() && !create {
+        return Err(Fault::missing(MISSING_FILE));
+    }
+    let before = before.unwrap_or_default();
+    let encoding = TextEncoding::detect(before);
+    let text = encoding.decode(before)?;
+    let mut lines = TextLines::parse(&text);
+    let Some((difference, change)) = edit(&mut lines)? else { return Ok(None) };
+    Ok(Some(EditedVersion { after: encoding.encode(lines.to_bytes()), difference, change }))
+}

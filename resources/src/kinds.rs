@@ -9,6 +9,7 @@ pub mod exec;
 pub mod file;
 pub mod group;
 pub mod hostname;
+pub mod ini;
 pub mod line;
 pub mod mount;
 pub mod msg;

@@ -1,0 +1,151 @@
+//! The `ini` kind: one setting in an INI file that other programs also edit.
+//!
+//! All other bytes of the file stay as they are, and a new version is written atomically. Must not know what the
+//! settings mean.
+
+mod setting;
+#[cfg(test)]
+mod tests;
+
+use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
+use crate::kinds::check_command::FILE_CHECK;
+use crate::kinds::file::edited::FileEdit as _;
+use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
+
+use setting::{IniSetting, section_name};
+
+const DEFAULT_SEPARATOR: &str = " = ";
+
+/// The kind's table entry.
+pub static INFO: KindInfo = KindInfo {
+    name: "ini",
+    summary: "manages one setting in an INI file",
+    notes: "\
+Manages one key in one section of a file, and leaves every other byte as it is. A section starts with a line such as
+`[main]`. Lines that start with `#` or `;` are comments. Upper and lower case differ in sections and keys.
+
+A line has the key whatever its indentation and the blanks around the separator. It keeps both when its value changes.
+The value is the rest of the line without the blanks around it, so quotes and a comment at its end belong to it. A key
+alone on its line has an empty value. Values that continue on further lines are not supported.
+
+If the key is in the section several times, all its lines get the value, or all are removed. Sections with the same name
+count as one.
+
+A missing key is added below its commented-out form in the section, such as `;port = 80`. Without one, it is added at
+the end of the section, above the empty lines there. A missing section is added at the end of the file. No section is
+ever removed.
+
+The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
+Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.
+
+Watches the file. A refresh does nothing.",
+    example: "\
+resources:
+  ini:
+  - name: journal-size
+    path: /etc/systemd/journald.conf
+    section: Journal
+    key: SystemMaxUse
+    value: 500M
+    separator: '='
+",
+    fields: FIELDS,
+    build,
+};
+
+static FIELDS: &[ParamInfo] = &[
+    field("path", ParamType::Path, "", "Required. The file to edit."),
+    field(
+        "section",
+        ParamType::Text,
+        "the part before the first section",
+        "The name of the section, without brackets.",
+    ),
+    field("key", ParamType::Text, "", "Required. The name of the setting."),
+    field(
+        "value",
+        ParamType::Text,
+        "unchanged; a new key gets an empty value",
+        "The value, in one line. Ignored with `state: absent`.",
+    ),
+    field(
+        "separator",
+        ParamType::Text,
+        "' = '",
+        "The text between key and value in a new line. It may be only blanks, for lines such as `Port 22`.",
+    ),
+    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the key exists."),
+    CREATE_FILE,
+    FILE_CHECK,
+];
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let mut problems = Vec::new();
+    let path = parse_path(params, &mut problems);
+    let setting = parse_setting(params, &mut problems);
+    let (Some(path), true) = (path, problems.is_empty()) else { return Err(problems) };
+    let section = setting.section.as_ref().map(|name| format!("[{name}] of ")).unwrap_or_default();
+    let name = format!("the key {} in {section}{}", setting.key, path.display());
+    let mut built = build_resource(&path, setting, params, context)?;
+    built.relations.exclusive_name = Some(name);
+    Ok(built)
+}
+
+fn parse_setting(params: &mut Params, problems: &mut Vec<ParamProblem>) -> IniSetting {
+    let mut one_line = |field| {
+        let text = params.text(field)?;
+        if text.contains(['\n', '\r', '\0']) {
+            problems.push(ParamProblem::new(field, "contains a line end or a NUL, but has to be one line"));
+        }
+        Some(text)
+    };
+    let trimmed = |text: String| text.trim_ascii().to_owned();
+    let setting = IniSetting {
+        section: one_line("section").map(trimmed).filter(|name| !name.is_empty()),
+        key: one_line("key").map(trimmed).unwrap_or_default(),
+        value: one_line("value").map(trimmed),
+        separator: one_line("separator").unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned()),
+        absent: params.text("state").as_deref() == Some("absent"),
+        create: params.bool("create").unwrap_or(false),
+    };
+    problems.extend(syntax_problem(&setting));
+    setting
+}
+
+/// Finds a name that would be read as something else in the file.
+fn syntax_problem(IniSetting { section, key, separator, .. }: &IniSetting) -> Option<ParamProblem> {
+    let is_readable =
+        |name: &String| !name.starts_with('[') && section_name(format!("[{name}]").as_bytes()) == Some(name.as_bytes());
+    let has_separator = match separator.trim_ascii() {
+        "" => key.contains(|c: char| c.is_ascii_whitespace()),
+        symbol => key.contains(symbol),
+    };
+    let (field, message) = if separator.is_empty() {
+        ("separator", "is empty: give a text such as '=' or ' '")
+    } else if key.is_empty() {
+        ("key", "is required: the name of the setting")
+    } else if key.starts_with(['#', ';', '[']) {
+        ("key", "starts with #, ; or [, so its line would be a comment or a section")
+    } else if has_separator {
+        ("key", "contains the separator")
+    } else if !section.as_ref().is_none_or(is_readable) {
+        ("section", "has to be a name without brackets")
+    } else {
+        return None;
+    };
+    Some(ParamProblem::new(field, message))
+}
+
+/// For fuzzing: sets and removes `key` in `[main]` and outside of sections, in a file with these contents. Returns the
+/// new versions of the file.
+#[must_use]
+pub fn examine(contents: &[u8]) -> Vec<Vec<u8>> {
+    let edits = [(Some("main"), DEFAULT_SEPARATOR, false), (None, " ", false), (Some("main"), "=", true)];
+    let new_version = |(section, separator, absent): (Option<&str>, &str, bool)| {
+        let (section, separator) = (section.map(str::to_owned), separator.to_owned());
+        let (key, value) = ("key".to_owned(), Some("value".to_owned()));
+        let setting = IniSetting { section, key, value, separator, absent, create: false };
+        Some(setting.new_version(Some(contents)).ok()??.after)
+    };
+    edits.into_iter().filter_map(new_version).collect()
+}

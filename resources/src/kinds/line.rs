@@ -27,6 +27,9 @@ another version of `line`: the first one is replaced, the others are removed.
 `match` finds other versions with a regular expression, such as `^#?Port `. Lines that start with `#` or `;` are
 comments: one of them is replaced if there is no other version, and all others stay. So `#Port 22` becomes `Port 2222`.
 
+With `exact_match`, comments are versions like all other lines. The file is right if any line is equal to `line`.
+Otherwise each matching line is replaced by `line`, and none is removed.
+
 A `block` is written between two marker lines, and only the lines between them are managed. If one of the markers is
 missing, doubled or in the wrong order, the resource fails and names the lines. It writes nothing until the markers are
 repaired or removed.
@@ -34,6 +37,7 @@ repaired or removed.
 A missing part is added at the end of the file, or next to the line in `below` or `above`. An existing part is not
 moved. Only lines on that side of it count as versions of `line`. So `above: 'Match '` changes the general part of
 sshd_config and leaves its `Match` sections alone, and `below: '[mysqld]'` leaves the sections before that one alone.
+With `below_match`, all lines of the file count.
 
 If the file has CR LF line ends, new lines get them too. Byte-order marks and UTF-16 are kept.
 
@@ -80,6 +84,12 @@ static FIELDS: &[ParamInfo] = &[
         "",
         "A regular expression. Lines in which it matches are other versions of `line`, as with `starts`.",
     ),
+    field(
+        "exact_match",
+        ParamType::Bool,
+        "false",
+        "With `match`: replace every matching line in place, also comments, unless a line is equal to `line` already.",
+    ),
     field("block", ParamType::Text, "", "The wanted lines between two marker lines. Give either `line` or `block`."),
     field("marker", ParamType::Text, "# {} mgmt NAME", "The marker lines of the block. {} stands for BEGIN or END."),
     field(
@@ -88,6 +98,12 @@ static FIELDS: &[ParamInfo] = &[
         "the end of the file",
         "Add a missing part below the first line that equals this text. If no line does, the first one that starts with it \
          counts.",
+    ),
+    field(
+        "below_match",
+        ParamType::Text,
+        "",
+        "A regular expression. Add a missing part below the first line in which it matches, or else at the end.",
     ),
     field(
         "above",
@@ -103,6 +119,12 @@ static FIELDS: &[ParamInfo] = &[
         "The former name of `below`. With it, all lines of the file count. A resource such as `pkg[sudo]` is an edge, as for every kind.",
     ),
     field("before", ParamType::Text, "", "The former name of `above`. With it, all lines of the file count."),
+    field(
+        "append",
+        ParamType::Bool,
+        "true",
+        "Add the part if it is missing. With `false`, only an existing block or version of `line` is changed.",
+    ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the line or block exists."),
     CREATE_FILE,
     FILE_CHECK,
@@ -115,12 +137,26 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let part = parse_part(params, context.name, absent, &mut problems);
     let position = parse_position(params, &mut problems);
     let create = params.bool("create").unwrap_or(false);
+    let append = params.bool("append").unwrap_or(true);
+    if !append && !absent {
+        problems.extend(part.as_ref().and_then(|part| problem_without_append(part, create)));
+    }
     let (Some(path), Some(part), true) = (path, part, problems.is_empty()) else { return Err(problems) };
     let edits = Some(part.edited_lines(&path, absent));
-    let edit = PartEdit { part, absent, position, create, sensitive: context.sensitive };
+    let edit = PartEdit { part, absent, position, append, create, sensitive: context.sensitive };
     let mut built = build_resource(&path, edit, params, context)?;
     built.relations.edits = edits;
     Ok(built)
+}
+
+/// Why `append: false` makes no sense for a part that should exist.
+fn problem_without_append(part: &ManagedPart, create: bool) -> Option<ParamProblem> {
+    let message = match part {
+        ManagedPart::Line { versions: None, .. } => "false needs starts, match or block: no line would ever change",
+        _ if create => "false contradicts create: a new file would stay empty",
+        _ => return None,
+    };
+    Some(ParamProblem::new("append", message))
 }
 
 /// Parses where a missing part is added.
@@ -134,6 +170,9 @@ fn parse_position(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Inse
     ] {
         given.extend(take_line(params, field, problems).map(|text| (field, position(text))));
     }
+    let expression = take_line(params, "below_match", problems);
+    let pattern = expression.and_then(|text| parse_expression("below_match", &text, problems));
+    given.extend(pattern.map(|pattern| ("below_match", InsertPosition::BelowMatch(pattern))));
     if let [(first, _), (field, _), ..] = given.as_slice() {
         problems.push(ParamProblem::new(field, format!("cannot be combined with {first}: give only one of them")));
     }
@@ -182,17 +221,27 @@ fn parse_part(params: &mut Params, name: &str, absent: bool, problems: &mut Vec<
 
 /// Parses what the other versions of the line look like.
 fn parse_versions(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<LinePattern> {
+    let has_match = params.has("match");
     let (starts, expression) = (take_line(params, "starts", problems), take_line(params, "match", problems));
+    let exact = params.bool("exact_match").unwrap_or(false);
+    if exact && !has_match {
+        problems.push(ParamProblem::new("exact_match", "needs match, which is not given"));
+    }
     match (starts, expression) {
         (Some(_), Some(_)) => {
             problems.push(ParamProblem::new("match", "cannot be combined with starts: give only one of them"));
             None
         }
         (starts, None) => starts.map(LinePattern::Starts),
-        (None, Some(expression)) => LinePattern::expression(&expression)
-            .map_err(|why| problems.push(ParamProblem::new("match", format!("is not a regular expression: {why}"))))
-            .ok(),
+        (None, Some(expression)) => parse_expression("match", &expression, problems)
+            .map(|pattern| if exact { pattern.exact() } else { pattern }),
     }
+}
+
+fn parse_expression(field: &'static str, text: &str, problems: &mut Vec<ParamProblem>) -> Option<LinePattern> {
+    LinePattern::expression(text)
+        .map_err(|why| problems.push(ParamProblem::new(field, format!("is not a regular expression: {why}"))))
+        .ok()
 }
 
 /// Removes and returns a text of one line. A trailing line end, as YAML block texts have it, is removed.
@@ -230,6 +279,20 @@ mod tests {
                 "line: has 2 lines, but has to be one line. Use block for several lines",
             ),
             (&[("line", "")], "line: is empty"),
+            (&[("line", "a"), ("exact_match", "true")], "exact_match: needs match, which is not given"),
+            (&[("line", "a"), ("below_match", "(")], "below_match: is not a regular expression: unclosed group"),
+            (
+                &[("line", "a"), ("below_match", "x"), ("below", "y")],
+                "below_match: cannot be combined with below: give only one of them",
+            ),
+            (
+                &[("line", "a"), ("append", "false")],
+                "append: false needs starts, match or block: no line would ever change",
+            ),
+            (
+                &[("block", "a"), ("append", "false"), ("create", "true")],
+                "append: false contradicts create: a new file would stay empty",
+            ),
             (&[("line", "a"), ("match", "a(")], "match: is not a regular expression: unclosed group"),
             (
                 &[("line", "a"), ("match", "a"), ("starts", "a")],
@@ -258,6 +321,8 @@ mod tests {
         assert_eq!(port.contradicted_line(&edits(&[("block", "a\nPort 2222\n")])), Some("Port 2222"));
         assert_eq!(edits(&[("line", "Port 22"), ("state", "absent")]).contradicted_line(&port), Some("Port 22"));
         assert_eq!(port.contradicted_line(&edits(&[("line", "#Port 1")])), None, "a comment stays");
+        let exact = edits(&[("line", "Port 22"), ("match", "^#?Port "), ("exact_match", "true")]);
+        assert_eq!(exact.contradicted_line(&edits(&[("line", "#Port 1")])), Some("#Port 1"));
     }
 
     #[tokio::test]

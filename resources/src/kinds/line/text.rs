@@ -17,6 +17,8 @@ pub(super) struct PartEdit {
     pub(super) absent: bool,
     /// Where a missing part is added.
     pub(super) position: InsertPosition,
+    /// Whether a missing part is added.
+    pub(super) append: bool,
     /// Whether a missing file is created.
     pub(super) create: bool,
     /// Whether lines are hidden in messages.
@@ -38,7 +40,9 @@ pub(super) enum InsertPosition {
     Below(String),
     /// Like `Below`, but all lines of the file count.
     After(String),
-    /// Above such a line. Lines below that line are left alone. In a file without such a line: at the end.
+    /// Below the first line that matches, or else at the end. All lines of the file count.
+    BelowMatch(LinePattern),
+    /// Above a line as for `Below`. Lines below that line are left alone. In a file without such a line: at the end.
     Above(String),
     /// Like `Above`, but all lines of the file count.
     Before(String),
@@ -120,10 +124,22 @@ impl PartEdit {
         };
         let position = find(&is_wanted).or_else(|| find(&is_active_version)).or_else(|| find(&is_other_version));
         let Some(position) = position else {
+            if !self.append {
+                return Ok(None);
+            }
             let index = self.insert_index(lines)?;
             lines.insert(index, &[line]);
             return Ok(Some(("line is missing", "line added")));
         };
+        if matches!(versions, Some(LinePattern::ExactMatch(_))) {
+            if find(&is_wanted).is_some() {
+                return Ok(None);
+            }
+            for number in lines.positions(is_other_version).into_iter().filter(|number| (start..end).contains(number)) {
+                lines.replace(number, line);
+            }
+            return Ok(Some(("line differs", "line set")));
+        }
         let replaced = lines.replace(position, line);
         // Other versions would contradict the wanted line.
         let removed = lines
@@ -141,7 +157,7 @@ impl PartEdit {
         let positions_of = |marker: &str| lines.positions(|body| body == marker.as_bytes());
         let (begins, ends) = (positions_of(begin), positions_of(end));
         let (first, last) = match (begins.as_slice(), ends.as_slice()) {
-            ([], []) if self.absent => return Ok(None),
+            ([], []) if self.absent || !self.append => return Ok(None),
             ([], []) => {
                 let index = self.insert_index(lines)?;
                 let block: Vec<&str> =
@@ -169,6 +185,9 @@ impl PartEdit {
     fn insert_index(&self, lines: &TextLines<'_>) -> Result<usize, Fault> {
         match &self.position {
             InsertPosition::End => Ok(lines.count()),
+            InsertPosition::BelowMatch(pattern) => {
+                Ok(lines.find(|body| pattern.matches(body)).map_or(lines.count(), |number| number + 1))
+            }
             InsertPosition::Above(text) | InsertPosition::Before(text) => {
                 Ok(self.find_place(lines, text).unwrap_or(lines.count()))
             }
@@ -210,7 +229,7 @@ mod tests {
     use super::*;
 
     fn text(part: ManagedPart) -> PartEdit {
-        PartEdit { part, absent: false, position: InsertPosition::End, create: true, sensitive: false }
+        PartEdit { part, absent: false, position: InsertPosition::End, append: true, create: true, sensitive: false }
     }
 
     fn line(line: &str) -> PartEdit {
@@ -370,5 +389,34 @@ mod tests {
         assert_eq!(edited(&below, "port=3307\n[mysqld]\n"), "port=3307\n[mysqld]\nport=3307\n");
         let after = port(InsertPosition::After("[mysqld]".into()));
         assert_eq!(edited(&after, file), "[client]\nport=3307\n[mysqld]\n");
+    }
+
+    #[test]
+    fn with_below_match_all_lines_count() {
+        let position = InsertPosition::BelowMatch(LinePattern::expression(r"^#?\[s").unwrap());
+        let below = PartEdit { position, ..version("k=1", "k=") };
+        assert_eq!(edited(&below, "a\n#[s1]\n[s2]\n"), "a\n#[s1]\nk=1\n[s2]\n");
+        assert_eq!(edited(&below, "a\nz"), "a\nz\nk=1\n");
+        assert_eq!(edited(&below, "k=0\n[s]\n"), "k=1\n[s]\n");
+    }
+
+    #[test]
+    fn an_exact_match_replaces_every_version_in_place() {
+        let versions = Some(LinePattern::expression("^[#;]?k=").unwrap().exact());
+        let exact = text(ManagedPart::Line { line: Some("k=1".to_owned()), versions });
+        assert_eq!(edited(&exact, "#k=0\na\nk=2\r\n;k=3"), "k=1\na\nk=1\r\nk=1");
+        assert_eq!(edited(&exact, "k=0\nk=1\nk=2\n"), "=");
+        assert_eq!(edited(&exact, "a\n"), "a\nk=1\n");
+        let above = PartEdit { position: InsertPosition::Above("z".into()), ..exact };
+        assert_eq!(edited(&above, "k=0\nz\nk=0\nk=1\n"), "k=1\nz\nk=0\nk=1\n");
+    }
+
+    #[test]
+    fn without_append_only_existing_parts_change() {
+        let (line, block) =
+            (PartEdit { append: false, ..version("k=1", "k=") }, PartEdit { append: false, ..block("1") });
+        assert_eq!((edited(&line, "a\n"), edited(&block, "a\n")), ("=".into(), "=".into()));
+        assert_eq!(edited(&line, "k=0\n"), "k=1\n");
+        assert_eq!(edited(&block, "# BEGIN x\n# END x\n"), "# BEGIN x\n1\n# END x\n");
     }
 }

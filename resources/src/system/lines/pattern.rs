@@ -14,13 +14,15 @@ pub enum LinePattern {
     Starts(String),
     /// Lines in which this expression matches. Its search takes linear time.
     Match(Regex),
+    /// Like `Match`, but comments count like all other lines.
+    ExactMatch(Regex),
 }
 
 impl PartialEq for LinePattern {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Equal(a), Self::Equal(b)) | (Self::Starts(a), Self::Starts(b)) => a == b,
-            (Self::Match(a), Self::Match(b)) => a.as_str() == b.as_str(),
+            (Self::Match(a), Self::Match(b)) | (Self::ExactMatch(a), Self::ExactMatch(b)) => a.as_str() == b.as_str(),
             _ => false,
         }
     }
@@ -42,13 +44,22 @@ impl LinePattern {
         })
     }
 
+    /// The same pattern without the special rule for comments.
+    #[must_use]
+    pub fn exact(self) -> Self {
+        match self {
+            Self::Match(expression) => Self::ExactMatch(expression),
+            other => other,
+        }
+    }
+
     /// Whether this line, without its line ending, is one of them.
     #[must_use]
     pub fn matches(&self, line: &[u8]) -> bool {
         match self {
             Self::Equal(text) => line == text.as_bytes(),
             Self::Starts(text) => line.starts_with(text.as_bytes()),
-            Self::Match(expression) => expression.is_match(line),
+            Self::Match(expression) | Self::ExactMatch(expression) => expression.is_match(line),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The `cron` kind: a command that runs on a schedule, started by a systemd timer.
+//! The `cron` kind: a command that runs on a schedule, started by a systemd timer, or else by cron (`crontab`).
 //!
 //! The two unit files are written, checked and watched like other file resources. The submodules parse the schedule and
 //! produce the text of the units. This file compares them with the state of systemd, and decides what has to be done.
@@ -6,6 +6,8 @@
 mod build;
 mod clock_change;
 mod command;
+mod crontab;
+mod crontab_entry;
 mod schedule;
 mod units;
 

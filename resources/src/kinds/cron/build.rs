@@ -9,7 +9,10 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
+use crate::kinds::account_fields::account_name_problem;
 use crate::kinds::cron::command::{self, CronCommand};
+use crate::kinds::cron::crontab::Crontab;
+use crate::kinds::cron::crontab_entry::CrontabEntry;
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated, UNIT_DIR};
@@ -22,7 +25,7 @@ const DEFAULT_ACCURACY: Duration = Duration::from_secs(1);
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "cron",
-    summary: "runs a command on a schedule, with a systemd timer",
+    summary: "runs a command on a schedule, with a systemd timer or in a crontab",
     notes: "\
 Runs `cmd` at the times in `schedule`, like a crontab: with /bin/sh, in the home directory of the user, and with HOME,
 LOGNAME, USER and SHELL. Only PATH is longer: it also has the sbin directories and those in /usr/local.
@@ -51,7 +54,15 @@ Watches both unit files, the link that enables the timer, and the state of the t
 removed, disabled or stopped, it is restored. With `state: absent` the timer is stopped and both units are removed; a
 command that is running ends normally. A refresh does nothing.
 
-Without systemd the resource fails. Use a `file` resource for a crontab of that machine instead.",
+Without systemd the resource fails, unless it has `crontab: true`.
+
+With `crontab: true`, the job is an entry in the crontab of `user` instead, and cron runs it. The entry is the `marker`
+line, the lines of `crontab_env`, and a line with `schedule` and `cmd` as they are given. So `schedule` has to be five
+fields or a word with `@`, and a percent sign in `cmd` needs a backslash. The name of the resource can be any one line.
+
+An existing entry ends with the first line after its marker that is neither a comment nor `NAME=value`. All other lines
+stay. The program `crontab` reads and writes the table, and its file below /var/spool/cron is watched. When `crontab`,
+`marker` or `user` changes, the former timer or entry stays: remove it with `state: absent` first.",
     example: "\
 resources:
   cron:
@@ -93,11 +104,58 @@ static FIELDS: &[ParamInfo] = &[
         "1",
         "How late a run may start, in seconds. systemd combines timers within it.",
     ),
-    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer exists."),
+    field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the timer or the entry exists."),
+    field(
+        "crontab",
+        ParamType::Bool,
+        "false",
+        "Keep the job in the crontab of `user` instead of a timer. Not allowed with `stdin`, `persistent`, `delay` or \
+         `accuracy`.",
+    ),
+    field("marker", ParamType::Text, "# mgmt NAME", "With `crontab`: the comment line that starts the entry."),
+    field(
+        "crontab_env",
+        ParamType::Texts,
+        "",
+        "With `crontab`: lines such as `MAILTO=ops` above the job. cron applies them to all later jobs of the crontab, too.",
+    ),
 ];
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    if params.bool("crontab").unwrap_or(false) { build_crontab(params, context) } else { build_timer(params, context) }
+}
+
+fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let mut problems = Vec::new();
+    let is_persistent = params.bool("persistent").unwrap_or(false);
+    let given = ["stdin", "delay", "accuracy"].into_iter().filter(|field| params.has(field));
+    for field in given.chain(is_persistent.then_some("persistent")) {
+        problems.push(ParamProblem::new(field, "is only for timers, and cannot be combined with crontab"));
+    }
+    let user = params.non_empty_text("user").unwrap_or_else(|| "root".to_owned());
+    problems.extend(account_name_problem(&user).map(|why| ParamProblem::new("user", why)));
+    let cmd = params.text("cmd").unwrap_or_default();
+    let entry = CrontabEntry::parse(params, &cmd, context.original_name, &mut problems);
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let mut relations = ResourceRelations {
+        exclusive_name: Some(format!("the entry '{}' in the crontab of {user}", entry.marker)),
+        wants: vec![DependencyKey::PackageOf("/usr/bin/crontab".into())],
+        ..ResourceRelations::default()
+    };
+    if entry.lines.is_some() {
+        relations.wants.push(DependencyKey::User(user.clone()));
+        add_command_relations(&mut relations, &cmd);
+    }
+    Ok(BuiltResource { resource: Arc::new(Crontab::new(user, entry, context)), relations, warnings: Vec::new() })
+}
+
+fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    for field in ["marker", "crontab_env"].into_iter().filter(|field| params.has(field)) {
+        problems.push(ParamProblem::new(field, "needs `crontab: true`"));
+    }
     let stem = units::unit_stem(context.original_name)
         .map_err(|why| problems.push(ParamProblem::new("", why)))
         .unwrap_or_default();
@@ -169,13 +227,17 @@ fn relations(stem: &str, job: Option<&CronJob>, timer: PathBuf, service: PathBuf
     let units = ["timer", "service"].map(|suffix| DependencyKey::Unit(format!("{stem}.{suffix}")));
     relations.provides = [timer, service].map(DependencyKey::Path).into_iter().chain(units).collect();
     relations.wants.extend(job.user.clone().map(DependencyKey::User));
+    add_command_relations(&mut relations, &job.command.shell_text);
+    relations
+}
+
+fn add_command_relations(relations: &mut ResourceRelations, shell_text: &str) {
     // The program that it runs, if the path is given: often a script of another resource, or a file of a package.
-    if let Some(program) = job.command.shell_text.split_ascii_whitespace().next().filter(|word| word.starts_with('/')) {
+    if let Some(program) = shell_text.split_ascii_whitespace().next().filter(|word| word.starts_with('/')) {
         let program = normalize_path(Path::new(program));
         relations.wants.extend([DependencyKey::Path(program.clone()), DependencyKey::PackageOf(program)]);
     }
-    relations.uses = paths_in_text(&job.command.shell_text, None).collect();
-    relations
+    relations.uses = paths_in_text(shell_text, None).collect();
 }
 
 #[cfg(test)]
@@ -208,5 +270,22 @@ mod tests {
         let cron = bed.build(&INFO, &build, &[("schedule", "hourly"), ("cmd", "x")]).unwrap().resource;
         let message = bed::check_text(&cron).await.unwrap_err();
         assert!(message.contains("needs systemd"), "{message}");
+    }
+
+    #[test]
+    fn parameters_of_timers_and_crontabs_do_not_mix() {
+        let bed = TestBed::new();
+        let job = [("crontab", "true"), ("schedule", "@daily"), ("cmd", "/opt/x.sh")];
+        let built = |pairs: &[(&str, &str)]| bed.build(&INFO, &build, &[&job, pairs].concat());
+        for (field, value) in [("stdin", "a"), ("delay", "1"), ("accuracy", "1"), ("persistent", "true")] {
+            let message = format!("{field}: is only for timers, and cannot be combined with crontab");
+            assert_eq!(built(&[(field, value)]).unwrap_err(), message);
+        }
+        assert_eq!(built(&[("crontab", "false"), ("marker", "# x")]).unwrap_err(), "marker: needs `crontab: true`");
+        assert_eq!(built(&[("user", "-r")]).unwrap_err(), "user: '-r' starts with '-'");
+        let relations = built(&[("user", "app")]).unwrap().relations;
+        assert_eq!(relations.exclusive_name.unwrap(), "the entry '# mgmt it' in the crontab of app");
+        assert!(relations.wants.contains(&DependencyKey::Path("/opt/x.sh".into())) && relations.owns.is_none());
+        assert!(relations.wants.contains(&DependencyKey::User("app".into())));
     }
 }

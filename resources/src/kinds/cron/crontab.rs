@@ -1,0 +1,217 @@
+//! A job in the crontab of a user, read and written with the program `crontab`.
+//!
+//! A crontab is never written unless it has been read completely, and this process edits only one at a time.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use tokio::sync::Mutex;
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
+};
+
+use crate::host::HostRef;
+use crate::kind::BuildContext;
+use crate::kinds::cron::crontab_entry::{CrontabEntry, EditedCrontab};
+use crate::safety::restore_point::PathChange;
+use crate::system::accounts::editing;
+use crate::system::blocking::run_blocking;
+use crate::system::tools::{Tool, format_status};
+
+/// The directories with the crontabs of users: on Debian, on Red Hat, and on SUSE.
+const SPOOL_DIRS: [&str; 3] = ["/var/spool/cron/crontabs", "/var/spool/cron", "/var/spool/cron/tabs"];
+/// A crontab of this size or more is refused, because only the end of it has been read.
+const CRONTAB_BYTES_MAX: usize = 4 << 20;
+
+/// Held from reading a crontab to writing it. Edits are rare and short, so all users share it.
+static EDIT_LOCK: Mutex<()> = Mutex::const_new(());
+
+/// An entry in the crontab of a user.
+#[derive(Debug, PartialEq)]
+pub(super) struct Crontab {
+    user: String,
+    entry: CrontabEntry,
+    /// `crontab`, except in tests.
+    program: String,
+    sensitive: bool,
+    host: HostRef,
+}
+
+/// What is wrong with the entry.
+#[derive(Debug)]
+pub(super) struct CrontabDrift {
+    difference: &'static str,
+    spool_files: [PathBuf; 3],
+}
+
+impl fmt::Display for CrontabDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.difference)
+    }
+}
+
+impl Drift for CrontabDrift {
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        self.spool_files.iter().map(|path| (path.clone(), PlannedEffect::File)).collect()
+    }
+}
+
+impl Resource for Crontab {
+    type Drift = CrontabDrift;
+
+    fn uses_shipped_things(&self) -> bool {
+        true
+    }
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        let watches = &self.host.watches;
+        let files = self.spool_files().map(|path| watches.watch_path(&path, signal));
+        let files = files.into_iter().collect::<Result<Vec<_>, Fault>>()?;
+        Ok(ResourceWatch::Held(Box::new((files, self.host.accounts.watch(watches, signal)?))))
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<CrontabDrift>, Fault> {
+        let (host, user) = (self.host.clone(), self.user.clone());
+        match run_blocking(move || host.accounts.uid(&user)).await? {
+            Ok(_) => {}
+            Err(fault) if fault.is_missing() && self.entry.lines.is_none() => return Ok(CheckResult::Converged),
+            Err(fault) => return editing::fail_or_unknown(context, fault),
+        }
+        Ok(match self.new_version().await? {
+            None => CheckResult::Converged,
+            Some(EditedCrontab { difference, .. }) => {
+                CheckResult::Drifted(CrontabDrift { difference, spool_files: self.spool_files() })
+            }
+        })
+    }
+
+    async fn apply(&self, drift: CrontabDrift, _: &ApplyContext) -> Result<Applied, Fault> {
+        let _lock = EDIT_LOCK.lock().await;
+        let Some(version) = self.new_version().await? else { return Ok(Applied::Unchanged) };
+        let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
+        let files = drift.spool_files.into_iter().filter(|path| path.parent().is_some_and(is_directory));
+        self.host.safety.restore_point.keep_paths(files.map(|path| (path, PathChange::Entry)))?;
+        let output = self.tool("-").input(version.after).run().await?;
+        if self.sensitive && !output.status.success() {
+            return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))));
+        }
+        output.require_success("crontab")?;
+        Ok(Applied::changed(version.change))
+    }
+}
+
+impl Crontab {
+    pub(super) fn new(user: String, entry: CrontabEntry, context: &BuildContext<'_>) -> Self {
+        let host = HostRef(context.host.clone());
+        Self { user, entry, program: "crontab".to_owned(), sensitive: context.sensitive, host }
+    }
+
+    /// The possible files of the crontab.
+    fn spool_files(&self) -> [PathBuf; 3] {
+        SPOOL_DIRS.map(|directory| Path::new(directory).join(&self.user))
+    }
+
+    fn tool(&self, action: &str) -> Tool {
+        Tool::new(self.program.clone()).args(["-u", &self.user, action])
+    }
+
+    /// Reads the crontab and edits it in memory. `None` if the entry is right.
+    async fn new_version(&self) -> Result<Option<EditedCrontab>, Fault> {
+        let before = self.read().await?;
+        let refusal = |why: &str| Err(Fault::new(format!("cannot edit the crontab of {}: {why}", self.user)));
+        if before.len() >= CRONTAB_BYTES_MAX {
+            return refusal(&format!("it has {} MiB or more", CRONTAB_BYTES_MAX >> 20));
+        }
+        match self.entry.edit(&before) {
+            // The output of a program has this character in place of invalid bytes, which would be lost.
+            Some(version) if version.after.contains(char::REPLACEMENT_CHARACTER) => {
+                refusal("it is not valid UTF-8. Convert it, for example with iconv")
+            }
+            version => Ok(version),
+        }
+    }
+
+    /// The text of the crontab; empty if the user has none.
+    async fn read(&self) -> Result<String, Fault> {
+        let output = self.tool("-l").output_bytes_max(CRONTAB_BYTES_MAX).run().await?;
+        // The second message is that of busybox.
+        let messages = ["no crontab for".to_owned(), format!("can't open '{}': No such file", self.user)];
+        if !output.status.success() && messages.iter().any(|message| output.stderr.contains(message)) {
+            return Ok(String::new());
+        }
+        Ok(output.require_success("crontab")?.stdout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mgmt_engine::dyn_resource::AnyResource;
+
+    use super::*;
+    use crate::bed::{self, TestBed};
+
+    /// Stands in for `crontab`, with the table in a file next to it.
+    const SCRIPT: &str = r#"#!/bin/sh
+cd "${0%/*}"
+if [ -e broken ]; then echo "permission denied" >&2; exit 1; fi
+case "$*" in
+"-u root -l") [ -e table ] || { echo "no crontab for root" >&2; exit 1; }; cat table ;;
+"-u root -") cat >new && mv new table ;;
+*) exit 2 ;;
+esac
+"#;
+
+    /// Another process writes the script. A file that this one had open for writing might be busy when it is started.
+    async fn bed_with_program() -> TestBed {
+        let bed = TestBed::new();
+        let install = Tool::new("sh").args(["-c", r#"cat >"$0" && chmod +x "$0""#]).arg(bed.path("crontab"));
+        install.input(SCRIPT).run_successfully().await.unwrap();
+        bed
+    }
+
+    fn job(bed: &TestBed, user: &str, name: &str, exists: bool) -> AnyResource {
+        let entry = CrontabEntry { marker: format!("# {name}"), lines: exists.then(|| vec![format!("@daily {name}")]) };
+        let crontab = Crontab::new(user.to_owned(), entry, &BuildContext::new(&bed.host, name));
+        Arc::new(Crontab { program: bed.path("crontab").to_str().unwrap().to_owned(), ..crontab })
+    }
+
+    #[tokio::test]
+    async fn jobs_of_one_crontab_do_not_lose_each_other() {
+        let bed = bed_with_program().await;
+        let jobs = ["a", "b", "c", "d"].map(|name| job(&bed, "root", name, true));
+        for result in futures_util::future::join_all(jobs.iter().map(bed::converge)).await {
+            assert_eq!(result.unwrap(), "added to the crontab");
+        }
+        for job in &jobs {
+            assert_eq!(bed::check_text(job).await.unwrap(), "right");
+        }
+        for name in ["a", "b", "c", "d"] {
+            assert_eq!(bed::converge(&job(&bed, "root", name, false)).await.unwrap(), "removed from the crontab");
+        }
+        assert_eq!(bed.read("table").unwrap(), "");
+    }
+
+    #[tokio::test]
+    async fn a_crontab_that_cannot_be_read_is_not_written() {
+        let bed = bed_with_program().await;
+        let job = job(&bed, "root", "a", true);
+        std::fs::write(bed.path("table"), b"# gr\xf6\xdfe\n").unwrap();
+        assert!(bed::converge(&job).await.unwrap_err().contains("not valid UTF-8"));
+        std::fs::write(bed.path("broken"), "").unwrap();
+        assert_eq!(bed::check_text(&job).await.unwrap_err(), "crontab failed with exit status 1: permission denied");
+        assert_eq!(std::fs::read(bed.path("table")).unwrap(), b"# gr\xf6\xdfe\n");
+    }
+
+    #[tokio::test]
+    async fn a_missing_program_or_user_is_reported() {
+        let bed = TestBed::new();
+        let context = CheckContext::for_cause(mgmt_engine::resource::Cause::First);
+        assert!(job(&bed, "root", "a", true).check(context).await.is_err_and(|fault| fault.is_missing()));
+        let without_user = async |exists| bed::check_text(&job(&bed, "no-such-user", "a", exists)).await;
+        assert_eq!(without_user(true).await.unwrap_err(), "user no-such-user does not exist");
+        assert_eq!(without_user(false).await.unwrap(), "right");
+    }
+}

@@ -1,0 +1,166 @@
+//! One marked entry of a crontab: builds it from parameters, and edits the text of the crontab. Pure. Must not know what
+//! a schedule or a command means.
+
+use crate::kind::{ParamProblem, Params};
+
+/// The wanted entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct CrontabEntry {
+    /// The comment that starts the entry, without blanks around it.
+    pub(super) marker: String,
+    /// The variables and then the job. `None`: there should be no entry.
+    pub(super) lines: Option<Vec<String>>,
+}
+
+/// A new text of a crontab, with the difference and the change as fragments for messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct EditedCrontab {
+    pub(super) after: String,
+    pub(super) difference: &'static str,
+    pub(super) change: &'static str,
+}
+
+impl CrontabEntry {
+    /// Takes the parameters of the entry. The result is valid only if no problem has been added.
+    pub(super) fn parse(params: &mut Params, cmd: &str, name: &str, problems: &mut Vec<ParamProblem>) -> Self {
+        let mut require = |holds: bool, field, message: &str| {
+            problems.extend((!holds).then(|| ParamProblem::new(field, message)));
+        };
+        let marker = params.text("marker").unwrap_or_else(|| format!("# mgmt {name}")).trim_ascii().to_owned();
+        require(is_comment(&marker) && is_one_line(&marker), "marker", "has to be one line that starts with #");
+        if params.text("state").as_deref() == Some("absent") {
+            return Self { marker, lines: None };
+        }
+        let mut lines = params.texts("crontab_env");
+        let are_variables = lines.iter().all(|line| is_variable(line) && is_one_line(line));
+        require(are_variables, "crontab_env", "has to be a list of lines of the form NAME=value");
+        let schedule = params.text("schedule").unwrap_or_default();
+        let message = "has to be five fields or a word such as @daily, because it is written into a crontab";
+        require(is_schedule(schedule.trim_ascii()), "schedule", message);
+        // A YAML block text ends with a line end.
+        let cmd = cmd.strip_suffix('\n').unwrap_or(cmd);
+        require(!cmd.trim_ascii().is_empty(), "cmd", "is required");
+        require(is_one_line(cmd), "cmd", "has to be one line, because it is written into a crontab");
+        lines.push(format!("{} {cmd}", schedule.trim_ascii()));
+        Self { marker, lines: Some(lines) }
+    }
+
+    /// The crontab with this entry, or `None` if it is right. Further entries with the same marker are removed.
+    pub(super) fn edit(&self, before: &str) -> Option<EditedCrontab> {
+        let present: Vec<&str> = before.split_terminator('\n').collect();
+        let mut wanted =
+            self.lines.as_ref().map(|lines| std::iter::once(&self.marker).chain(lines).map(String::as_str));
+        let (mut after, mut rest, mut was_found) = (Vec::new(), present.as_slice(), false);
+        while let [line, below @ ..] = rest {
+            if line.trim_ascii() == self.marker {
+                after.extend(wanted.take().into_iter().flatten());
+                (rest, was_found) = (&below[entry_length(below)..], true);
+            } else {
+                after.push(*line);
+                rest = below;
+            }
+        }
+        after.extend(wanted.into_iter().flatten());
+        let (difference, change) = match (was_found, &self.lines) {
+            _ if after == present => return None,
+            (_, None) => ("in the crontab, wanted absent", "removed from the crontab"),
+            (true, Some(_)) => ("its entry in the crontab differs", "set in the crontab"),
+            (false, Some(_)) => ("not in the crontab", "added to the crontab"),
+        };
+        // cron needs a line end after the last line, too.
+        Some(EditedCrontab { after: after.into_iter().flat_map(|line| [line, "\n"]).collect(), difference, change })
+    }
+}
+
+/// How many of the lines below a marker belong to its entry. If no job follows, only the variables next to it do.
+fn entry_length(below: &[&str]) -> usize {
+    match below.iter().position(|line| !is_comment(line) && !is_variable(line)) {
+        Some(job) => job + 1,
+        None => below.iter().take_while(|line| is_variable(line)).count(),
+    }
+}
+
+fn is_comment(line: &str) -> bool {
+    line.trim_ascii_start().starts_with('#')
+}
+
+/// Whether a line is `NAME=value`. cron allows blanks around the sign, and quotes around the name.
+fn is_variable(line: &str) -> bool {
+    let Some((name, _)) = line.split_once('=') else { return false };
+    let name = name.trim_ascii();
+    let is_word = !name.is_empty() && !name.contains([' ', '\t']) && !name.starts_with(['#', '@', '*']);
+    is_word || name.starts_with(['"', '\''])
+}
+
+fn is_schedule(text: &str) -> bool {
+    let count = if text.starts_with('@') { 1 } else { 5 };
+    text.split_ascii_whitespace().count() == count && is_one_line(text) && !is_comment(text) && !is_variable(text)
+}
+
+fn is_one_line(text: &str) -> bool {
+    !text.contains(['\n', '\r', '\0'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::ParamValue;
+
+    const ENTRY: &str = "# mgmt a b\nA=1\n0,30  2 * * mon date +%F\n";
+
+    fn parsed(pairs: &[(&'static str, &str)], cmd: &str) -> Result<CrontabEntry, Vec<&'static str>> {
+        let (mut params, mut problems) = (Params::default(), Vec::new());
+        for (field, text) in [&[("schedule", "0,30  2 * * mon"), ("crontab_env", "A=1")], pairs].concat() {
+            let is_list = field == "crontab_env";
+            params
+                .set(field, if is_list { ParamValue::Texts(vec![text.into()]) } else { ParamValue::Text(text.into()) });
+        }
+        let entry = CrontabEntry::parse(&mut params, cmd, "a b", &mut problems);
+        if problems.is_empty() { Ok(entry) } else { Err(problems.iter().map(|problem| problem.field).collect()) }
+    }
+
+    /// The edited text, or `=` if nothing changes. Checks that a second edit changes nothing.
+    fn edited(state: &str, before: &str) -> String {
+        let entry = parsed(&[("state", state)], "date +%F\n").unwrap();
+        let Some(edited) = entry.edit(before) else { return "=".to_owned() };
+        assert_eq!(entry.edit(&edited.after), None, "a second time changes nothing");
+        edited.after
+    }
+
+    #[test]
+    fn only_the_marked_entry_changes() {
+        let other = "# mgmt a\nB = 2\r\n\n@daily x\n";
+        assert_eq!(edited("exists", ""), ENTRY);
+        assert_eq!(edited("exists", other.trim_end()), format!("{other}{ENTRY}"));
+        assert_eq!(edited("exists", &format!("{ENTRY}{other}")), "=");
+        let old = "# mgmt a b\n# why\nB = 2\n'C D'=3\n@reboot X=1 y\n";
+        assert_eq!(edited("exists", &format!("{other}{old}{other}{ENTRY}")), format!("{other}{ENTRY}{other}"));
+        assert_eq!(edited("absent", &format!("{other}{old}{other}")), format!("{other}{other}"));
+        assert_eq!((edited("absent", ENTRY), edited("absent", other)), (String::new(), "=".to_owned()));
+    }
+
+    #[test]
+    fn an_entry_without_a_job_is_completed() {
+        assert_eq!(edited("exists", "# mgmt a b\nB=2\n# end\n"), format!("{ENTRY}# end\n"));
+        assert_eq!(edited("exists", "# mgmt a b\n\n@daily x\n"), format!("{ENTRY}@daily x\n"));
+    }
+
+    #[test]
+    fn texts_that_would_break_the_entry_are_refused() {
+        for (field, text) in [
+            ("marker", "no comment"),
+            ("marker", "# a\n@daily x"),
+            ("schedule", "hourly"),
+            ("schedule", "* * * *\n*"),
+            ("schedule", "# * * * *"),
+            ("schedule", "A=1 * * * *"),
+            ("crontab_env", "A"),
+            ("crontab_env", "@daily A=1"),
+            ("crontab_env", "A=1\n@daily x"),
+        ] {
+            assert_eq!(parsed(&[(field, text)], "x"), Err(vec![field]), "{text}");
+        }
+        assert_eq!((parsed(&[], "a\nb"), parsed(&[], "")), (Err(vec!["cmd"]), Err(vec!["cmd"])));
+        assert_eq!(parsed(&[("marker", "#x"), ("schedule", "@often")], "x").unwrap().marker, "#x");
+    }
+}

@@ -42,6 +42,8 @@ struct Mount {
     wanted: WantedMount,
     /// The entry in `/etc/fstab`, if it is managed.
     fstab_entry: Option<PartlyManagedFile<FstabEntry>>,
+    /// Whether a refresh remounts the file system.
+    remounts: bool,
     host: HostRef,
 }
 
@@ -49,6 +51,8 @@ struct Mount {
 enum WantedMount {
     Mounted(MountSpec),
     Unmounted,
+    /// Mounted or not. Only a refresh needs the file system.
+    Either(MountSpec),
 }
 
 /// What is wrong with the mount.
@@ -138,6 +142,7 @@ impl Resource for Mount {
         if drift.mount.is_some() && self.host.safety.restore_point.is_open() {
             self.host.safety.restore_point.keep(self.present_state()?)?;
         }
+        let refreshed = self.remounts && drift.mount.is_some();
         match (drift.mount, &self.wanted) {
             (Some(MountProblem::Missing), WantedMount::Mounted(spec)) => {
                 let tool = Tool::new("mount").arg("-t").arg(&spec.fstype).arg("-o").arg(spec.options_text());
@@ -152,7 +157,7 @@ impl Resource for Mount {
                 self.unmount().await?;
                 summaries.push("unmounted".to_owned());
             }
-            (None, _) | (Some(_), WantedMount::Unmounted) => {}
+            (None, _) | (Some(_), WantedMount::Unmounted | WantedMount::Either(_)) => {}
         }
         if let (Some(file), Some(file_drift)) = (&self.fstab_entry, drift.file)
             && let Applied::Changed { summary, .. } = file.apply(file_drift, context).await?
@@ -160,7 +165,28 @@ impl Resource for Mount {
             summaries.push(summary.into_owned());
             self.reload_systemd().await;
         }
-        Ok(if summaries.is_empty() { Applied::Unchanged } else { Applied::changed(summaries.join(", ")) })
+        Ok(if summaries.is_empty() {
+            Applied::Unchanged
+        } else {
+            Applied::Changed { summary: summaries.join(", ").into(), refreshed }
+        })
+    }
+
+    fn planned_refresh(&self) -> Option<&'static str> {
+        self.refreshed_spec().map(|_| "would be remounted")
+    }
+
+    async fn refresh(&self, _: &ApplyContext) -> Result<Applied, Fault> {
+        let Some(spec) = self.refreshed_spec() else { return Ok(Applied::Unchanged) };
+        let table = MountTable::read()?;
+        let mounted = table.mount_at(&self.resolve(&table)?).filter(|mounted| !mounted.is_automount_point());
+        let Some(mounted) = mounted else { return Ok(Applied::Unchanged) };
+        let difference = option_difference(spec, mounted, &table).await?;
+        if self.host.safety.restore_point.is_open() {
+            self.host.safety.restore_point.keep(self.present_state()?)?;
+        }
+        self.remount(spec, &difference, &mounted.source).await?;
+        Ok(Applied::changed("remounted"))
     }
 }
 
@@ -180,16 +206,30 @@ impl Mount {
         Ok(EarlierState::Mounted(path, arguments.into()))
     }
 
-    async fn compare(&self) -> Result<Option<MountProblem>, Fault> {
-        let table = MountTable::read()?;
+    /// The file system that a refresh remounts.
+    fn refreshed_spec(&self) -> Option<&MountSpec> {
+        match &self.wanted {
+            WantedMount::Mounted(spec) | WantedMount::Either(spec) if self.remounts => Some(spec),
+            _ => None,
+        }
+    }
+
+    /// The mount point without symbolic links. Fails if they lead to a protected directory.
+    fn resolve(&self, table: &MountTable) -> Result<PathBuf, Fault> {
         let path = table.resolve(&self.path);
         if path != self.path && is_protected(&path, &self.host) {
             let why =
                 format!("leads to {}, the root directory or one that contains files of mgmt itself", path.display());
             return Err(Fault::new(why));
         }
+        Ok(path)
+    }
+
+    async fn compare(&self) -> Result<Option<MountProblem>, Fault> {
+        let table = MountTable::read()?;
+        let path = self.resolve(&table)?;
         let (spec, mounted) = match (&self.wanted, table.mount_at(&path)) {
-            (WantedMount::Unmounted, None) => return Ok(None),
+            (WantedMount::Unmounted, None) | (WantedMount::Either(_), _) => return Ok(None),
             (WantedMount::Unmounted, Some(_)) => return Ok(Some(MountProblem::Present)),
             (WantedMount::Mounted(_), None) => return Ok(Some(MountProblem::Missing)),
             (WantedMount::Mounted(spec), Some(mounted)) => (spec, mounted),
@@ -197,10 +237,7 @@ impl Mount {
         if mounted.is_automount_point() {
             return spec.check_automount(&path).map(|()| None);
         }
-        if let Some(other) = identity::describe_other(spec, mounted, &table).await? {
-            return Err(Fault::new(format!("{other} is mounted there already. Unmount it by hand")));
-        }
-        let difference = options::compare(spec, mounted, facts_about(spec, mounted, &table));
+        let difference = option_difference(spec, mounted, &table).await?;
         Ok((!difference.is_empty()).then(|| MountProblem::OtherOptions(difference, mounted.source.clone())))
     }
 
@@ -286,6 +323,18 @@ impl MountSpec {
     fn is_bind(&self) -> bool {
         self.options.iter().any(|option| matches!(option.as_str(), "bind" | "rbind"))
     }
+}
+
+/// How the options of a mount differ from the wanted ones. Fails if it is another file system.
+async fn option_difference(
+    spec: &MountSpec,
+    mounted: &MountTableEntry,
+    table: &MountTable,
+) -> Result<OptionDifference, Fault> {
+    if let Some(other) = identity::describe_other(spec, mounted, table).await? {
+        return Err(Fault::new(format!("{other} is mounted there already. Unmount it by hand")));
+    }
+    Ok(options::compare(spec, mounted, facts_about(spec, mounted, table)))
 }
 
 fn facts_about<'t>(spec: &MountSpec, mounted: &MountTableEntry, table: &'t MountTable) -> MountFacts<'t> {

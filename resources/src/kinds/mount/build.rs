@@ -38,7 +38,10 @@ again. The root directory and directories that contain files of mgmt itself are 
 With `state: unmounted` the entry in /etc/fstab is left as it is. With `state: absent` it is removed. systemd reads
 /etc/fstab again after each change.
 
-Watches the kernel's table of mounts and /etc/fstab. A refresh does nothing.",
+`state: in_fstab` manages only the entry, and neither mounts nor unmounts. `state: only_in_fstab` also unmounts. Give
+such an entry the option noauto, or the next boot mounts it, and files below `path` are not written until it is mounted.
+
+Watches the kernel's table of mounts and /etc/fstab. A refresh does nothing, unless `refresh: remount` is given.",
     example: "\
 resources:
   file:
@@ -61,17 +64,32 @@ static FIELDS: &[ParamInfo] = &[
         "device",
         ParamType::Text,
         "",
-        "What to mount: a device, an image, UUID=…, LABEL=…, SERVER:/PATH, or a word such as tmpfs. Required with `mounted`.",
+        "What to mount: a device, an image, UUID=…, LABEL=…, SERVER:/PATH, or a word such as tmpfs. Required, except with \
+         `unmounted` and `absent`.",
     ),
     field("fstype", ParamType::Text, "auto", "The type of the file system, such as ext4 or nfs."),
     field("options", ParamType::Texts, "defaults", "Mount options, as in mount(8)."),
     field(
         "state",
-        ParamType::Choice(&["mounted", "unmounted", "absent"]),
+        ParamType::Choice(&["mounted", "unmounted", "absent", "in_fstab", "only_in_fstab"]),
         "mounted",
-        "Whether the file system is mounted. `absent` also removes it from /etc/fstab.",
+        "Whether the file system is mounted. `absent` also removes it from /etc/fstab. `in_fstab`: it has an entry \
+         there, mounted or not. `only_in_fstab`: it has an entry and is not mounted.",
     ),
     field("persist", ParamType::Bool, "true", "With `mounted`: mount it at boot too, by an entry in /etc/fstab."),
+    field("dump", ParamType::Count, "unchanged; 0 in a new entry", "The fifth field in /etc/fstab, for dump(8)."),
+    field(
+        "pass",
+        ParamType::Count,
+        "unchanged; 0 in a new entry",
+        "The sixth field in /etc/fstab: the order of file system checks at boot. 0 means no check.",
+    ),
+    field(
+        "refresh",
+        ParamType::Choice(&["remount"]),
+        "nothing",
+        "What a notify edge does to the file system, if it is mounted and has not just been mounted or remounted.",
+    ),
 ];
 
 pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -80,22 +98,32 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let state = params.text("state").unwrap_or_else(|| "mounted".to_owned());
     let persist = params.bool("persist").unwrap_or(true);
     let spec = parse_spec(params, &mut problems);
-    if state == "mounted" && spec.is_none() && problems.is_empty() {
+    let needs_entry = matches!(state.as_str(), "in_fstab" | "only_in_fstab");
+    if (state == "mounted" || needs_entry) && spec.is_none() && problems.is_empty() {
         problems.push(ParamProblem::new("device", "is required: what to mount"));
     }
+    if needs_entry && !persist {
+        problems.push(ParamProblem::new("persist", format!("false contradicts `state: {state}`")));
+    }
+    let numbers = ["dump", "pass"].map(|field| parse_number(params, field, persist, &mut problems));
+    let remounts = params.text("refresh").as_deref() == Some("remount");
     if !problems.is_empty() {
         return Err(problems);
     }
     let host = HostRef(Arc::clone(context.host));
-    let entry = |spec| PartlyManagedFile::new(Path::new(FSTAB), FstabEntry { path: path.clone(), spec }, context);
+    let entry =
+        |spec| PartlyManagedFile::new(Path::new(FSTAB), FstabEntry { path: path.clone(), spec, numbers }, context);
     let (wanted, fstab_entry) = match (state.as_str(), spec) {
         ("absent", _) => (WantedMount::Unmounted, Some(entry(None))),
         ("mounted", Some(spec)) => (WantedMount::Mounted(spec.clone()), persist.then(|| entry(Some(spec)))),
+        ("in_fstab", Some(spec)) => (WantedMount::Either(spec.clone()), Some(entry(Some(spec)))),
+        ("only_in_fstab", Some(spec)) => (WantedMount::Unmounted, Some(entry(Some(spec)))),
         _ => (WantedMount::Unmounted, None),
     };
     let edited_file = fstab_entry.as_ref().map(PartlyManagedFile::edited_file);
     let relations = ResourceRelations { edited_file, ..relations(&path, &wanted, fstab_entry.is_some()) };
-    Ok(BuiltResource { resource: Arc::new(Mount { path, wanted, fstab_entry, host }), relations, warnings: Vec::new() })
+    let mount = Mount { path, wanted, fstab_entry, remounts, host };
+    Ok(BuiltResource { resource: Arc::new(mount), relations, warnings: Vec::new() })
 }
 
 fn parse_path(params: &mut Params, context: &BuildContext<'_>, problems: &mut Vec<ParamProblem>) -> PathBuf {
@@ -107,6 +135,22 @@ fn parse_path(params: &mut Params, context: &BuildContext<'_>, problems: &mut Ve
         problems.push(ParamProblem::new("path", "is the root directory, or contains files of mgmt itself"));
     }
     normalized
+}
+
+/// Takes one of the two numbers at the end of an entry.
+fn parse_number(
+    params: &mut Params,
+    field: &'static str,
+    persist: bool,
+    problems: &mut Vec<ParamProblem>,
+) -> Option<u64> {
+    let number = params.count(field)?;
+    if !persist {
+        problems.push(ParamProblem::new(field, "is a field of /etc/fstab, and contradicts `persist: false`"));
+    } else if i32::try_from(number).is_err() {
+        problems.push(ParamProblem::new(field, format!("has to be at most {}", i32::MAX)));
+    }
+    Some(number)
 }
 
 fn parse_spec(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<MountSpec> {
@@ -150,5 +194,44 @@ fn relations(path: &Path, wanted: &WantedMount, persisted: bool) -> ResourceRela
         wants,
         exclusive_name,
         ..ResourceRelations::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mgmt_engine::resource::{Applied, ApplyContext, Cause};
+
+    use super::*;
+    use crate::bed::TestBed;
+
+    fn built(bed: &TestBed, pairs: &[(&str, &str)]) -> Result<BuiltResource, String> {
+        bed.build(&INFO, &build, &[&[("path", "m"), ("device", "/dev/x")], pairs].concat())
+    }
+
+    #[test]
+    fn an_entry_can_be_managed_without_a_mount() {
+        let bed = TestBed::new();
+        for state in ["in_fstab", "only_in_fstab"] {
+            let relations = built(&bed, &[("state", state), ("dump", "1"), ("pass", "2")]).unwrap().relations;
+            let table = relations.edited_file.unwrap().part.edit(b"").unwrap();
+            assert_eq!(bed.without_dir(String::from_utf8(table).unwrap()), "/dev/x m auto defaults 1 2\n");
+            assert_eq!(relations.provides, []);
+            let problem = |pair| built(&bed, &[("state", state), pair]).unwrap_err();
+            assert_eq!(problem(("device", "")), "device: is required: what to mount");
+            assert_eq!(problem(("persist", "false")), format!("persist: false contradicts `state: {state}`"));
+        }
+        assert!(built(&bed, &[("persist", "false"), ("pass", "2")]).unwrap_err().starts_with("pass: is a field"));
+        assert_eq!(built(&bed, &[("dump", "2147483648")]).unwrap_err(), "dump: has to be at most 2147483647");
+    }
+
+    #[tokio::test]
+    async fn a_refresh_remounts_only_on_request_and_only_a_mount() {
+        let bed = TestBed::new();
+        let resource = |pairs: &[_]| built(&bed, pairs).unwrap().resource;
+        assert_eq!(resource(&[]).planned_refresh(), None);
+        assert_eq!(resource(&[("refresh", "remount"), ("state", "only_in_fstab")]).planned_refresh(), None);
+        let unmounted = resource(&[("refresh", "remount"), ("state", "in_fstab")]);
+        assert_eq!(unmounted.planned_refresh(), Some("would be remounted"));
+        assert_eq!(unmounted.refresh(ApplyContext::for_cause(Cause::Refresh)).await, Ok(Applied::Unchanged));
     }
 }

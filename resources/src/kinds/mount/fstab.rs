@@ -26,6 +26,8 @@ pub(super) struct FstabEntry {
     pub(super) path: PathBuf,
     /// `None`: there should be no entry.
     pub(super) spec: Option<MountSpec>,
+    /// The fifth and sixth field: dump frequency and order of file system checks. `None` is not managed.
+    pub(super) numbers: [Option<u64>; 2],
 }
 
 impl FileEdit for FstabEntry {
@@ -39,17 +41,17 @@ impl FileEdit for FstabEntry {
                 ("in /etc/fstab, wanted absent", "removed from /etc/fstab")
             }
             ([], Some(spec)) => {
-                lines.insert(lines.count(), &[&entry_text(spec, &escape(&self.path.to_string_lossy()), "0 0")]);
+                let path = escape(&self.path.to_string_lossy());
+                lines.insert(lines.count(), &[&entry_text(spec, &path, &self.last_fields(&[]))]);
                 ("not in /etc/fstab", "written into /etc/fstab")
             }
             ([number], Some(spec)) => {
                 let fields = lines.texts(*number, number + 1).next().map(fields).unwrap_or_default();
-                if is_equivalent(spec, &fields) {
+                let rest = fields.get(4..).unwrap_or_default();
+                if is_equivalent(spec, &fields) && self.has_numbers(rest) {
                     return Ok(None);
                 }
-                let rest = fields.get(4..).unwrap_or_default().join(" ");
-                let rest = if rest.is_empty() { "0 0" } else { &rest };
-                lines.replace(*number, &entry_text(spec, &fields[1], rest));
+                lines.replace(*number, &entry_text(spec, &fields[1], &self.last_fields(rest)));
                 ("its entry in /etc/fstab differs", "set in /etc/fstab")
             }
             (numbers, Some(_)) => {
@@ -67,6 +69,29 @@ impl FileEdit for FstabEntry {
 }
 
 impl FstabEntry {
+    /// Whether the fields after the options have the wanted numbers. A missing field counts as 0.
+    fn has_numbers(&self, rest: &[String]) -> bool {
+        let (present, _) = split_comment(rest);
+        let number = |index: usize| present.get(index).map_or(Some(0), |field| field.parse::<u64>().ok());
+        self.numbers.iter().enumerate().all(|(index, wanted)| wanted.is_none() || *wanted == number(index))
+    }
+
+    /// The text after the options, given the present fields there.
+    fn last_fields(&self, rest: &[String]) -> String {
+        if self.numbers == [None, None] && !rest.is_empty() {
+            return rest.join(" ");
+        }
+        let (present, comment) = split_comment(rest);
+        let mut fields = present.to_vec();
+        fields.resize(present.len().max(self.numbers.len()), "0".to_owned());
+        for (field, wanted) in fields.iter_mut().zip(self.numbers) {
+            if let Some(wanted) = wanted {
+                *field = wanted.to_string();
+            }
+        }
+        [fields.as_slice(), comment].concat().join(" ")
+    }
+
     /// The numbers of the lines with this mount point. If there are none, those that reach it through symbolic links.
     fn find_lines(&self, lines: &TextLines<'_>) -> Result<Vec<usize>, Fault> {
         let same_text = lines.positions(|line| mount_point(line).is_some_and(|point| point == self.path));
@@ -96,6 +121,11 @@ fn is_equivalent(spec: &MountSpec, fields: &[String]) -> bool {
     text(device).replace('"', "") == spec.device.replace('"', "")
         && *fstype == spec.fstype
         && without_defaults(&mut options.split(',')) == without_defaults(&mut spec.options.iter().map(String::as_str))
+}
+
+/// Splits fields before the first one that starts a comment.
+fn split_comment(fields: &[String]) -> (&[String], &[String]) {
+    fields.split_at(fields.iter().position(|field| field.starts_with('#')).unwrap_or(fields.len()))
 }
 
 fn fields(line: &[u8]) -> Vec<String> {
@@ -130,7 +160,7 @@ mod tests {
     fn entry(exists: bool) -> FstabEntry {
         let options = vec!["ro".to_owned(), "noatime".to_owned()];
         let spec = exists.then(|| MountSpec { device: "/dev/b".to_owned(), fstype: "ext4".to_owned(), options });
-        FstabEntry { path: "/mnt/a b".into(), spec }
+        FstabEntry { path: "/mnt/a b".into(), spec, numbers: [None, None] }
     }
 
     fn edited(entry: &FstabEntry, before: &str) -> String {
@@ -177,8 +207,20 @@ mod tests {
         let top = MountTable::default().resolve(directory.path());
         std::fs::create_dir(top.join("deep")).unwrap();
         std::os::unix::fs::symlink("deep", top.join("short")).unwrap();
-        let entry = FstabEntry { path: top.join("short/m"), spec: None };
+        let entry = FstabEntry { path: top.join("short/m"), spec: None, numbers: [None, None] };
         let line = format!("tmpfs {}/deep/m tmpfs defaults 0 0\n", top.display());
         assert_eq!(edited(&entry, &format!("{line}x /x y z\n")), "x /x y z\n");
+    }
+
+    #[test]
+    fn only_given_numbers_are_managed() {
+        let line = |rest: &str| format!("/dev/b /mnt/a\\040b ext4 ro,noatime{rest}\n");
+        let with = |numbers| FstabEntry { numbers, ..entry(true) };
+        assert_eq!(edited(&with([Some(1), Some(2)]), ""), line(" 1 2"));
+        assert_eq!(edited(&with([None, Some(2)]), &line(" 1 0 # why")), line(" 1 2 # why"));
+        assert_eq!(edited(&with([None, Some(2)]), &line(" # why")), line(" 0 2 # why"));
+        assert_eq!(edited(&with([Some(0), None]), &line(" 1 2")), line(" 0 2"));
+        assert_eq!(edited(&with([None, Some(2)]), &line(" 1 2")), "=");
+        assert_eq!(edited(&with([Some(0), Some(0)]), &line("")), "=");
     }
 }

@@ -1,5 +1,5 @@
-//! One marked entry of a crontab: builds it from parameters, and edits the text of the crontab. Pure. Must not know what
-//! a schedule or a command means.
+//! One marked entry of a crontab: builds it from parameters, and edits the text of the crontab. Pure. Must not know
+//! what a schedule or a command means.
 
 use crate::kind::{ParamProblem, Params};
 

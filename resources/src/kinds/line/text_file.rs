@@ -1,5 +1,5 @@
-//! A resource that manages a part of a text file: its common parameters, its relations, and the way from the bytes of the
-//! file to lines and back. The kinds `line` and `ini` share it. Must not know what the part is.
+//! A resource that manages a part of a text file: its common parameters, its relations, and the way from the bytes of
+//! the file to lines and back. The kinds `line` and `ini` share it. Must not know what the part is.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ pub(crate) fn parse_path(params: &mut Params, problems: &mut Vec<ParamProblem>) 
     None
 }
 
-/// Applies `edit` to the lines of a file, and keeps its encoding. A missing file is right if the part is to be `absent`.
+/// Applies `edit` to the lines of a file, and keeps its encoding. A missing file is right for an `absent` part.
 pub(crate) fn edit_text(
     before: Option<&[u8]>,
     absent: bool,

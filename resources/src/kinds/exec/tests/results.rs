@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Builds an exec with a shell, and checks and repairs it once. Returns what its commands have written to `log`, and the
-/// result without the duration.
+/// Builds an exec with a shell, and checks and repairs it once. Returns what its commands have written to `log`, and
+/// the result without the duration.
 async fn outcome(set: &[(&'static str, ParamValue)], cause: Cause, refresh_pending: bool) -> (String, String) {
     let directory = tempfile::tempdir().unwrap();
     let common = [("shell", text("sh")), ("cwd", text(directory.path().to_str().unwrap()))];

@@ -11,6 +11,7 @@ mod desired;
 mod drift;
 pub(crate) mod edited;
 mod entry_ref;
+mod fields;
 mod modes;
 mod other_resources;
 mod remove;
@@ -39,8 +40,8 @@ use mgmt_engine::resource::{BoxedFuture, StopSignal};
 
 use crate::host::{HostRef, HostServices};
 use crate::kind::{
-    BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
-    WholeContents, WrittenContents, field,
+    BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params, ResourceRelations, WholeContents,
+    WrittenContents,
 };
 use crate::safety::removals::RemovalOwner;
 use crate::system::accounts::editing;
@@ -90,15 +91,22 @@ With `recurse`, the members of the directory `source` are copied: files, directo
 levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to everything
 in the directory, whether it was copied or not. A symbolic mode does what `chmod -R` does: `u=rwX,go=rX` lets all users
 read, and makes no file executable. An octal mode is meant for directories: files get it without the executable bits,
-unless they are executable, and a member without any access for the group or for others stays so. A member that another
-file resource manages is left to that resource, and so are homes of users and directories whose members another resource
-copies or gives an owner or mode.
+unless they are executable, and a member without any access for the group or for others stays so. With
+`directory_mode`, both modes apply as written. A member that another file resource manages is left to that resource, and
+so are homes of users and directories whose members another resource copies or gives an owner or mode.
 
 With `purge`, other members are removed, except for what resources of the graph provide or use: a file that `line`
 edits, the home of a `user`, a mount point, the directory of an `archive`, what `exec` names in `creates`, sources and
 fragments, and the units, drop-ins and links of a `svc` or `cron`. They are recognised behind symbolic links as well.
 A purge inside such a directory does remove members, except for those that a resource names or copies there. Files that
 a package has shipped are purged like others, so that its default configuration can be removed.
+
+`ignore` and `depth` limit copying, purging and attributes alike. A purge keeps a directory that contains an ignored
+member or anything beyond `depth`, and removes the other members from it.
+
+With `replace: false`, contents are only a first version, which users and programs may change. With `any_type`, contents
+are kept in sync if the path is a regular file. With either, an entry of another type stays, and gets `owner`, `group`
+and `mode`. A symbolic link gets the owner and group itself, and has no mode.
 
 A file that was collected from another host below a `pattern` is confined to that directory. No symbolic link on the way
 is followed, and a missing directory is a failure that ends when the directory appears.
@@ -121,99 +129,35 @@ resources:
     recurse: true
     purge: true
 ",
-    fields: FIELDS,
+    fields: fields::FIELDS,
     build,
 };
-
-static FIELDS: &[ParamInfo] = &[
-    field(
-        "path",
-        ParamType::Path,
-        "the name, if that is absolute",
-        "The path to manage. A slash at the end means a directory.",
-    ),
-    field("dirname", ParamType::Path, "", "The directory of the path. With `basename`, an alternative to `path`."),
-    field("basename", ParamType::Text, "", "The name in `dirname`. A slash at the end means a directory."),
-    field(
-        "state",
-        ParamType::Choice(&["exists", "absent"]),
-        "depends on `create`",
-        "Whether the path exists. Removing a directory that is not empty takes `recurse` and `force`.",
-    ),
-    field(
-        "create",
-        ParamType::Bool,
-        "true with contents, in a graph file without `graph`",
-        "Without `state`: whether a missing file is created. With `false`, only an existing file is corrected.",
-    ),
-    field("content", ParamType::Text, "contents are not managed", "The contents. An empty text makes an empty file."),
-    field(
-        "source",
-        ParamType::Path,
-        "",
-        "The file to copy; for a directory with `recurse`, the directory to copy from. With `symlink`, the text of the \
-         link: a relative one starts at the directory of the link, not of the graph file.",
-    ),
-    field(
-        "fragments",
-        ParamType::Paths,
-        "",
-        "Files to concatenate, in this order. A directory stands for its regular files, sorted by name, each of which \
-         starts a new line.",
-    ),
-    field(
-        "mode",
-        ParamType::Text,
-        "that of `source`, or 0644 for a new file, 0755 for a new directory; otherwise kept",
-        "Permission bits: octal (0644), or symbolic (u+rwx,go-w) to change the present bits.",
-    ),
-    field("owner", ParamType::Text, "kept", "The owner: a user name or number."),
-    field("group", ParamType::Text, "kept", "The group: a group name or number."),
-    field(
-        "recurse",
-        ParamType::Bool,
-        "false",
-        "For a directory: create missing parent directories, copy the members of `source`, and apply `owner`, `group` \
-         and `mode` to everything in it. With `force` and `state: absent`: remove the directory with everything in it.",
-    ),
-    field(
-        "force",
-        ParamType::Bool,
-        "false",
-        "Replace a directory (with everything in it) by a file, or a file by a directory.",
-    ),
-    field(
-        "purge",
-        ParamType::Bool,
-        "false",
-        "With `recurse`: remove members of the directory that neither `source` nor another resource provides.",
-    ),
-    super::check_command::FILE_CHECK,
-    field("symlink", ParamType::Bool, "false", "Make a symbolic link to `source`."),
-    field(
-        "durable",
-        ParamType::Bool,
-        "true",
-        "Wait until changes are on stable storage. If false, a power loss may undo a change or leave an empty file.",
-    ),
-];
 
 /// A path and its desired state.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FileResource {
     desired: Arc<FileSpec>,
     host: HostRef,
-    sync_pending: SyncPending,
+    flags: SharedFlags,
     /// Only for a purge.
     removal_owner: Option<Arc<RemovalOwner>>,
 }
 
-/// Set while a repair is visible to readers but not known to be on stable storage. The path looks right then, but must
-/// not count as converged. Always equal, because it is not part of the desired state.
-#[derive(Debug, Clone, Default)]
-struct SyncPending(Arc<AtomicBool>);
+/// What a resource remembers between checks.
+#[derive(Debug, Default)]
+struct FileFlags {
+    /// Set while a repair is visible to readers but not known to be on stable storage. The path looks right then, but
+    /// must not count as converged.
+    sync_pending: AtomicBool,
+    /// Set once the log has a warning about a directory that stays in spite of `state: absent`.
+    kept_directory_logged: AtomicBool,
+}
 
-impl PartialEq for SyncPending {
+/// Always equal, because the flags are not part of the desired state.
+#[derive(Debug, Clone, Default)]
+struct SharedFlags(Arc<FileFlags>);
+
+impl PartialEq for SharedFlags {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -224,7 +168,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let relations = desired.relations();
     let resource = FileResource::new(desired, context);
     let has_contents = matches!(&resource.desired.entry_type, DesiredType::File(contents) if contents.is_managed());
-    let writes = has_contents.then(|| WrittenContents(Arc::<FileSpec>::clone(&resource.desired)));
+    // Other resources may edit a file that only gets its first version here.
+    let writes = (has_contents && resource.desired.options.replace)
+        .then(|| WrittenContents(Arc::<FileSpec>::clone(&resource.desired)));
     let relations = ResourceRelations { writes, ..relations };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
@@ -268,7 +214,7 @@ impl FileResource {
     fn new(desired: FileSpec, context: &BuildContext<'_>) -> Self {
         let host = HostRef(Arc::clone(context.host));
         let removal_owner = desired.purge.then(|| Arc::new(context.removal_owner("file")));
-        Self { removal_owner, desired: Arc::new(desired), host, sync_pending: SyncPending::default() }
+        Self { removal_owner, desired: Arc::new(desired), host, flags: SharedFlags::default() }
     }
 }
 
@@ -322,7 +268,7 @@ impl Resource for FileResource {
         let result = self.guard(self.check_until_steady(context, forecast).await, context).await?;
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
-            && self.sync_pending.0.load(Ordering::Relaxed)
+            && self.flags.0.sync_pending.load(Ordering::Relaxed)
         {
             return Ok(CheckResult::Drifted(FileDrift::sync_pending(&self.desired)));
         }
@@ -332,9 +278,9 @@ impl Resource for FileResource {
     async fn apply(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
-        self.sync_pending.0.store(self.desired.durable, Ordering::Relaxed);
+        self.flags.0.sync_pending.store(self.desired.durable, Ordering::Relaxed);
         let applied = self.repair(drift, context).await?;
-        self.sync_pending.0.store(false, Ordering::Relaxed);
+        self.flags.0.sync_pending.store(false, Ordering::Relaxed);
         if let (Some(guard), Some(owner)) = (&self.host.safety.removals, &self.removal_owner) {
             guard.release(&owner.resource);
         }
@@ -414,7 +360,8 @@ impl FileResource {
             PathForecast::Present => ParentDir::open(&self.desired)?,
             PathForecast::NewParent | PathForecast::NewAncestor => ParentDir::planned(&self.desired),
         };
-        Ok(FileCheck { desired: &self.desired, parent_dir, host: &self.host, ids, forecast, may_block, warn })
+        let (desired, kept_directory_logged) = (&self.desired, &self.flags.0.kept_directory_logged);
+        Ok(FileCheck { desired, parent_dir, host: &self.host, ids, forecast, may_block, warn, kept_directory_logged })
     }
 
     /// The owner and group as numbers. Only a name that is missing in the account files takes a slow lookup.

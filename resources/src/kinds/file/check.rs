@@ -3,9 +3,12 @@
 //! A check writes nothing. It finds everything that would make the repair fail, so that a plan can be trusted. Checking
 //! a file that is as desired costs one open, one `fstat` and one read, and allocates nothing.
 
+mod absent;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
@@ -23,7 +26,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
-use crate::kinds::file::remove::{self, contains_mount};
+use crate::kinds::file::remove::contains_mount;
 use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
@@ -63,6 +66,8 @@ pub(super) struct FileCheck<'a> {
     pub(super) may_block: bool,
     /// Whether to log which members of a source cannot be copied.
     pub(super) warn: bool,
+    /// Whether the warning about a directory that `keep_directories` keeps is in the log.
+    pub(super) kept_directory_logged: &'a AtomicBool,
 }
 
 type FileCheckResult = Result<CheckResult<FileDrift>, FileCheckError>;
@@ -126,6 +131,14 @@ impl FileCheck<'_> {
     }
 
     fn check_file(&self, contents: &DesiredContents) -> FileCheckResult {
+        let options = &self.desired.options;
+        if options.keeps_type() {
+            // An entry that stays is not opened: that could wake the writer of a pipe, or affect a device.
+            let Some(stat) = self.present_entry()? else { return self.check_missing_file() };
+            if !(options.replace && contents.is_managed() && file_type(&stat) == FileType::RegularFile) {
+                return self.check_attributes(stat, Vec::new());
+            }
+        }
         let present = match contents {
             // The contents are not read, so the reason why the file is not open does not matter.
             DesiredContents::Unmanaged => self.present_entry()?.map(|stat| (stat, Err(Errno::BADF))),
@@ -135,6 +148,7 @@ impl FileCheck<'_> {
         let managed = *contents != DesiredContents::Unmanaged;
         match file_type(&stat) {
             FileType::RegularFile => {}
+            _ if options.any_type => return self.check_attributes(stat, Vec::new()),
             FileType::Symlink if !managed => {
                 let why = "it is a symbolic link, which is never followed; manage what it points to";
                 return Err(Fault::path("manage", self.path(), why).into());
@@ -206,6 +220,9 @@ impl FileCheck<'_> {
             attributes::check_chown(self.path(), self.ids, None)?;
             return self.drifted(vec![FileDifference::Missing], FileRepair::Link { remove_first: false }, None);
         };
+        if !self.desired.options.replace {
+            return self.check_attributes(stat, Vec::new());
+        }
         if file_type(&stat) != FileType::Symlink {
             return self.replace_wrong_type(&stat, "a symbolic link", |remove_first| FileRepair::Link { remove_first });
         }
@@ -248,6 +265,7 @@ impl FileCheck<'_> {
                 )?
             }
             Some(stat) if file_type(&stat) == FileType::Directory => self.check_attributes(stat, Vec::new())?,
+            Some(stat) if !self.desired.options.replace => return self.check_attributes(stat, Vec::new()),
             Some(stat) => self.replace_wrong_type(&stat, "a directory", |_| FileRepair::Directory {
                 remove_first: true,
                 missing_parents: 0,
@@ -298,6 +316,7 @@ impl FileCheck<'_> {
             source,
             ids: self.ids,
             mode: self.desired.mode.as_ref(),
+            options: &self.desired.options,
             force: self.desired.force,
             scope: TreeScope { purge, attributes: self.desired.has_attributes() },
             others: &MembersOfOthers::find(self.path(), &self.desired.graph_paths, self.host),
@@ -324,38 +343,6 @@ impl FileCheck<'_> {
                 steps.len()
             );
         }
-    }
-
-    fn check_absent(&self, wants_directory: bool) -> FileCheckResult {
-        let Some(stat) = self.present_entry()? else { return Ok(CheckResult::Converged) };
-        let path = self.path();
-        let is_directory = file_type(&stat) == FileType::Directory;
-        if is_directory != wants_directory && !self.desired.force {
-            let why = match is_directory {
-                true => "it is a directory; end path with a slash, or set force",
-                false => "it is not a directory, although path ends with a slash; remove the slash, or set force",
-            };
-            return Err(Fault::path("remove", path, why).into());
-        }
-        self.check_removable()?;
-        if is_directory {
-            self.check_removable_directory()?;
-        }
-        self.check_replaceable(&stat)?;
-        self.drifted(vec![FileDifference::Unwanted], FileRepair::Remove, Some(stat))
-    }
-
-    fn check_removable_directory(&self) -> Result<(), FileCheckError> {
-        let path = self.path();
-        let fault = |error| Fault::path("read", path, error);
-        let directory = self.entry_ref()?.open_directory().map_err(fault)?;
-        if remove::entry_names(&directory).map_err(fault)?.is_empty() {
-            return Ok(());
-        }
-        if !(self.desired.recurse && self.desired.force) {
-            return Err(Fault::path("remove", path, "it is not empty; set recurse and force to remove it").into());
-        }
-        self.check_no_mounts()
     }
 
     /// Fails if something is mounted in a subtree that would be removed.

@@ -1,6 +1,11 @@
 //! The desired state of a path, built from the parameters and checked for contradictions. Pure, except that it looks up
 //! which file systems are remote. This module must not know what is at the path now.
 
+mod encoding;
+mod glob;
+mod ignore;
+pub(super) mod options;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,6 +18,8 @@ use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::modes::FileMode;
 use crate::system::paths::normalize_path;
 use crate::system::paths::remote_mounts;
+
+use options::{FileOptions, parse_mode};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;
@@ -40,6 +47,7 @@ pub(super) struct FileSpec {
     pub(super) recurse: bool,
     pub(super) force: bool,
     pub(super) purge: bool,
+    pub(super) options: FileOptions,
     pub(super) durable: bool,
     /// Whether old versions must stay out of the undo store.
     pub(super) sensitive: bool,
@@ -76,24 +84,29 @@ struct FileParams {
     symlink: bool,
 }
 
+impl FileParams {
+    fn parse(params: &mut Params, context: &BuildContext<'_>, problems: &mut Vec<ParamProblem>) -> Self {
+        Self {
+            path: parse_path(params, context, problems),
+            content: encoding::parse_content(params, problems),
+            source: params.non_empty_text("source"),
+            fragments: params.texts("fragments"),
+            state: params.non_empty_text("state"),
+            symlink: params.bool("symlink").unwrap_or(false),
+        }
+    }
+}
+
 /// Turns parameters into the desired state, with warnings about parameters that are ignored.
 pub(super) fn parse_spec(
     params: &mut Params,
     context: &BuildContext<'_>,
 ) -> Result<(FileSpec, Vec<ParamProblem>), Vec<ParamProblem>> {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
-    let path = parse_path(params, context, &mut problems);
-    let file_params = FileParams {
-        path,
-        content: params.bytes("content"),
-        source: params.non_empty_text("source"),
-        fragments: params.texts("fragments"),
-        state: params.non_empty_text("state"),
-        symlink: params.bool("symlink").unwrap_or(false),
-    };
-    let mode = params.non_empty_text("mode").map(|text| FileMode::parse(&text));
-    let mode = mode.and_then(|mode| mode.map_err(|message| problems.push(ParamProblem::new("mode", message))).ok());
+    let file_params = FileParams::parse(params, context, &mut problems);
+    let mode = parse_mode(params, "mode", &mut problems);
     let path = normalize_path(Path::new(&file_params.path));
+    let options = FileOptions::parse(params, &path, &mut problems, &mut warnings);
     if let Some(beneath) = context.confined_to
         && let Some(why) = confined::confined_path_problem(&file_params.path, beneath, &context.host.protected_paths)
     {
@@ -105,6 +118,8 @@ pub(super) fn parse_spec(
     if let Some(problem) = overlapping_source(&path, &entry_type, purge) {
         problems.push(problem);
     }
+    let force = params.bool("force").unwrap_or(false);
+    problems.extend(contradicting_option(&options, &entry_type, force));
     let is_absent = matches!(entry_type, DesiredType::Absent { .. });
     let Some(parent) = path.parent().map(Path::to_path_buf).filter(|_| problems.is_empty()) else {
         if problems.is_empty() {
@@ -120,7 +135,8 @@ pub(super) fn parse_spec(
     } else if purge && source_ignored {
         warnings.push(ParamProblem::new("purge", "ignored: source is ignored, so everything would be removed"));
     }
-    if matches!(entry_type, DesiredType::Link(_)) && mode.is_some() {
+    let is_always_link = matches!(entry_type, DesiredType::Link(_)) && options.replace;
+    if is_always_link && mode.is_some() {
         warnings.push(ParamProblem::new("mode", "ignored: a symbolic link has no mode of its own"));
     }
     let desired = FileSpec {
@@ -130,20 +146,61 @@ pub(super) fn parse_spec(
         sensitive: context.sensitive,
         check: parse_check(params, &entry_type)?,
         behind_link: (is_directory && context.confined_to.is_none()).then(|| path.join(".")),
-        create: !is_absent && (file_params.state.is_some() || context.original_format),
-        mode: mode.filter(|_| !matches!(entry_type, DesiredType::Link(_))),
+        create: !is_absent && (file_params.state.is_some() || (context.original_format && !options.any_type)),
+        mode: mode.filter(|_| !is_always_link),
         owner: params.non_empty_text("owner"),
         group: params.non_empty_text("group"),
         recurse,
-        force: params.bool("force").unwrap_or(false),
-        purge: purge && recurse && is_directory && !source_ignored,
+        force,
+        purge: purge && recurse && is_directory && !source_ignored && options.enters_level(0),
         confined_to: context.confined_to.map(Path::to_path_buf),
         durable: params.bool("durable").unwrap_or(true),
         graph_paths: Arc::clone(context.graph_paths),
         path,
         entry_type,
+        options,
     };
+    warnings.extend(useless_options(&desired, purge));
     Ok((desired, warnings))
+}
+
+fn contradicting_option(options: &FileOptions, entry_type: &DesiredType, force: bool) -> Option<ParamProblem> {
+    let (field, why) = match entry_type {
+        DesiredType::Directory(_) if options.any_type => {
+            ("any_type", "contradicts the slash at the end of path, which asks for a directory: remove one of them")
+        }
+        DesiredType::Link(_) if options.any_type => {
+            ("any_type", "contradicts symlink: to keep an entry that exists, set replace to false")
+        }
+        DesiredType::Absent { is_directory } if options.keep_directories && (*is_directory || force) => (
+            "keep_directories",
+            "contradicts `state: absent` with force or with a slash at the end of path, which removes a directory",
+        ),
+        _ => return None,
+    };
+    Some(ParamProblem::new(field, why))
+}
+
+/// Warnings about options without an effect. A path that is removed gets none, so that changing `state` is enough.
+fn useless_options(desired: &FileSpec, purge: bool) -> Vec<ParamProblem> {
+    let (options, entry_type) = (&desired.options, &desired.entry_type);
+    if matches!(entry_type, DesiredType::Absent { .. }) {
+        return Vec::new();
+    }
+    let is_directory = matches!(entry_type, DesiredType::Directory(_));
+    let (recurses, no_members) = (is_directory && desired.recurse, "only a directory with recurse has managed members");
+    let is_attributes_only = *entry_type == DesiredType::File(DesiredContents::Unmanaged) && !desired.create;
+    let may_be_directory = is_directory || options.keeps_type() || is_attributes_only;
+    let candidates = [
+        ("force", desired.force && options.keeps_type(), "with any_type or `replace: false`, every type stays"),
+        ("directory_mode", options.directory_mode.is_some() && !may_be_directory, "path is not a directory"),
+        ("keep_directories", options.keep_directories && !purge, "it needs purge or `state: absent`"),
+        ("ignore", !options.ignore.is_empty() && !recurses, no_members),
+        ("depth", options.depth.is_some() && !recurses, no_members),
+        ("source_modes", !options.source_modes && entry_type.sources().next().is_none(), "nothing is copied"),
+    ];
+    let useless = candidates.into_iter().filter(|(_, is_useless, _)| *is_useless);
+    useless.map(|(field, _, why)| ParamProblem::new(field, format!("ignored: {why}"))).collect()
 }
 
 fn parse_check(params: &mut Params, entry_type: &DesiredType) -> Result<Option<CheckCommand>, Vec<ParamProblem>> {
@@ -293,14 +350,21 @@ impl FileSpec {
     /// Whether members of a directory are compared, copied or purged.
     pub(super) fn is_tree(&self) -> bool {
         match &self.entry_type {
-            DesiredType::Directory(source) => self.recurse && (source.is_some() || self.purge || self.has_attributes()),
+            DesiredType::Directory(source) if self.recurse && self.options.enters_level(0) => {
+                source.is_some() || self.purge || self.has_attributes()
+            }
             _ => false,
         }
     }
 
     /// Whether owner, group or mode are desired.
     pub(super) fn has_attributes(&self) -> bool {
-        self.mode.is_some() || self.owner.is_some() || self.group.is_some()
+        self.mode_for(true).is_some() || self.owner.is_some() || self.group.is_some()
+    }
+
+    /// The desired mode of a directory, or of any other entry.
+    pub(super) fn mode_for(&self, is_directory: bool) -> Option<&FileMode> {
+        self.options.directory_mode.as_ref().filter(|_| is_directory).or(self.mode.as_ref())
     }
 
     /// The last part of the path.
@@ -311,11 +375,13 @@ impl FileSpec {
     /// The permission bits of a newly created entry.
     pub(super) fn new_mode(&self) -> u32 {
         let is_directory = matches!(self.entry_type, DesiredType::Directory(_));
-        if let Some(FileMode::Exact(bits)) = self.mode {
-            return bits;
+        let mode = self.mode_for(is_directory);
+        if let Some(FileMode::Exact(bits)) = mode {
+            return *bits;
         }
         let default = match &self.entry_type {
             DesiredType::Directory(_) => DIRECTORY_MODE,
+            _ if !self.options.source_modes => FILE_MODE,
             // A copy is as private as its source, but never writable by others.
             DesiredType::File(contents @ DesiredContents::CopyOf(_)) => {
                 contents.source_bits().map_or(FILE_MODE, |bits| bits & DIRECTORY_MODE)
@@ -323,7 +389,7 @@ impl FileSpec {
             DesiredType::File(contents) => contents.source_bits().map_or(FILE_MODE, |bits| bits & FILE_MODE),
             _ => FILE_MODE,
         };
-        self.mode.as_ref().map_or(default, |mode| mode.bits(default, is_directory))
+        mode.map_or(default, |mode| mode.bits(default, is_directory))
     }
 
     /// Whether the contents come from a file that others may not read.
@@ -345,7 +411,7 @@ impl FileSpec {
         };
         let is_number = |name: &&String| name.bytes().all(|byte| byte.is_ascii_digit());
         let account = |name: &Option<String>, as_number| name.clone().filter(|name| is_number(&name) == as_number);
-        let mode = match &self.mode {
+        let mode = match self.mode_for(entry_type == kind::DIRECTORY) {
             Some(FileMode::Exact(bits)) => Some(format!("{bits:04o}")),
             _ => None,
         };
@@ -375,12 +441,13 @@ impl FileSpec {
             owns: Some(self.path.clone()),
             purges: self.purge.then(|| self.path.clone()),
             copies_from: match &self.entry_type {
-                DesiredType::Directory(source) if self.recurse => source.clone(),
+                DesiredType::Directory(source) if self.is_tree() => source.clone(),
                 _ => None,
             },
             manages_members: self.is_tree(),
             decides_member_attributes: self.is_tree() && self.has_attributes(),
-            links_to: link_target.cloned(),
+            // A link that is not replaced may lead elsewhere.
+            links_to: link_target.filter(|_| self.options.replace).cloned(),
             owned_state: self.owned_state(),
             uses: link_target.map(|target| normalize_path(&self.parent.join(target))).into_iter().collect(),
             provides: vec![DependencyKey::Path(self.path.clone())],

@@ -33,8 +33,11 @@ pub(super) fn rewritten_bits(desired: &FileSpec, ids: OwnerIds, stat: &Stat) -> 
 }
 
 fn wanted_from(present_bits: u32, desired: &FileSpec, stat: &Stat) -> u32 {
-    match (&desired.mode, &desired.entry_type) {
-        (Some(mode), _) => mode.bits(present_bits, file_type(stat) == FileType::Directory),
+    let is_directory = file_type(stat) == FileType::Directory;
+    match (desired.mode_for(is_directory), &desired.entry_type) {
+        _ if file_type(stat) == FileType::Symlink => present_bits,
+        (Some(mode), _) => mode.bits(present_bits, is_directory),
+        _ if file_type(stat) != FileType::RegularFile || !desired.options.follows_source_mode() => present_bits,
         // The source is only checked if it matters.
         (None, DesiredType::File(contents @ DesiredContents::CopyOf(_))) if present_bits & 0o111 == 0 => {
             contents.source_bits().map_or(present_bits, |source_bits| executable_as(present_bits, source_bits))
@@ -190,6 +193,11 @@ impl FileDrift {
         }
     }
 
+    /// Whether the repair must not replace an entry that has appeared since the check.
+    pub(super) fn only_creates(&self) -> bool {
+        self.present.is_none() && self.desired.options.keeps_type()
+    }
+
     /// The regular file that a new version replaces.
     pub(super) fn replaced_file(&self) -> Option<&Stat> {
         self.present.as_ref().filter(|stat| file_type(stat) == FileType::RegularFile)
@@ -209,12 +217,15 @@ impl FileDrift {
 
     /// Whether the repair makes a directory at least partly inaccessible to mgmt.
     pub(super) fn becomes_inaccessible(&self) -> bool {
-        matches!(self.desired.entry_type, DesiredType::Directory(_))
+        self.wanted_type() == FileType::Directory
             && self.final_bits() & 0o700 != 0o700
             && !attributes::has_capability(CapabilitySet::DAC_OVERRIDE)
     }
 
     fn wanted_type(&self) -> FileType {
+        if let Some(stat) = self.present.as_ref().filter(|_| self.desired.options.keeps_type()) {
+            return file_type(stat);
+        }
         match self.desired.entry_type {
             DesiredType::Directory(_) => FileType::Directory,
             DesiredType::Link(_) => FileType::Symlink,

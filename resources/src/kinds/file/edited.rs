@@ -29,6 +29,7 @@ use crate::kinds::check_command::CheckCommand;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
+use crate::kinds::file::desired::options::FileOptions;
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::entry_ref::EntryRef;
@@ -138,6 +139,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             recurse: false,
             force: false,
             purge: false,
+            options: FileOptions::default(),
             durable: true,
             is_edit: true,
             sensitive: context.sensitive,
@@ -173,7 +175,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             PresentText::Known(before) => before,
         };
         let Some(version) = self.edit.new_version(before.as_deref())? else {
-            let unsynced = context.purpose == Purpose::Converge && self.file.sync_pending.0.load(Ordering::Relaxed);
+            let unsynced =
+                context.purpose == Purpose::Converge && self.file.flags.0.sync_pending.load(Ordering::Relaxed);
             let sync_drift = || PartDrift {
                 file_drift: FileDrift::sync_pending(&self.file.desired),
                 difference: None,

@@ -118,7 +118,7 @@ async fn write_file(
     let desired = &*drift.desired;
     let entry = parent_dir.entry_or_fault(desired)?;
     let replaces = drift.replaced_file();
-    let temporary = {
+    let mut temporary = {
         let stream: Option<ContentStream<'_>> = match &desired.entry_type {
             DesiredType::File(contents) => contents.stream()?,
             _ => None,
@@ -130,7 +130,8 @@ async fn write_file(
     if let Some(check) = &desired.check {
         check.run(Some((&desired.parent.join(&temporary.name), &desired.path)), &context.stop).await?;
     }
-    if desired.mode.is_none() && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
+    let has_chosen_mode = desired.mode.is_some() || !desired.options.source_modes;
+    if !has_chosen_mode && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
         let path = desired.path.display();
         tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");
     }
@@ -149,8 +150,10 @@ async fn write_file(
     if remove_first {
         remove_present(host, desired, &parent_dir, &context.stop)?;
     }
-    let length = temporary.length;
-    let file = temporary.persist(entry, &begin_undo(host, desired))?;
+    if !temporary.persist(entry, drift.only_creates(), &begin_undo(host, desired))? {
+        return Ok(Applied::Unchanged);
+    }
+    let (length, file) = (temporary.length, temporary.into_file());
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
@@ -177,11 +180,14 @@ async fn write_link(
         (Some(stat), Some(FileDifference::Target { .. })) => drift.ids.or_present(stat),
         _ => drift.ids,
     };
-    let temporary = TempFile::link(entry, target, ids)?;
+    let mut temporary = TempFile::link(entry, target, ids)?;
     if remove_first {
         remove_present(host, desired, &parent_dir, &context.stop)?;
     }
-    temporary.persist(entry, &begin_undo(host, desired))?;
+    if !temporary.persist(entry, drift.only_creates(), &begin_undo(host, desired))? {
+        return Ok(Applied::Unchanged);
+    }
+    drop(temporary);
     sync(host, desired, parent_dir, None).await?;
     Ok(Applied::changed(format!("linked to {}", target.display())))
 }
@@ -288,8 +294,11 @@ fn remove_present(
     let (path, entry) = (&desired.path, parent_dir.entry_or_fault(desired)?);
     ProtectedPaths::new(&host.protected_paths).check_removable(entry, &ParentDir::resolved_path(desired))?;
     let undo = begin_undo(host, desired);
+    let is_absent = matches!(desired.entry_type, DesiredType::Absent { .. });
     match remove::unlink(entry, AtFlags::empty(), &undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
+        // A directory has taken the place of the entry since the check.
+        Err(Errno::ISDIR) if is_absent && desired.options.keep_directories => return Ok(()),
         Err(Errno::ISDIR | Errno::PERM) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
@@ -297,8 +306,7 @@ fn remove_present(
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::NOTDIR) => return Err(Fault::path("remove", path, Errno::PERM)),
         // Making room for another entry takes only `force`, as in the check.
-        Err(Errno::NOTEMPTY | Errno::EXIST)
-            if desired.force && (desired.recurse || !matches!(desired.entry_type, DesiredType::Absent { .. })) => {}
+        Err(Errno::NOTEMPTY | Errno::EXIST) if desired.force && (desired.recurse || !is_absent) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
     remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, &undo, stop)

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, Mode, OFlags, Stat, fdatasync, fstat, mkdirat, openat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, mkdirat, openat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
@@ -19,7 +19,7 @@ use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::{PathRelation, ProtectedPaths};
-use crate::kinds::file::remove::{open_subdirectory, remove};
+use crate::kinds::file::remove::{open_subdirectory, remove, unlink};
 use crate::kinds::file::stale_temp;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
@@ -82,7 +82,16 @@ fn apply_step(
     let entry =
         EntryRef { dir: directory.as_fd(), name: Path::new(name), path, confined: drift.desired.confined_to.is_some() };
     let remove_old = || if step.remove_first { remove(directory, name, path, undo, stop) } else { Ok(()) };
+    let options = &drift.desired.options;
+    let put_in_place = |mut temporary: TempFile<'_>| {
+        remove_old()?;
+        temporary.persist(entry, !options.replace, undo).map(drop)
+    };
     match &step.action {
+        TreeAction::Remove if options.keep_directories => match unlink(entry, AtFlags::empty(), undo) {
+            Ok(()) | Err(Errno::NOENT | Errno::ISDIR) => Ok(()),
+            Err(error) => Err(Fault::path("remove", path, error)),
+        },
         TreeAction::Remove => remove(directory, name, path, undo, stop),
         TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, |_| *mode).map(drop),
         TreeAction::Directory(mode) => {
@@ -93,36 +102,30 @@ fn apply_step(
             }
             attributes::repair_directory(entry, drift.ids, *mode)
         }
-        TreeAction::Link(target) => {
-            let temporary = TempFile::link(entry, target, drift.ids)?;
-            remove_old()?;
-            temporary.persist(entry, undo).map(drop)
-        }
+        TreeAction::Link(target) => put_in_place(TempFile::link(entry, target, drift.ids)?),
         TreeAction::Copy { mode, replaces } => {
             let source = open_source(drift, &step.path)?;
             let stream = ContentStream::Open(&source);
             let ids = replaces.as_ref().map_or(drift.ids, |stat: &Stat| drift.ids.or_present(stat));
             let version = NewFileVersion { stream: Some(&stream), mode: *mode, ids, replaces: replaces.as_ref() };
-            copy_file(entry, &version, keep_good, remove_old, undo, stop)
+            put_in_place(write_copy(entry, &version, keep_good, stop)?)
         }
     }
 }
 
-fn copy_file(
-    entry: EntryRef<'_>,
+/// Writes a copy under a temporary name.
+fn write_copy<'a>(
+    entry: EntryRef<'a>,
     version: &NewFileVersion<'_>,
     keep_good: bool,
-    remove_old: impl Fn() -> Result<(), Fault>,
-    undo: &UndoChange<'_>,
     stop: &StopSignal,
-) -> Result<(), Fault> {
+) -> Result<TempFile<'a>, Fault> {
     let temporary = TempFile::create_with_contents(entry, version, stop)?;
     let has_good_version = keep_good && version.replaces.is_some_and(|stat| stat.st_size > 0);
     if let (true, Some(file)) = (has_good_version, &temporary.file) {
         fdatasync(file).map_err(|error| Fault::path("sync", entry.path, error))?;
     }
-    remove_old()?;
-    temporary.persist(entry, undo).map(drop)
+    Ok(temporary)
 }
 
 /// Opens a member of the source tree, without following symbolic links.

@@ -25,9 +25,13 @@ use crate::kinds::file::INFO;
 mod confined;
 mod directories;
 mod durability;
+mod encodings;
 mod files;
+mod kept_entries;
 mod leftovers;
+mod limited_trees;
 mod links;
+mod member_modes;
 mod ownership;
 mod parameters;
 mod plans;
@@ -101,6 +105,8 @@ impl Bench {
                     ParamType::Path => ParamValue::Text(path(value)),
                     ParamType::Bool => ParamValue::Bool(*value == "true"),
                     ParamType::Paths => ParamValue::Texts(value.split(' ').map(path).collect()),
+                    ParamType::Texts => ParamValue::Texts(value.split(' ').map(str::to_owned).collect()),
+                    ParamType::Count => ParamValue::Count(value.parse().unwrap()),
                     _ => ParamValue::Text((*value).to_owned()),
                 },
             );

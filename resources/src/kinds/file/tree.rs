@@ -4,6 +4,7 @@
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
 pub(super) mod purge_limit;
+mod spared;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -20,6 +21,8 @@ use crate::kinds::file::attributes::{
     OwnerIds, check_chown, check_repairable, executable_as, file_type, kept_bits, permission_bits,
 };
 use crate::kinds::file::contents::ContentStream;
+use crate::kinds::file::desired::options::FileOptions;
+use crate::kinds::file::desired::{DIRECTORY_MODE, FILE_MODE};
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::modes::FileMode;
 use crate::kinds::file::other_resources::MembersOfOthers;
@@ -92,6 +95,7 @@ pub(super) struct TreeComparison<'a> {
     pub(super) source: Option<&'a Path>,
     pub(super) ids: OwnerIds,
     pub(super) mode: Option<&'a FileMode>,
+    pub(super) options: &'a FileOptions,
     pub(super) force: bool,
     pub(super) scope: TreeScope,
     pub(super) others: &'a MembersOfOthers,
@@ -122,6 +126,9 @@ impl TreeComparison<'_> {
         target_dir: Option<&OwnedFd>,
         depth: usize,
     ) -> Result<(), Fault> {
+        if !self.options.enters_level(depth) {
+            return Ok(());
+        }
         if depth > DEPTH_MAX {
             return Err(Fault::path(
                 "compare",
@@ -133,7 +140,7 @@ impl TreeComparison<'_> {
         let mut wanted: Vec<OsString> = Vec::new();
         if let Some(source) = source {
             wanted = entry_names(source).map_err(|error| self.source_fault(relative, error))?;
-            wanted.retain(|name| !is_temporary(name));
+            wanted.retain(|name| !is_temporary(name) && !self.options.ignore.contains(relative, name));
             for name in &wanted {
                 self.compare_member(&relative.join(name), name, source, target_dir, depth)?;
             }
@@ -142,7 +149,10 @@ impl TreeComparison<'_> {
             for name in
                 entry_names(target_dir).map_err(|error| Fault::path("read", &self.root.join(relative), error))?
             {
-                if wanted.binary_search(&name).is_err() && !is_in_use(&name) {
+                if wanted.binary_search(&name).is_err()
+                    && !is_in_use(&name)
+                    && !self.options.ignore.contains(relative, &name)
+                {
                     self.check_other_member(&relative.join(&name), &name, target_dir, depth)?;
                 }
             }
@@ -191,6 +201,15 @@ impl TreeComparison<'_> {
             Some(Ok(stat)) => Some(stat),
             Some(Err(error)) => return Err(Fault::path("look at", &path, error)),
         };
+        if let (false, Some(present), Some(target_dir)) = (self.options.replace, &present, target_dir)
+            && (file_type(&wanted), file_type(present)) != (FileType::Directory, FileType::Directory)
+        {
+            // The member stays as it is, so it is treated like one that the source does not have and no purge removes.
+            let purge = std::mem::replace(&mut self.scope.purge, false);
+            let result = self.check_other_member(relative, name, target_dir, depth);
+            self.scope.purge = purge;
+            return result;
+        }
         let steps_before = self.steps.len();
         match file_type(&wanted) {
             // An existing directory whose members another resource copies is left to that resource.
@@ -238,7 +257,8 @@ impl TreeComparison<'_> {
         let is_directory = present.is_some_and(|stat| file_type(stat) == FileType::Directory);
         if !is_directory {
             let remove_first = self.must_remove_first(relative, name, target_dir, present, true)?;
-            self.add_step(relative, TreeAction::Directory(self.new_bits(permission_bits(wanted), true)), remove_first);
+            let bits = if self.options.source_modes { permission_bits(wanted) } else { DIRECTORY_MODE };
+            self.add_step(relative, TreeAction::Directory(self.new_bits(bits, FileType::Directory)), remove_first);
             return self.walk_below(relative, Some(&source_dir), None, depth);
         }
         let Some(target_dir) = target_dir else { unreachable!("something was found in it") };
@@ -283,7 +303,8 @@ impl TreeComparison<'_> {
             return Ok(());
         }
         let remove_first = self.must_remove_first(relative, name, target_dir, present, false)?;
-        let mode = self.new_bits(permission_bits(wanted) & 0o777, false);
+        let bits = if self.options.source_modes { permission_bits(wanted) & 0o777 } else { FILE_MODE };
+        let mode = self.new_bits(bits, FileType::RegularFile);
         self.add_step(relative, TreeAction::Copy { mode, replaces: None }, remove_first);
         Ok(())
     }
@@ -335,7 +356,19 @@ impl TreeComparison<'_> {
         {
             return Err(Fault::path("replace", &path, "it contains a mount point or another resource's path"));
         }
+        if self.contains_spared(relative, name, target_dir)? {
+            return Err(Fault::path("replace", &path, "it contains members that ignore or depth leaves alone"));
+        }
         Ok(true)
+    }
+
+    /// Whether removing a member would remove something that `ignore` or `depth` leaves alone.
+    fn contains_spared(&self, relative: &Path, name: &OsStr, target_dir: &OwnedFd) -> Result<bool, Fault> {
+        if self.options.ignore.has_path_below(relative) {
+            return Ok(true);
+        }
+        spared::contains_spared(self.options, target_dir, name, relative.iter().count())
+            .map_err(|error| Fault::path("look below", &self.root.join(relative), error))
     }
 
     /// Handles a member that the source does not have.
@@ -360,15 +393,19 @@ impl TreeComparison<'_> {
         if is_mount_point(target_dir, name).map_err(fault)? {
             return Ok(());
         }
-        if self.scope.purge {
+        let is_directory = file_type(&stat) == FileType::Directory;
+        if self.scope.purge && !(is_directory && self.options.keep_directories) {
             let must_stay = contains_protected || self.others.need(relative) || self.others.need_for_unit(relative);
-            if !must_stay && !contains_mount(target_dir, name, 0).map_err(fault)? {
+            if !must_stay
+                && !self.contains_spared(relative, name, target_dir)?
+                && !contains_mount(target_dir, name, 0).map_err(fault)?
+            {
                 self.add_step(relative, TreeAction::Remove, false);
                 return Ok(());
             }
         }
         self.check_attributes(relative, name, target_dir, (Some(&stat), None))?;
-        if file_type(&stat) != FileType::Directory {
+        if !is_directory || !self.options.enters_level(depth + 1) {
             return Ok(());
         }
         // A kept directory may have members that have to go.
@@ -390,7 +427,9 @@ impl TreeComparison<'_> {
         let Some(stat) = present.filter(|_| !self.others.own(relative) && !self.others.live_in(relative)) else {
             return Ok(());
         };
-        if !self.scope.attributes && (self.mode.is_some() || !self.ids.is_empty()) {
+        if !self.scope.attributes
+            && (self.mode.is_some() || self.options.directory_mode.is_some() || !self.ids.is_empty())
+        {
             // Another resource decides them here.
             return Ok(());
         }
@@ -408,16 +447,21 @@ impl TreeComparison<'_> {
     /// The desired permission bits of a present member.
     fn wanted_bits(&self, stat: &Stat, source: Option<&Stat>) -> u32 {
         let kept = kept_bits(self.ids, stat);
-        let is_directory = file_type(stat) == FileType::Directory;
-        match source.filter(|_| file_type(stat) == FileType::RegularFile) {
-            Some(source) => self.new_bits(executable_as(kept, permission_bits(source)), is_directory),
-            None => self.new_bits(kept, is_directory),
+        match source.filter(|_| file_type(stat) == FileType::RegularFile && self.options.follows_source_mode()) {
+            Some(source) => self.new_bits(executable_as(kept, permission_bits(source)), file_type(stat)),
+            None => self.new_bits(kept, file_type(stat)),
         }
     }
 
-    /// These permission bits, changed by the desired mode.
-    fn new_bits(&self, bits: u32, is_directory: bool) -> u32 {
-        self.mode.filter(|_| self.scope.attributes).map_or(bits, |mode| mode.member_bits(bits, is_directory))
+    /// These permission bits, changed by the desired mode. With `directory_mode`, both modes apply as written.
+    fn new_bits(&self, bits: u32, member_type: FileType) -> u32 {
+        match (&self.options.directory_mode, self.mode, member_type) {
+            _ if !self.scope.attributes => bits,
+            (None, Some(mode), _) => mode.member_bits(bits, member_type == FileType::Directory),
+            (Some(mode), _, FileType::Directory) => mode.bits(bits, true),
+            (Some(_), Some(mode), FileType::RegularFile) => mode.bits(bits, false),
+            _ => bits,
+        }
     }
 
     fn add_step(&mut self, relative: &Path, action: TreeAction, remove_first: bool) {

@@ -9,7 +9,8 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, FlockOperation, Mode, OFlags, Stat, fchmod, fchown, flock, fstat, openat, renameat, symlinkat, unlinkat,
+    AtFlags, FlockOperation, Mode, OFlags, RenameFlags, Stat, fchmod, fchown, flock, fstat, openat, renameat,
+    renameat_with, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -117,19 +118,42 @@ impl<'a> TempFile<'a> {
         Ok(temporary)
     }
 
-    /// Renames it over the target, and returns the file, if it is one.
-    pub(super) fn persist(mut self, entry: EntryRef<'_>, undo: &UndoChange<'_>) -> Result<Option<File>, Fault> {
-        undo.replacing(entry.dir, entry.name, entry.path, || renameat(self.parent, &self.name, entry.dir, entry.name))
-            .map_err(|error| rename_fault(entry.path, error))?;
+    /// Renames it over the target. With `only_create`, a target that exists stays, and the result is false.
+    pub(super) fn persist(
+        &mut self,
+        entry: EntryRef<'_>,
+        only_create: bool,
+        undo: &UndoChange<'_>,
+    ) -> Result<bool, Fault> {
+        match undo.replacing(entry.dir, entry.name, entry.path, || self.rename(entry, only_create)) {
+            Err(Errno::EXIST) if only_create => return Ok(false),
+            result => result.map_err(|error| rename_fault(entry.path, error))?,
+        }
         self.renamed = true;
-        let file = self.file.take();
-        if let Some(file) = &file {
+        if let Some(file) = &self.file {
             // Programs that open the file from now on must not find it locked.
             if let Err(error) = flock(file, FlockOperation::Unlock) {
                 tracing::debug!("cannot unlock {}: {error}", entry.path.display());
             }
         }
-        Ok(file)
+        Ok(true)
+    }
+
+    fn rename(&self, entry: EntryRef<'_>, only_create: bool) -> Result<(), Errno> {
+        if only_create {
+            match renameat_with(self.parent, &self.name, entry.dir, entry.name, RenameFlags::NOREPLACE) {
+                // Some file systems, such as NFS, lack the flag. There the test and the rename are two steps.
+                Err(Errno::INVAL | Errno::NOSYS) if entry.stat().is_ok() => return Err(Errno::EXIST),
+                Err(Errno::INVAL | Errno::NOSYS) => {}
+                result => return result,
+            }
+        }
+        renameat(self.parent, &self.name, entry.dir, entry.name)
+    }
+
+    /// The open file; `None` for a symbolic link.
+    pub(super) fn into_file(mut self) -> Option<File> {
+        self.file.take()
     }
 }
 

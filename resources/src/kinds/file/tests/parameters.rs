@@ -59,6 +59,42 @@ fn useless_parameters_are_ignored_with_a_warning() {
 }
 
 #[test]
+fn options_that_contradict_other_parameters_are_refused() {
+    let bench = Bench::new();
+    let (any_type, keep, absent) = (("any_type", "true"), ("keep_directories", "true"), ("state", "absent"));
+    assert!(problems(&bench, &[("path", "a/"), any_type]).starts_with("any_type: contradicts the slash"));
+    let link = [("path", "a"), ("source", "b"), ("symlink", "true"), any_type];
+    assert!(problems(&bench, &link).starts_with("any_type: contradicts symlink"));
+    assert!(problems(&bench, &[("path", "a/"), absent, keep]).starts_with("keep_directories: contradicts"));
+    assert!(problems(&bench, &[("path", "a"), absent, keep, ("force", "true")]).starts_with("keep_directories: "));
+    assert!(problems(&bench, &[("path", "a/"), ("directory_mode", "9")]).starts_with("directory_mode: 9 is not"));
+    let ignoring = |item: &str| problems(&bench, &[("path", "a/"), ("recurse", "true"), ("ignore", item)]);
+    assert!(ignoring("b/c").starts_with("ignore: 'b/c' matches no name"));
+    assert!(ignoring("[a").contains("has a [ without a ]"));
+    assert!(ignoring(&bench.text("a")).contains("covers the whole directory"));
+}
+
+#[test]
+fn useless_options_are_ignored_with_a_warning() {
+    let bench = Bench::new();
+    let options = [
+        ("directory_mode", "0755"),
+        ("keep_directories", "true"),
+        ("ignore", "x"),
+        ("depth", "1"),
+        ("source_modes", "false"),
+    ];
+    for option in options {
+        assert_eq!(warned(&bench, &[("path", "a"), ("content", "x"), option]), [option.0]);
+        assert!(warned(&bench, &[("path", "a"), ("state", "absent"), option]).is_empty());
+        let tree = [("path", "a/"), ("source", "b/"), ("recurse", "true"), ("purge", "true"), option];
+        assert!(warned(&bench, &tree).is_empty());
+    }
+    assert_eq!(warned(&bench, &[("path", "a"), ("replace", "false"), ("force", "true")]), ["force"]);
+    assert_eq!(warned(&bench, &[("path", "a/"), ("recurse", "true"), ("ignore", &bench.text("b/c"))]), ["ignore"]);
+}
+
+#[test]
 fn dirname_and_basename_make_a_path() {
     let bench = Bench::new();
     bench.converge(&[("dirname", ""), ("basename", "a"), ("content", "x"), ("state", "exists")]);

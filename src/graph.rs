@@ -1,6 +1,7 @@
 //! From a graph file to a graph. It knows no mesh and no engine run.
 
 pub mod assemble;
+pub mod catalog;
 pub mod deploy_settings;
 pub mod document;
 pub mod export_record;

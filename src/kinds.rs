@@ -1,16 +1,18 @@
-//! The table of all kinds: those of the resources crate, and those that need the mesh.
+//! The table of all kinds: those of the resources crate, and those that need the mesh or Puppet.
 
 pub mod kv;
 mod once;
 pub mod per_boot;
+mod puppet;
 
 use mgmt_resources::KindInfo;
 
 /// All kinds, in the order that `mgmt explain` lists them.
 pub static KINDS: &[&KindInfo] = &ALL_KINDS;
 
-static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 1] = {
-    let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 1];
+static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 2] = {
+    let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 2];
+    all[SYSTEM_KINDS + 1] = &puppet::INFO;
     let mut number = 0;
     while number < SYSTEM_KINDS {
         let info = mgmt_resources::KINDS[number];

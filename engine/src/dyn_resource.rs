@@ -44,6 +44,8 @@ pub trait DynResource: Any + Debug + Send + Sync {
     fn waits_for_new_graph(&self) -> bool;
     /// See [`Resource::runs_last`].
     fn runs_last(&self) -> bool;
+    /// See [`Resource::passes_refresh`].
+    fn passes_refresh(&self) -> bool;
     /// See [`Resource::validate_present`].
     fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>>;
     /// Whether both are of the same kind and equal in every parameter.
@@ -150,6 +152,10 @@ impl<R: Resource> DynResource for R {
 
     fn runs_last(&self) -> bool {
         Resource::runs_last(self)
+    }
+
+    fn passes_refresh(&self) -> bool {
+        Resource::passes_refresh(self)
     }
 
     fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {

@@ -48,6 +48,20 @@ pub struct Edge {
     pub notify: bool,
     /// Added by mgmt, not written by the user.
     pub automatic: bool,
+    /// `to` only stands later: it also runs when `from` has failed or is held back. Never with `notify`.
+    pub order_only: bool,
+}
+
+impl Edge {
+    /// A dependency that the user has written.
+    pub const fn dependency(from: usize, to: usize, notify: bool) -> Self {
+        Self { from, to, notify, automatic: false, order_only: false }
+    }
+
+    /// An order without a dependency.
+    pub const fn order(from: usize, to: usize) -> Self {
+        Self { order_only: true, ..Self::dependency(from, to, false) }
+    }
 }
 
 /// A dependency cycle: each vertex runs before the next, and the last before the first.
@@ -101,10 +115,14 @@ impl Graph {
     /// # Panics
     /// If a number does not belong to a vertex of this graph.
     pub fn connect(&mut self, from: usize, to: usize, notify: bool) {
-        self.insert_edge(Edge { from, to, notify, automatic: false });
+        self.insert_edge(Edge::dependency(from, to, notify));
     }
 
-    fn insert_edge(&mut self, edge: Edge) {
+    /// Adds an edge. A dependency replaces a mere order between the same vertices.
+    ///
+    /// # Panics
+    /// If an end does not belong to a vertex of this graph.
+    pub fn insert_edge(&mut self, edge: Edge) {
         assert!(
             edge.from < self.vertices.len() && edge.to < self.vertices.len(),
             "both ends of an edge are vertices of its graph"
@@ -112,8 +130,12 @@ impl Graph {
         match self.pairs.entry((edge.from, edge.to)) {
             Entry::Occupied(existing) => {
                 let existing = &mut self.edges[*existing.get()];
-                existing.notify |= edge.notify;
-                existing.automatic &= edge.automatic;
+                if existing.order_only && !edge.order_only {
+                    *existing = edge;
+                } else if existing.order_only == edge.order_only {
+                    existing.notify |= edge.notify;
+                    existing.automatic &= edge.automatic;
+                }
             }
             Entry::Vacant(vacant) => {
                 vacant.insert(self.edges.len());
@@ -140,6 +162,11 @@ impl Graph {
     /// The vertices in topological order. Where several could be next, the one with the lowest number is. Vertices on
     /// or behind a cycle are left out.
     pub fn order(&self) -> Vec<usize> {
+        self.order_by(|number| number)
+    }
+
+    /// The same, where the vertex with the lowest `rank` is next.
+    pub fn order_by(&self, rank: impl Fn(usize) -> usize) -> Vec<usize> {
         let mut predecessors = vec![0_usize; self.vertices.len()];
         let mut successors = vec![Vec::new(); self.vertices.len()];
         for edge in &self.edges {
@@ -147,14 +174,15 @@ impl Graph {
             successors[edge.from].push(edge.to);
         }
         let without_predecessors = predecessors.iter().enumerate().filter(|(_, predecessors)| **predecessors == 0);
-        let mut ready: BinaryHeap<Reverse<usize>> = without_predecessors.map(|(number, _)| Reverse(number)).collect();
+        let mut ready: BinaryHeap<_> =
+            without_predecessors.map(|(number, _)| Reverse((rank(number), number))).collect();
         let mut order = Vec::with_capacity(self.vertices.len());
-        while let Some(Reverse(number)) = ready.pop() {
+        while let Some(Reverse((_, number))) = ready.pop() {
             order.push(number);
             for next in &successors[number] {
                 predecessors[*next] -= 1;
                 if predecessors[*next] == 0 {
-                    ready.push(Reverse(*next));
+                    ready.push(Reverse((rank(*next), *next)));
                 }
             }
         }

@@ -76,6 +76,11 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether a refresh reaches its own notify edges, although it changes nothing.
+    fn passes_refresh(&self) -> bool {
+        false
+    }
+
     /// Runs its `check` command, if it has one, on a version that was made by hand.
     fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
         None

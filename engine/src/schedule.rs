@@ -10,7 +10,7 @@
 //! Guarantees:
 //! - An action that is ready is not withheld.
 //! - No event is lost. No refresh is lost or doubled.
-//! - A failure holds back the successors of its vertex, and no other vertices.
+//! - A failure holds back the vertices that depend on its vertex, and no others.
 //! - A new graph affects only the vertices that differ.
 
 mod activity;
@@ -20,6 +20,8 @@ mod cluster_semaphores;
 mod contradictions;
 pub mod convergence;
 mod local_semaphores;
+mod mere_order;
+mod order;
 mod outcomes;
 mod package_waits;
 mod packages;
@@ -47,6 +49,7 @@ use crate::schedule::vertex::SemaphoreRequestId;
 
 use convergence::{ActivityCounts, Convergence};
 use local_semaphores::LocalSemaphores;
+use mere_order::MereOrder;
 use packages::PackageProgress;
 use repair_chain::RecentRepairs;
 use successors::Successors;
@@ -159,7 +162,9 @@ pub struct Schedule {
     options: ScheduleOptions,
     /// The vertices by slot, including removed ones whose last action still runs.
     vertices: Vec<ScheduledVertex>,
+    /// The dependencies.
     successors: Successors,
+    order: MereOrder,
     /// Slot of each vertex of the present graph, by number.
     slots: Vec<u32>,
     free_slots: Vec<u32>,
@@ -201,6 +206,7 @@ impl Schedule {
             options,
             vertices: Vec::new(),
             successors: Successors::default(),
+            order: MereOrder::default(),
             slots: Vec::new(),
             free_slots: Vec::new(),
             freed_slots: Vec::new(),

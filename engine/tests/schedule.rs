@@ -3,7 +3,8 @@
 //! A script is a list of blocks. Each block has the events, a line `----`, the actions and reports that follow, and an
 //! empty line. Events:
 //!
-//! - `graph a -> b, b => c, d`: replaces the graph on behalf of a user; `=>` notifies. Vertices keep their meta from
+//! - `graph a -> b, b => c, d`: replaces the graph on behalf of a user; `=>` notifies, `~>` only orders.
+//!   A vertex whose name starts with `pass` passes refreshes on. Vertices keep their meta from
 //!   earlier `meta` lines. `a'` is another version of `a`. `update` replaces the graph because of other hosts.
 //!   A vertex whose name starts with `pkg` installs a package, and one that starts with `svc` uses what packages ship.
 //! - `meta a retry=2 delay=10 poll=5 limit=1/3 sema=x:1 noop`
@@ -50,6 +51,9 @@ impl Resource for Version {
     type Drift = Nothing;
     fn installs_package(&self) -> bool {
         self.1.starts_with("pkg")
+    }
+    fn passes_refresh(&self) -> bool {
+        self.1.starts_with("pass")
     }
     fn runs_last(&self) -> bool {
         self.1 == "last"
@@ -103,6 +107,11 @@ impl ScriptRun {
             graph.add(vertex).unwrap_or_else(|known| known)
         };
         for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
+            if let Some((from, to)) = part.split_once("~>") {
+                let (from, to) = (add(&mut graph, from.trim()), add(&mut graph, to.trim()));
+                graph.insert_edge(mgmt_engine::graph::Edge::order(from, to));
+                continue;
+            }
             let (notify, ends) = match part.split_once("=>") {
                 Some(ends) => (true, Some(ends)),
                 None => (false, part.split_once("->")),

@@ -3,6 +3,7 @@
 //!
 //! Nothing is written. Every result except `unknown` is what an apply would do.
 
+mod order;
 mod packages;
 mod predict;
 
@@ -38,28 +39,38 @@ pub(super) async fn plan_running_graph(
     settled: &BTreeSet<Id>,
 ) -> Vec<PlannedResult> {
     let mut incoming: Vec<Vec<(usize, bool)>> = vec![Vec::new(); graph.vertices().len()];
-    for edge in graph.edges() {
+    for edge in graph.edges().iter().filter(|edge| !edge.order_only) {
         incoming[edge.to].push((edge.from, edge.notify));
     }
+    // The vertices that pass a refresh on.
+    let mut passing = BTreeSet::new();
+    let mut lacking = BTreeSet::new();
     let mut results = vec![PlannedResult::Ok; graph.vertices().len()];
     let mut changes: Vec<PredictedChanges> = vec![None; graph.vertices().len()];
     let mut all_effects: BTreeMap<PathBuf, (PlannedEffect, String)> = BTreeMap::new();
     let mut packages = PlannedPackages::new(graph);
     for number in packages.order(graph) {
         let id = &graph.vertices()[number].id;
-        let is_refreshed = |(from, notify): &(usize, bool)| *notify && results[*from] != PlannedResult::Ok;
+        let is_passed = incoming[number].iter().any(|(from, notify)| *notify && passing.contains(from));
+        let is_refreshed =
+            |(from, notify): &(usize, bool)| is_passed || (*notify && results[*from] != PlannedResult::Ok);
         let (result, effects) = match blocking_reason(graph, &incoming[number], &results, &packages) {
             _ if settled.contains(id) && !incoming[number].iter().any(is_refreshed) => (PlannedResult::Ok, Vec::new()),
             Some(reason) => (PlannedResult::Unknown { reason }, Vec::new()),
             None => {
                 let mut context = check_context(graph, number, &incoming[number], &results, &changes, guards);
+                context.refresh_pending |= is_passed;
                 let is_owed = !context.refresh_pending && pending_refreshes.contains(id);
                 context.refresh_pending |= is_owed;
+                if context.refresh_pending && graph.vertices()[number].resource.passes_refresh() {
+                    passing.insert(number);
+                }
                 let mut prediction = predict(graph, number, context.clone()).await;
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
                     drift.push_str("; an earlier run did not finish this refresh");
                 }
                 let prediction = packages.reconsider(graph, number, &incoming[number], context, prediction).await;
+                lacking.extend(prediction.lacks_something.then_some(number));
                 packages.judge(graph, number, &incoming[number], prediction)
             }
         };
@@ -72,6 +83,7 @@ pub(super) async fn plan_running_graph(
     if !all_effects.is_empty() && results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. })) {
         reconsider_failures(graph, &incoming, &mut results, &changes, &Arc::new(all_effects), &packages).await;
     }
+    order::excuse_failures(graph, &mut results, &lacking);
     results
 }
 

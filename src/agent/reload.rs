@@ -1,5 +1,7 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
+mod puppet;
+
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ impl Agent {
     pub(super) fn apply_known_exports(&mut self) -> bool {
         self.exchange.handled_status = self.exchange.state.status().version;
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
+        self.puppet.iter_mut().for_each(|puppet| puppet.check_exports(&exports.known));
         if let Some((reflected, filter)) = &mut self.exchange.collected_from
             && !filter.notices_change(reflected, &exports.known)
         {
@@ -54,6 +57,14 @@ impl Agent {
             .host_inputs()
             .is_some_and(|inputs| tokio::task::block_in_place(|| inputs.are_outdated(&self.settings.options)));
         is_outdated && self.assemble_again(&self.exchange.state.status().exports)
+    }
+
+    /// Reads everything again. Returns whether a new graph runs now.
+    pub(super) async fn reload_on_signal(&mut self) -> bool {
+        tracing::info!("HUP: reloading the graph file");
+        self.reload_service().await;
+        self.puppet.iter_mut().for_each(|puppet| puppet.ask_for_compilation());
+        self.reload()
     }
 
     /// Reads the files of the graph again. Returns whether a new graph runs now.

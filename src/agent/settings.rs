@@ -10,6 +10,7 @@ use crate::common::host_dir::HostDir;
 use crate::common::host_dir::LockedHostDir;
 use crate::graph::assemble::{AssembleOptions, KnownExports};
 use crate::mesh::MeshSettings;
+use crate::service::catalog_compiler::PuppetStart;
 use crate::service::program::InstalledProgram;
 use crate::service::settings::{AgentSettings, SettingsSource};
 
@@ -45,6 +46,8 @@ pub struct RunSettings {
     pub hostname: String,
     /// The source of the graph.
     pub source: GraphSource,
+    /// The Puppet code whose catalog is that source.
+    pub puppet: Option<PuppetStart>,
     /// How the graph is read.
     pub options: AssembleOptions,
     /// The exports of other hosts that the run starts with, from the cache.
@@ -92,6 +95,7 @@ impl RunSettings {
             host_directory: host_dir.path(),
             hostname: host_dir.hostname.clone(),
             source,
+            puppet: None,
             options,
             known_exports: Arc::default(),
             idle_time: Duration::ZERO,

@@ -2,6 +2,7 @@
 
 mod fact_events;
 mod paths;
+pub(super) mod puppet_code;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub(super) struct SiteWatch {
     watcher: Option<PathWatcher>,
     host_changes: Arc<ChangeSignal>,
     fact_events: FactEvents,
+    /// The catalog of Puppet code. Only the agent writes it, so it is not watched.
+    pub(super) catalog_file: Option<std::path::PathBuf>,
     /// The last edit, while it has errors. The remedy may be in a file that only it names.
     pub(super) rejected_site: Option<GraphSite>,
     /// Why another user could change that edit. No event tells of the permissions of all directories.
@@ -41,7 +44,8 @@ impl SiteWatch {
     /// Watches what this site has read. Changes since it was read are reported too.
     pub(super) fn follow(&mut self, site: &GraphSite, settings: &RunSettings, host: &HostServices, was_reopened: bool) {
         let newest = self.rejected_site.as_ref().unwrap_or(site);
-        let watches_edits = settings.watch_file && settings.source.file().is_some();
+        let watches_edits = settings.watch_file
+            && settings.source.file().is_some_and(|file| Some(file) != self.catalog_file.as_deref());
         let files = if watches_edits { newest.paths() } else { BTreeSet::new() };
         let directory = newest.directory().filter(|_| watches_edits);
         let host_files = site.host_inputs().map(|inputs| inputs.paths(&settings.options)).unwrap_or_default();

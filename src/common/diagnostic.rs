@@ -257,9 +257,22 @@ impl GraphProblems {
 
     fn via(&self, problem: &GraphProblem) -> Vec<String> {
         let step = |location| self.source(location)?.via;
+        let origin = problem.location.and_then(|location| self.source(location)?.origin.as_deref());
         std::iter::successors(problem.location.and_then(step), |(_, location)| step(*location))
             .map(|(relation, location)| format!("{relation} {}", self.file_and_line(location)))
+            .chain(origin.filter(|origin| !origin.is_empty()).map(str::to_owned))
             .collect()
+    }
+
+    /// A position in a manifest of Puppet, with the code of the site that has led to it.
+    pub fn origin(&self, location: SourceLocation) -> Option<String> {
+        let origin = self.source(location)?.origin.as_deref()?;
+        Some(format!("{}{}{origin}", self.file_and_line(location), if origin.is_empty() { "" } else { ", " }))
+    }
+
+    /// All stored problems.
+    pub fn iter(&self) -> impl Iterator<Item = &GraphProblem> {
+        self.list.iter()
     }
 
     /// Number of errors.

@@ -80,3 +80,13 @@ pub fn time_after(left: Duration) -> String {
     };
     format!("{:.16} UTC (in {rest})", rfc3339(Clock::wall() + left).replace('T', " "))
 }
+
+/// The seconds since Monday midnight in the time zone of this host. Without a readable zone, that is UTC.
+pub fn local_second_of_week() -> u32 {
+    let zone = std::fs::read("/etc/localtime").ok().and_then(|bytes| jiff::tz::TimeZone::tzif("local", &bytes).ok());
+    let now = jiff::Timestamp::try_from(Clock::wall()).unwrap_or_default();
+    let now = zone.unwrap_or(jiff::tz::TimeZone::UTC).to_datetime(now);
+    let parts = [now.weekday().to_monday_zero_offset(), now.hour(), now.minute(), now.second()]
+        .map(|part| u32::from(part.unsigned_abs()));
+    ((parts[0] * 24 + parts[1]) * 60 + parts[2]) * 60 + parts[3]
+}

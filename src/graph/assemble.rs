@@ -11,7 +11,6 @@ mod collect_exports;
 mod collect_filter;
 pub(crate) mod convert;
 mod edges;
-mod edited_lines;
 pub(crate) mod expand;
 mod foreign_words;
 pub(crate) mod glob;
@@ -30,7 +29,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::graph::meta::Semaphore;
-use mgmt_engine::graph::{Graph, Vertex};
+use mgmt_engine::graph::{Edge, Graph, Vertex};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::{HostServices, KindInfo};
 
@@ -117,6 +116,21 @@ pub fn assemble(
     kinds: &[&'static KindInfo],
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
+    let assembled = assemble_once(site, options, known_exports, kinds, host);
+    // A resource of a catalog that our kinds refuse may still be right for Puppet.
+    if site.leave_refused_to_puppet(&assembled.expansion, &assembled.problems) {
+        return assemble_once(site, options, known_exports, kinds, host);
+    }
+    assembled
+}
+
+fn assemble_once(
+    site: &mut GraphSite,
+    options: &AssembleOptions,
+    known_exports: &KnownExports,
+    kinds: &[&'static KindInfo],
+    host: &Arc<HostServices>,
+) -> AssembledGraph {
     let mut problems = GraphProblems::for_file(&options.file);
     let expansion = site.expand(options, known_exports, KindTable(kinds), &mut problems);
     let expanded = problems.iter_mut().count();
@@ -166,7 +180,7 @@ fn assemble_plain(
         vertices.exchange.announcements.get_or_insert_default();
     }
     owners::check_owners(&graph, &vertices, &mut problems);
-    edited_lines::check_edited_lines(&graph, &vertices, strict, &mut problems);
+    owners::edited_lines::check_edited_lines(&graph, &vertices, strict, &mut problems);
     let mut edges = edges::add_edges(&mut graph, listed_edges.edges, &vertices, &mut problems);
     // What is wrong for another host rejects the file only where that was asked for.
     if strict {
@@ -177,9 +191,13 @@ fn assemble_plain(
         automatic::linked_paths::add_real_paths(&mut vertices.relations);
         optional_edges.extend(automatic::find_automatic_edges(&graph, &vertices.relations));
     }
-    match graph.finish(&optional_edges) {
-        Ok(left_out) => automatic::report_left_out(&graph, &vertices, &left_out, &mut problems),
-        Err(cycle) => edges.report_cycle(&cycle, &mut problems),
+    optional_edges.append(&mut edges.order);
+    match &expansion.catalog {
+        Some(catalog) => edges::catalog::finish(&mut graph, catalog, &vertices, optional_edges, &mut problems),
+        None => match graph.finish(&optional_edges) {
+            Ok(left_out) => automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems),
+            Err(cycle) => edges.report_cycle(&cycle, &mut problems),
+        },
     }
     AssembledGraph {
         needs_mesh: needs_mesh(&graph, &vertices),
@@ -202,6 +220,11 @@ fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {
     uses_exports
         || vertices.relations.iter().any(|relations| relations.needs_mesh)
         || graph.vertices().iter().any(uses_cluster_semaphore)
+}
+
+/// The automatic edges of a graph, also those that are written too, and those that it lacks because of a cycle.
+pub fn automatic_edges(graph: &Graph, relations: &[ResourceRelations]) -> Vec<Edge> {
+    automatic::find_automatic_edges(graph, relations)
 }
 
 /// The name of a kind that graph files may call by another name, such as `service`.

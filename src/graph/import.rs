@@ -2,6 +2,10 @@
 //!
 //! Only text is inserted and removed, so that comments and layout stay. The caller compares the two graphs.
 
+pub mod catalog;
+pub mod implied;
+mod scalars;
+
 use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 use crate::graph::document::{Document, YamlNode, YamlPair, YamlPairs, YamlValue};
 

@@ -1,6 +1,7 @@
 //! Meta parameters: how the engine treats a vertex, whatever its kind.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Meta parameters of one vertex. `Default` has the defaults of the graph file.
@@ -28,6 +29,18 @@ pub struct Meta {
     pub sensitive: bool,
     /// Most unnamed files or packages that a repair removes without consent; `None`: the limit of the host.
     pub removals: Option<u32>,
+    /// Where it was declared, if its name does not tell. Failures end with it.
+    pub origin: Option<Arc<str>>,
+}
+
+impl Meta {
+    /// A failure of this vertex as users see it.
+    pub fn with_origin(&self, fault: String) -> String {
+        match &self.origin {
+            Some(origin) => format!("{fault} ({origin})"),
+            None => fault,
+        }
+    }
 }
 
 impl Default for Meta {
@@ -44,6 +57,7 @@ impl Default for Meta {
             autogroup: true,
             sensitive: false,
             removals: None,
+            origin: None,
         }
     }
 }

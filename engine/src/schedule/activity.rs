@@ -15,6 +15,7 @@ impl Schedule {
             self.packages.busy += usize::from(phase.makes_progress());
         }
         vertex.phase = phase;
+        self.order.touch(slot);
         let activity = vertex.activity();
         let counted = std::mem::replace(&mut vertex.counted_activity, activity);
         if activity != counted {
@@ -29,8 +30,11 @@ impl Schedule {
 
     /// Call it after every change of the schedule.
     pub(super) fn update_convergence(&mut self, now: Moment) {
+        // First, because it may start packages. Last, because the waiters change their phases.
+        self.update_order(now);
         self.release_package_waiters(now);
         self.release_last_waiter(now);
+        self.update_order(now);
         let mut convergence = self.convergence;
         let awaits_check = || {
             self.activities.rechecking > 0 || (self.activities.polling > 0 && self.holds_back_work(Activity::Polling))
@@ -65,8 +69,8 @@ impl Schedule {
     /// Whether a vertex with this activity holds back one that has work to do.
     fn holds_back_work(&self, activity: Activity) -> bool {
         self.slots.iter().filter(|slot| self.vertices[**slot as usize].counted_activity == activity).any(|slot| {
-            self.successors.edges_of(*slot).any(|edge| {
-                let successor = &self.vertices[self.successors.edge(edge).0 as usize];
+            self.successors.of(*slot).chain(self.order.later.of(*slot)).any(|successor| {
+                let successor = &self.vertices[successor as usize];
                 successor.phase == Phase::Idle && successor.wants_work()
             })
         })

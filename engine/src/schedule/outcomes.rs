@@ -127,8 +127,9 @@ impl Schedule {
         match result {
             Ok(applied) => {
                 let (next, changed) = vertex.refresh_succeeded(applied, &mut |report| reports.push(report));
+                let passes_refresh = vertex.passes_refresh;
                 self.update_pending_refresh(ticket.slot);
-                if changed {
+                if changed || passes_refresh {
                     self.notify_successors(ticket.slot, now);
                 }
                 self.carry_out_next_step(ticket.slot, next, reports, now);

@@ -41,6 +41,7 @@ impl Schedule {
 
     /// Updates whether successors may run, and starts those that now may.
     pub(super) fn update_successors(&mut self, slot: u32, now: Moment) {
+        self.order.touch(slot);
         let may_run = self.vertices[slot as usize].is_clean();
         if may_run == self.vertices[slot as usize].successors_may_run {
             return;
@@ -49,6 +50,7 @@ impl Schedule {
         self.pass_on_unrepaired(slot);
         for edge in self.successors.edges_of(slot) {
             let (to, _) = self.successors.edge(edge);
+            self.order.touch(to);
             let vertex = &mut self.vertices[to as usize];
             if may_run {
                 vertex.blockers -= 1;

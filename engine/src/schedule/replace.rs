@@ -77,6 +77,7 @@ impl Schedule {
         new.uses_shipped_things = vertex.resource.uses_shipped_things();
         new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
         new.runs_last = vertex.resource.runs_last();
+        new.passes_refresh = vertex.resource.passes_refresh();
         new.pause = self.paused.contains(&vertex.id).then(Default::default);
         if refresh_pending {
             new.inherit_refresh(self.next_revision());
@@ -143,6 +144,7 @@ impl Schedule {
         self.release_slot(slot);
         if let Some(replacement) = replacement {
             self.vertices[replacement as usize].blockers -= 1;
+            self.order.touch(replacement);
             self.start_if_ready(replacement, now);
         }
     }
@@ -159,16 +161,18 @@ impl Schedule {
     /// Replaces the edges, and counts again what blocks each vertex and what may refresh it.
     fn replace_edges(&mut self, graph: &Graph) {
         let slots = &self.slots;
-        let edges = graph.edges().iter().map(|edge| (slots[edge.from], slots[edge.to], edge.notify));
+        let dependencies = graph.edges().iter().filter(|edge| !edge.order_only);
+        let edges = dependencies.clone().map(|edge| (slots[edge.from], slots[edge.to], edge.notify));
         self.successors = Successors::build(self.vertices.len(), edges);
         for vertex in &mut self.vertices {
             vertex.blockers = 0;
             vertex.running_notifiers = 0;
         }
-        for edge in graph.edges() {
+        for edge in dependencies {
             let (from, to) = (self.slots[edge.from], self.slots[edge.to]);
             self.vertices[to as usize].blockers += u32::from(!self.vertices[from as usize].successors_may_run);
         }
+        self.replace_order(graph);
         let previous = std::mem::take(&mut self.pending_refreshes);
         for slot in 0..slot_number(self.vertices.len()) {
             let vertex = &self.vertices[slot as usize];

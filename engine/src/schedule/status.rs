@@ -74,7 +74,8 @@ impl Schedule {
     /// The first few predecessors that block each vertex, by the slot of the waiting vertex.
     fn waits_for(&self) -> HashMap<u32, Vec<Id>> {
         let mut waits_for: HashMap<u32, Vec<Id>> = HashMap::new();
-        for (from, to) in self.successors.all().filter(|(from, _)| !self.vertices[*from as usize].successors_may_run) {
+        let dependencies = self.successors.all().filter(|(from, _)| !self.vertices[*from as usize].successors_may_run);
+        for (from, to) in dependencies.chain(self.order.blocking_edges()) {
             let ids = waits_for.entry(to).or_default();
             if ids.len() < WAITS_FOR_MAX {
                 ids.push(self.vertices[from as usize].id.clone());

@@ -11,7 +11,7 @@ pub(super) struct Successors {
 
 impl Successors {
     /// Groups the edges of this number of slots. An edge is: from, to, whether it notifies.
-    pub(super) fn build(slots: usize, edges: impl ExactSizeIterator<Item = (u32, u32, bool)> + Clone) -> Self {
+    pub(super) fn build(slots: usize, edges: impl Iterator<Item = (u32, u32, bool)> + Clone) -> Self {
         let mut starts = vec![0_u32; slots + 1];
         for (from, ..) in edges.clone() {
             starts[from as usize + 1] += 1;
@@ -20,7 +20,7 @@ impl Successors {
             starts[slot + 1] += starts[slot];
         }
         let mut positions = starts.clone();
-        let mut grouped = vec![(0, false); edges.len()];
+        let mut grouped = vec![(0, false); starts[slots] as usize];
         for (from, to, notify) in edges {
             let position = &mut positions[from as usize];
             grouped[*position as usize] = (to, notify);
@@ -35,6 +35,11 @@ impl Successors {
             Some(&[from, to]) => from..to,
             _ => 0..0,
         }
+    }
+
+    /// The targets of the edges of a slot.
+    pub(super) fn of(&self, slot: u32) -> impl Iterator<Item = u32> + '_ {
+        self.edges_of(slot).map(|number| self.edge(number).0)
     }
 
     /// An edge: its target, and whether it notifies.

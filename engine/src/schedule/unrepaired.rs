@@ -16,8 +16,8 @@ impl Schedule {
             return;
         }
         let earlier = if self.would_change(slot) { Some(slot) } else { self.unrepaired_before(slot) };
-        for edge in self.successors.edges_of(slot) {
-            let successor = &mut self.vertices[self.successors.edge(edge).0 as usize];
+        for successor in self.successors.of(slot).chain(self.order.later.of(slot)) {
+            let successor = &mut self.vertices[successor as usize];
             successor.unrepaired_predecessor = earlier.or(successor.unrepaired_predecessor);
         }
     }

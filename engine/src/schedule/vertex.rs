@@ -56,7 +56,7 @@ pub(crate) struct ScheduledVertex {
     pub(crate) phase: Phase,
     pub(crate) last_check: LastCheck,
     pub(crate) armed: bool,
-    /// Number of predecessors that are not clean, plus one while a removed vertex with the same id still runs.
+    /// Number of predecessors that it waits for, plus one while a removed vertex with the same id still runs.
     pub(crate) blockers: u32,
     /// Whether successors may run. The schedule maintains it, and updates their `blockers` when it changes.
     pub(crate) successors_may_run: bool,
@@ -74,6 +74,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) waits_for_new_graph: bool,
     /// See [`Resource::runs_last`](crate::resource::Resource::runs_last).
     pub(crate) runs_last: bool,
+    /// See [`Resource::passes_refresh`](crate::resource::Resource::passes_refresh).
+    pub(crate) passes_refresh: bool,
     pub(crate) pause: Option<VertexPause>,
     /// Something did not exist at its last action.
     pub(crate) lacks_something: bool,
@@ -150,6 +152,7 @@ impl ScheduledVertex {
             uses_shipped_things: false,
             waits_for_new_graph: false,
             runs_last: false,
+            passes_refresh: false,
             pause: None,
             lacks_something: false,
             unrepaired_predecessor: None,
@@ -432,11 +435,12 @@ impl ScheduledVertex {
         now: Moment,
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, Option<Duration>) {
-        self.fault = Some(fault.to_string());
+        let text = self.meta.with_origin(fault.to_string());
+        self.fault = Some(text.clone());
         if self.meta.retry.is_none_or(|retries| self.attempts < retries) {
             self.attempts = self.attempts.saturating_add(1);
             if self.reported_fault != self.fault {
-                report(ReportKind::Failed { fault: fault.to_string(), again: Some(self.meta.delay) });
+                report(ReportKind::Failed { fault: text, again: Some(self.meta.delay) });
             }
             return (FollowUp::Delay(now.after(self.meta.delay)), None);
         }
@@ -445,12 +449,13 @@ impl ScheduledVertex {
 
     /// Handles a failure that no retry can mend. Returns the time until the recheck, unless its alarm is set.
     pub(crate) fn give_up(&mut self, fault: &Fault, report: &mut impl FnMut(ReportKind)) -> Option<Duration> {
-        self.fault = Some(fault.to_string());
+        let text = self.meta.with_origin(fault.to_string());
+        self.fault = Some(text.clone());
         self.attempts = 0;
         self.checked_revision = self.checking_revision;
         self.last_check = LastCheck::Failed;
         if self.reported_fault != self.fault {
-            report(ReportKind::Failed { fault: fault.to_string(), again: None });
+            report(ReportKind::Failed { fault: text, again: None });
             self.reported_fault.clone_from(&self.fault);
         }
         let was_set = std::mem::replace(&mut self.recheck_set, true);

@@ -13,19 +13,24 @@ pub static INFO: KindInfo = KindInfo {
     summary: "does nothing; gives edges a common point",
     notes: "\
 Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before
-one noop, and others after it. Nothing is watched. A refresh does nothing.",
+one noop, and others after it. Nothing is watched. A refresh does nothing, unless `pass` is set.",
     example: "\
 resources:
   noop:
   - name: all-users-exist
     comment: all users exist from here on
 ",
-    fields: &[field("comment", ParamType::Text, "", "A note for readers of the file.")],
+    fields: &[
+        field("comment", ParamType::Text, "", "A note for readers of the file."),
+        field("pass", ParamType::Bool, "false", "Pass a refresh on to the resources that this one notifies."),
+    ],
     build,
 };
 
 #[derive(Debug, PartialEq, Eq)]
-struct Noop;
+struct Noop {
+    passes_refresh: bool,
+}
 
 /// The drift of a noop. It has no values, because a noop never drifts.
 #[derive(Debug)]
@@ -42,6 +47,10 @@ impl Drift for NoopDrift {}
 impl Resource for Noop {
     type Drift = NoopDrift;
 
+    fn passes_refresh(&self) -> bool {
+        self.passes_refresh
+    }
+
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoopDrift>, Fault> {
         Ok(CheckResult::Converged)
     }
@@ -51,7 +60,8 @@ impl Resource for Noop {
     }
 }
 
-fn build(_: &mut Params, _: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+fn build(params: &mut Params, _: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     // The comment is not part of the resource, so a new comment does not replace it.
-    Ok(BuiltResource { resource: Arc::new(Noop), relations: ResourceRelations::default(), warnings: Vec::new() })
+    let resource = Arc::new(Noop { passes_refresh: params.bool("pass") == Some(true) });
+    Ok(BuiltResource { resource, relations: ResourceRelations::default(), warnings: Vec::new() })
 }

@@ -100,6 +100,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
                 true => "the reason is hidden: sensitive resource".to_owned(),
                 false => fault.to_string(),
             };
+            let fault = vertex.meta.with_origin(fault);
             Prediction { lacks_something, missing_directory, ..Prediction::new(PlannedResult::WouldFail { fault }) }
         }
     }

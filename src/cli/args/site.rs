@@ -71,8 +71,8 @@ pub struct FleetArgs {
 /// `mgmt validate`
 #[derive(Debug, Args)]
 pub struct ValidateArgs {
-    /// The graph files or directories (`-`: standard input)
-    #[arg(value_name = "FILE", required = true)]
+    /// The graph files, directories or Puppet catalogs (`-`: standard input)
+    #[arg(value_name = "FILE", required_unless_present = "puppet")]
     pub files: Vec<String>,
     /// Report unknown keys as warnings instead of errors, as `run` does
     #[arg(long)]
@@ -80,6 +80,9 @@ pub struct ValidateArgs {
     /// Validate for every host of the mesh, or of --mesh
     #[arg(long)]
     pub all_hosts: bool,
+    /// Puppet code and catalogs.
+    #[command(flatten)]
+    pub puppet: super::puppet::PuppetArgs,
     /// The hosts.
     #[command(flatten)]
     pub fleet: FleetArgs,

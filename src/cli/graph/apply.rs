@@ -14,6 +14,7 @@ use crate::agent::progress::ProgressLine;
 use crate::agent::settings::RunSettings;
 use crate::agent::{self, RunOutcome};
 use crate::cli::args;
+use crate::cli::graph::puppet;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, KnownExportsAge};
 use crate::cli::operate::accept::consent_prompt;
@@ -31,12 +32,16 @@ use crate::control::{ControlRequest, connect_to_agent};
 /// The run could not start, or its output cannot be written.
 pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, start: Instant) -> Result<Exit, Failure> {
     // Uses a state directory of its own, because an agent may be running for the same host name.
-    let (source, host_dir, options, state) =
+    let (mut source, host_dir, mut options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, Some("apply"))?;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let mut host = source::local_host(&host_dir, &source, args.common.noop)?;
     Arc::get_mut(&mut host).expect("nothing else uses the host yet").single_run = true;
     batch::prepare_process()?;
+    let place = (state.directory(), args.host_dir.hostname.as_deref());
+    if let Some(compiler) = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)? {
+        puppet::compile(compiler, &known_exports, &host, false)?;
+    }
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));
     let listener = if args.output.is_data() { record_events(&events) } else { print_events(progress.clone(), style) };

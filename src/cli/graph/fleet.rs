@@ -9,7 +9,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::agent::settings::GraphSource;
 use crate::cli::args::FleetArgs;
-use crate::cli::graph::source;
+use crate::cli::graph::{puppet, source};
 use crate::common::diagnostic::suggest_word;
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{HostDir, resolve_hostname};
@@ -74,6 +74,25 @@ impl SiteReader {
 }
 
 impl OpenedSite {
+    /// Turns Puppet code at this path into its catalog, which lasts as long as the result.
+    ///
+    /// # Errors
+    /// It cannot be compiled.
+    pub fn compile_puppet_code(
+        &mut self,
+        path: &Path,
+        is_asked_for: bool,
+        node: Option<&str>,
+    ) -> Result<Option<tempfile::TempDir>, Failure> {
+        let (mut source, known) = (GraphSource::File(path.to_owned()), KnownExports::default());
+        let directory =
+            puppet::compile_for_now(&mut source, &mut self.options, (is_asked_for, node), &known, &self.host)?;
+        if let (Some(_), Some(catalog)) = (&directory, source.file()) {
+            self.site = GraphSite::open(catalog);
+        }
+        Ok(directory)
+    }
+
     /// Assembles the graph with the facts and files of this machine.
     pub fn assemble_here(&mut self, known: &KnownExports) -> AssembledGraph {
         assemble::assemble(&mut self.site, &self.options, known, KINDS, &self.host)

@@ -1,17 +1,20 @@
-//! `mgmt import`: prints a graph file with `graph: NAME` in the format without it.
+//! `mgmt import`: prints a graph file with `graph: NAME` in the format without it, or a Puppet catalog as a graph file.
 //!
 //! The result is printed only if it describes the same resources, edges and exports.
+
+mod catalog;
 
 use std::io::Write;
 use std::path::Path;
 
 use crate::agent::settings::GraphSource;
-use crate::cli::graph::{source, validate};
+use crate::cli::graph::{problems, puppet, source};
 use crate::cli::{args, print};
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{HostDir, resolve_hostname};
 use crate::graph::assemble::{self, AssembledGraph, KnownExports};
+use crate::graph::catalog::Catalog;
 use crate::graph::{document, import};
 use crate::kinds::KINDS;
 
@@ -23,23 +26,31 @@ pub fn run(args: &args::ImportArgs, out: &mut dyn Write) -> Result<Exit, Failure
     let hostname = resolve_hostname(None)?;
     let host_dir = HostDir { hostname: hostname.clone(), prefix: "/var/lib/mgmt".into() };
     let host = source::local_host(&host_dir, &GraphSource::Empty, true)?;
-    let mut options = source::assemble_options(&GraphSource::File(args.file.clone().into()), &hostname)?;
-    options.strict = true;
+    let path = args.puppet.puppet.clone().or(args.file.clone().map(Into::into)).expect("one of them is required");
+    let (file, mut source) = (&path.display().to_string(), GraphSource::File(path));
+    let mut options = source::assemble_options(&source, &hostname)?;
+    (options.strict, options.site.catalog) = (true, args.puppet.options());
+    let code = (args.puppet.puppet.is_some(), None);
+    let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &KnownExports::default(), &host)?;
+    let bytes = document::read(source.file().unwrap_or(Path::new("-")));
+    if let Some(bytes) = bytes.as_ref().ok().filter(|bytes| Catalog::parse(bytes).is_some()) {
+        return catalog::run(bytes, &options, args.files.as_deref(), &host, out);
+    }
     let assemble =
         |text: &str| assemble::parse_and_assemble(text.as_bytes(), &options, &KnownExports::default(), KINDS, &host);
-    let result = read_text(&args.file).and_then(|text| {
+    let result = as_text(file, bytes).and_then(|text| {
         let old = assemble(&text);
         if old.graph.is_none() {
             return Err(old.problems);
         }
-        let document = document::parse(text.as_bytes()).map_err(|problem| one_problem(&args.file, problem))?;
-        let converted = import::convert(&text, &document, &args.file)?;
+        let document = document::parse(text.as_bytes()).map_err(|problem| one_problem(file, problem))?;
+        let converted = import::convert(&text, &document, file)?;
         let new = assemble(&converted);
         match (&new.graph, difference(&old, &new)) {
             (None, _) => Err(new.problems),
             (Some(_), Some(difference)) => {
                 let message = format!("cannot be converted: {difference} would not be the same");
-                Err(one_problem(&args.file, GraphProblem::error(None, "", message)))
+                Err(one_problem(file, GraphProblem::error(None, "", message)))
             }
             (Some(_), None) => Ok(converted),
         }
@@ -50,14 +61,14 @@ pub fn run(args: &args::ImportArgs, out: &mut dyn Write) -> Result<Exit, Failure
             Ok(Exit::Done)
         }
         Err(problems) => {
-            validate::print_problems(&problems);
+            problems::print_problems(&problems);
             Ok(Exit::Graph)
         }
     }
 }
 
-fn read_text(file: &str) -> Result<String, GraphProblems> {
-    let bytes = document::read(Path::new(file)).map_err(|problem| one_problem(file, problem))?;
+fn as_text(file: &str, bytes: Result<Vec<u8>, GraphProblem>) -> Result<String, GraphProblems> {
+    let bytes = bytes.map_err(|problem| one_problem(file, problem))?;
     String::from_utf8(bytes).map_err(|_| one_problem(file, GraphProblem::error(None, "", "is not UTF-8 text")))
 }
 

@@ -12,7 +12,7 @@ use crate::agent::plan::{PlannedResult, plan_graph};
 use crate::agent::settings::GraphSource;
 use crate::cli::args;
 use crate::cli::graph::source::{self, KnownExportsAge};
-use crate::cli::graph::validate;
+use crate::cli::graph::{problems, puppet};
 use crate::cli::print::{Colour, ResultStyle};
 use crate::common::diagnostic::{Escaped, Printable};
 use crate::common::diff::{DIFF_LINES_MAX, format_diff};
@@ -28,19 +28,22 @@ use crate::service::pauses::{HostPause, PauseFile, paused_vertices};
 /// # Errors
 /// The graph is wrong, or output cannot be written.
 pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let source = args.source.resolve()?;
+    let mut source = args.source.resolve()?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
     options.site = args.source.site.options();
+    options.site.catalog = args.source.puppet.options();
     options.no_autoedge = args.no_autoedges;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let host = source::local_host(&host_dir, &source, true)?;
+    let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
+    let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let assembled = match &source {
         GraphSource::File(path) => assemble::load(path, &options, &known_exports, KINDS, &host),
         GraphSource::Empty => return Err(Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file")),
     };
-    validate::print_problems(&assembled.problems);
+    problems::print_problems(&assembled.problems);
     let age = KnownExportsAge::describe(age, &assembled.exchange);
     let Some(graph) = assembled.graph else { return Ok(Exit::Graph) };
     crate::cli::graph::run::prepare_process()?;

@@ -13,7 +13,7 @@ use crate::agent::{self, RunOutcome};
 use crate::cli::args::original::OriginalVariables;
 use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
-use crate::cli::graph::source;
+use crate::cli::graph::{puppet, source};
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{self, HostDir};
 use crate::exchange::cache_file::ExportCacheFile;
@@ -41,7 +41,8 @@ pub fn run(
     if args.graphviz_filter.is_some() {
         tracing::warn!("ignoring --graphviz-filter: the file is written in dot format, and no program is run on it");
     }
-    let (source, host_dir, mut options, state) = source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
+    let (mut source, host_dir, mut options, state) =
+        source::prepare_run(&args.source, &args.host_dir, &args.common, None)?;
     options.site.follows_mesh = !args.no_network;
     if !args.common.tmp_prefix {
         host_dir.remember_name(&args.host_dir);
@@ -51,14 +52,18 @@ pub fn run(
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
+    let known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
+    let place = (state.directory(), args.host_dir.hostname.as_deref());
+    let compiler = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {
+        puppet: compiler.map(|compiler| puppet::compile(compiler, &known_exports, &host, !transient)).transpose()?,
         mesh: Some(mesh::MeshSettings {
             transient,
             isolated: args.common.tmp_prefix,
             graph: if source == GraphSource::Empty { GraphMeshUse::NoGraph } else { GraphMeshUse::NoMeshUse },
             ..mesh
         }),
-        known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
+        known_exports: Arc::new(known_exports),
 
         idle_time,
         exit_when_converged,

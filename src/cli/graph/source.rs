@@ -27,6 +27,16 @@ impl args::GraphSourceArgs {
     /// The arguments name no graph, or more than one.
     pub fn resolve(&self) -> Result<GraphSource, Failure> {
         let usage = |text: &str| Err(Failure::new(Exit::Usage, text));
+        match (&self.puppet.puppet, self.graph.as_deref(), &self.file) {
+            (Some(code), None | Some("puppet"), None) if self.yaml_file.is_none() => {
+                return Ok(GraphSource::File(code.clone()));
+            }
+            (Some(_), ..) => return usage("more than one graph given: name a file, or use --puppet"),
+            (None, Some(code), None) if super::puppet::is_puppet_code(code.as_ref()) => {
+                return Ok(GraphSource::File(code.into()));
+            }
+            (None, ..) => {}
+        }
         if let Some(file) = [&self.graph, &self.yaml_file, &self.file].into_iter().flatten().find(|file| is_mcl(file)) {
             return Err(other_language(file));
         }
@@ -58,8 +68,8 @@ fn is_mcl(file: &str) -> bool {
 /// The failure for a program in the language of the original mgmt.
 fn other_language(file: &str) -> Failure {
     let message = format!(
-        "{}: the languages of the original mgmt (mcl, Puppet) are not part of this program: write the graph in YAML. \
-         `mgmt explain graph` describes it, `mgmt init DIR` creates a first one",
+        "{}: the languages of the original mgmt are not part of this program: write the graph in YAML. \
+         `mgmt explain graph` describes it, `mgmt init DIR` creates a first one. For Puppet code, use --puppet PATH",
         Printable(file)
     );
     Failure::new(Exit::Usage, message)
@@ -104,6 +114,7 @@ pub fn prepare_run(
     let mut options = assemble_options(&graph_source, &host_dir.hostname)?;
     options.strict = source.strict;
     options.site = source.site.options();
+    options.site.catalog = source.puppet.options();
     options.noop = common.noop;
     options.parallel_max = common.sema.and_then(|count| count.0);
     options.no_autoedge = common.no_autoedges;

@@ -9,11 +9,11 @@ use serde_json::json;
 
 use crate::cli::args;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
+use crate::cli::graph::problems::print_problems;
 use crate::cli::graph::source;
+use crate::common::diagnostic::GraphProblems;
 use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::diagnostic::{GraphProblems, Severity};
 use crate::common::failure::{Exit, Failure, print_message};
-use crate::common::journal::{Priority, is_journal};
 use crate::common::plural::counted;
 use crate::graph::assemble::AssembledGraph;
 use crate::graph::assemble::KnownExports;
@@ -27,9 +27,12 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     let reader = SiteReader::new(&args.fleet)?;
     let fleet = (args.all_hosts || args.fleet.mesh.is_some()).then(|| load_fleet(&args.fleet)).transpose()?;
     let mut reports = Vec::new();
-    for file in &args.files {
+    let code = args.puppet.puppet.as_ref().map(|path| path.display().to_string());
+    for (file, is_code) in args.files.iter().map(|file| (file, false)).chain(code.iter().map(|file| (file, true))) {
         let mut site = reader.open(Path::new(file))?;
         (site.options.strict, site.options.site.is_review) = (!args.no_strict, true);
+        site.options.site.catalog = args.puppet.options();
+        let _catalog = site.compile_puppet_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
         let Some(fleet) = &fleet else {
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
             continue;
@@ -132,16 +135,5 @@ fn print_by_host(reports: &[ValidationReport<'_>]) {
     }
     for text in order {
         print_message(format_args!("{text}\n  on {}\n", Printable(&hosts[&text].join(", "))));
-    }
-}
-
-/// Prints the problems on standard error.
-pub fn print_problems(problems: &GraphProblems) {
-    if !is_journal(std::io::stderr()) {
-        return print_message(problems);
-    }
-    for problem in problems.shown() {
-        let priority = if problem.severity == Severity::Error { Priority::Error } else { Priority::Warning };
-        problems.lines(problem).iter().for_each(|line| print_message(format_args!("{}{line}\n", priority.prefix())));
     }
 }

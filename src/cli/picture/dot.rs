@@ -27,7 +27,7 @@ fn attributes(edge: &Edge) -> String {
     if let Some(text) = edge_label(edge) {
         list.push(format!("label={}", quoted(text)));
     }
-    match (edge.notify, edge.automatic) {
+    match (edge.notify, edge.automatic || edge.order_only) {
         (true, _) => list.push("style=bold".to_owned()),
         (false, true) => list.push("style=dashed".to_owned()),
         (false, false) => {}

@@ -28,7 +28,7 @@ pub fn mermaid(graph: &Graph, states: Option<&[VertexState]>) -> String {
 }
 
 const fn arrow(edge: &Edge) -> &'static str {
-    match (edge.notify, edge.automatic) {
+    match (edge.notify, edge.automatic || edge.order_only) {
         (true, _) => "==>",
         (false, true) => "-.->",
         (false, false) => "-->",

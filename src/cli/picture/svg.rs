@@ -76,7 +76,7 @@ fn draw_edge(out: &mut String, edge: &Edge, points: &[Point]) {
         let middle = f64::midpoint(x, to_x);
         path += &format!(" C{middle:.1} {y:.1} {middle:.1} {to_y:.1} {to_x:.1} {to_y:.1}");
     }
-    let style = match (edge.notify, edge.automatic) {
+    let style = match (edge.notify, edge.automatic || edge.order_only) {
         (true, _) => " stroke-width=\"2.5\"",
         (false, true) => " stroke-dasharray=\"5 4\"",
         (false, false) => "",

@@ -51,7 +51,7 @@ fn small() -> Graph {
     let reload = add(&mut graph, "exec", "reload");
     graph.connect(config, reload, true);
     graph.connect(root, reload, false);
-    graph.finish(&[Edge { from: root, to: config, notify: false, automatic: true }]).expect("no cycle");
+    graph.finish(&[Edge { automatic: true, ..Edge::dependency(root, config, false) }]).expect("no cycle");
     graph
 }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_resources::system::files::ignore_missing;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior, umask};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -10,13 +11,15 @@ use tokio::time::Instant;
 use crate::agent::progress::ProgressLine;
 use crate::agent::settings::{GraphSource, RunSettings, ServiceStart};
 use crate::cli::args::{AgentArgs, MeshArgs};
-use crate::cli::graph::{run, source};
+use crate::cli::graph::{puppet, run, source};
 use crate::cli::print;
 use crate::common::diagnostic::Escaped;
 use crate::common::failure::{Exit, Failure};
 use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use crate::exchange::cache_file::ExportCacheFile;
+use crate::graph::site_files::graph_path;
 use crate::kinds::per_boot::BootRecords;
+use crate::service::catalog_compiler::PuppetStart;
 use crate::service::program::InstalledProgram;
 use crate::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
 use mgmt_store::model::record::FeatureLevels;
@@ -37,7 +40,8 @@ pub(in crate::cli) fn run(
     let host_dir = HostDir::from_args(&HostDirArgs { hostname: settings.hostname.clone(), ..args.host_dir.clone() })?;
     let state = LockedHostDir::acquire(&host_dir, None)?;
     host_dir.remember_name(&args.host_dir);
-    let graph = GraphSource::File(crate::graph::site_files::graph_path(&settings.graph));
+    let is_code = puppet::is_puppet_code(&settings.graph);
+    let mut graph = GraphSource::File(if is_code { settings.graph.clone() } else { graph_path(&settings.graph) });
     let mut options = source::assemble_options(&graph, &host_dir.hostname)?;
     if !settings.graph.exists() && settings.graph.extension().is_some_and(|ending| ending == "d") {
         (options.directory, options.is_directory) = (settings.graph.clone(), true);
@@ -50,7 +54,14 @@ pub(in crate::cli) fn run(
     services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::open(&host_dir.path()));
     // With a part of its keys, a host could found a mesh instead of joining one. A member needs none.
     let mesh = if is_valid { mesh_args(settings.mesh.clone()) } else { MeshArgs::default() };
+    let compiler = puppet::prepare(&mut graph, &mut options, false, (state.directory(), settings.hostname.as_deref()))?;
+    if let Some(compiler) = compiler.as_ref().filter(|compiler| compiler.last_notes().is_none()) {
+        // It is the catalog of other code.
+        ignore_missing(std::fs::remove_file(&compiler.file))
+            .map_err(|error| Failure::new(Exit::Disk, format!("cannot remove {}: {error}", compiler.file.display())))?;
+    }
     let run_settings = RunSettings {
+        puppet: compiler.map(|compiler| PuppetStart { compiler, compiled_files: None, failure: None }),
         mesh: Some(run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?),
         mesh_converged: mesh.mesh_converged,
         known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::args::RecipientArgs;
 use crate::cli::graph::fleet::{SiteReader, load_fleet};
-use crate::cli::graph::validate;
+use crate::cli::graph::problems;
 use crate::common::diagnostic::Printable;
 use crate::common::failure::{Exit, Failure};
 use crate::common::plural::counted;
@@ -85,7 +85,7 @@ impl SiteSecrets {
         for host in fleet.hosts.keys() {
             let assembled = site.assemble_for(host, &fleet, &mesh);
             if assembled.expansion.may_lack_secrets {
-                validate::print_problems(&assembled.problems);
+                problems::print_problems(&assembled.problems);
                 return Err(Failure::new(
                     Exit::Graph,
                     format!("cannot tell which secrets {} needs: correct the graph first", Printable(host)),

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::args::ShowSiteArgs;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
-use crate::cli::graph::{source, validate};
+use crate::cli::graph::{problems, source};
 use crate::cli::print;
 use crate::common::diagnostic::Escaped;
 use crate::common::failure::{Exit, Failure};
@@ -28,7 +28,7 @@ fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
         site.options.hostname.clone_from(&host_dir.hostname);
         site.assemble_here(&source::load_known_exports(&host_dir, &args.fleet.host_dir)?.0)
     };
-    validate::print_problems(&assembled.problems);
+    problems::print_problems(&assembled.problems);
     Ok(assembled)
 }
 

@@ -76,7 +76,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
             packages.clear();
             shipping_packages.add_packages_for(dependency, &mut packages);
             let found = found.into_iter().flatten().chain(&packages).filter(|provider| *provider != number);
-            edges.extend(found.map(|from| Edge { from: *from, to: *number, notify: false, automatic: true }));
+            edges.extend(found.map(|from| Edge { automatic: true, ..Edge::dependency(*from, *number, false) }));
         }
     }
     edges
@@ -102,8 +102,44 @@ fn providers_by_directory<'a>(participants: &[(usize, &'a ResourceRelations)]) -
     providers
 }
 
+/// Drops the automatic edges whose reverse follows from written dependencies. Their author has chosen that order.
+fn without_overruled(graph: &Graph, mut left_out: Vec<Edge>) -> Vec<Edge> {
+    /// Each search may visit the whole graph.
+    const SEARCHES_MAX: usize = 1000;
+    if left_out.is_empty() {
+        return left_out;
+    }
+    let mut successors = vec![Vec::new(); graph.vertices().len()];
+    let written = graph.edges().iter().filter(|edge| !edge.automatic && !edge.order_only);
+    written.for_each(|edge| successors[edge.from].push(edge.to));
+    let mut searches = 0..SEARCHES_MAX;
+    left_out.retain(|edge| {
+        let is_overruled = edge.automatic
+            && (successors[edge.to].contains(&edge.from)
+                || (searches.next().is_some() && reachable(&successors, edge.to)[edge.from]));
+        !is_overruled
+    });
+    left_out
+}
+
+/// Whether a path leads from a vertex to each of the others.
+pub(super) fn reachable(successors: &[Vec<usize>], from: usize) -> Vec<bool> {
+    let (mut is_after, mut unvisited) = (vec![false; successors.len()], vec![from]);
+    while let Some(vertex) = unvisited.pop() {
+        unvisited.extend(successors[vertex].iter().filter(|next| !std::mem::replace(&mut is_after[**next], true)));
+    }
+    is_after
+}
+
 /// Reports the edges that were left out because they would have closed a cycle.
-pub(super) fn report_left_out(graph: &Graph, vertices: &VertexTable, left_out: &[Edge], problems: &mut GraphProblems) {
+pub(super) fn report_left_out(
+    graph: &Graph,
+    vertices: &VertexTable,
+    left_out: Vec<Edge>,
+    is_first_format: bool,
+    problems: &mut GraphProblems,
+) {
+    let left_out = if is_first_format { left_out } else { without_overruled(graph, left_out) };
     // One resource may need another one for two reasons.
     let left_out: std::collections::BTreeSet<_> = left_out.iter().map(|edge| (edge.from, edge.to)).collect();
     for (from, to) in left_out {

@@ -1,4 +1,7 @@
-//! Explicit edges: items of `edges`, and the keys `after` and `notify` of resources.
+//! Explicit edges: items of `edges`, and the keys `after`, `order_after` and `notify` of resources.
+
+pub(super) mod catalog;
+mod manifest_order;
 
 use std::collections::HashMap;
 
@@ -9,7 +12,7 @@ use crate::common::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX,
 use crate::graph::assemble::collect::CollectItem;
 use crate::graph::assemble::convert;
 use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::model::{MissingVertex, RequestedEdge, VertexTable};
+use crate::graph::assemble::model::{MissingVertex, ORDER_AFTER, RequestedEdge, VertexTable};
 use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::assemble::unknown_keys::KeyOwner;
 use crate::graph::document::{YamlNode, YamlPair, YamlValue};
@@ -19,6 +22,8 @@ pub(super) struct EdgeLocations {
     locations: HashMap<(usize, usize), SourceLocation>,
     /// Edges that involve collected resources. They are dropped if they would close a cycle.
     pub(super) optional: Vec<Edge>,
+    /// Edges that only order. Every dependency, also an automatic one, counts more.
+    pub(super) order: Vec<Edge>,
 }
 
 /// What one end of an edge refers to.
@@ -45,7 +50,7 @@ pub(super) fn add_edges(
     vertices: &VertexTable,
     problems: &mut GraphProblems,
 ) -> EdgeLocations {
-    let (mut locations, mut optional) = (HashMap::new(), Vec::new());
+    let (mut locations, mut optional, mut order) = (HashMap::new(), Vec::new(), Vec::new());
     for edge in &expand_groups(vertices.edges.iter().chain(&listed_edges), &vertices.groups) {
         let ends = [("from", &edge.from), ("to", &edge.to)]
             .map(|(side, id)| resolve_end(graph, (vertices, &vertices.items), edge, side, id, problems));
@@ -61,14 +66,16 @@ pub(super) fn add_edges(
         for (from_number, to_number) in from.vertices().iter().flat_map(|f| to.vertices().iter().map(move |t| (*f, *t)))
         {
             locations.entry((from_number, to_number)).or_insert(edge.location);
-            if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
+            if edge.key == Some(ORDER_AFTER) {
+                order.extend((from_number != to_number).then(|| Edge::order(from_number, to_number)));
+            } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
             } else if from_number != to_number {
-                optional.push(Edge { from: from_number, to: to_number, notify: edge.notify, automatic: false });
+                optional.push(Edge::dependency(from_number, to_number, edge.notify));
             }
         }
     }
-    EdgeLocations { locations, optional }
+    EdgeLocations { locations, optional, order }
 }
 
 /// Checks that the resources exist that edges of resources for other hosts name.

@@ -10,6 +10,7 @@ use mgmt_store::Key;
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation};
+use crate::common::time_window::TimeWindow;
 use crate::graph::assemble::convert::{self, ValueError};
 use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::assemble::unknown_keys::{KeyOwner, META_KEYS_SUPPORTED, META_KEYS_UNSUPPORTED, NOT_APPLIED};
@@ -24,6 +25,7 @@ pub(super) struct MetaKeys {
     pub(super) rejections: Vec<String>,
     /// The resource is not applied on this host.
     pub(super) hidden: bool,
+    pub(super) windows: Vec<TimeWindow>,
 }
 
 /// The counts of the graph's semaphores, and where each was set.
@@ -122,6 +124,11 @@ pub(super) fn read_meta(
                 strict: options.strict,
             };
             keys.rejections.extend(owner.report(pair.key, pair.location, problems));
+        } else if pair.key == "window" {
+            match read_windows(pair.value) {
+                Ok(windows) => keys.windows = windows,
+                Err(error) => problems.push(error.into_problem(subject, "meta.window")),
+            }
         } else if pair.key == "sema" {
             keys.semaphores = read_semaphores(pair.value, subject, problems);
         } else if let Err(error) = read_meta_key(pair, meta, &mut rate, &mut burst, &mut keys.hidden) {
@@ -142,6 +149,15 @@ pub(super) fn read_meta(
         }
     }
     keys
+}
+
+fn read_windows(node: YamlNode<'_>) -> Result<Vec<TimeWindow>, ValueError> {
+    let read = |(text, location): (&str, _)| {
+        let wrong =
+            || format!("expected a time such as 02:00-04:00 or Sat,Sun 22:00-02:00, found '{}'", Printable(text));
+        TimeWindow::parse(text).ok_or_else(|| ValueError::new(location, wrong()))
+    };
+    convert::texts(node)?.into_iter().map(read).collect()
 }
 
 fn read_semaphores(

@@ -10,6 +10,7 @@ use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations}
 
 use crate::common::diagnostic::SourceLocation;
 use crate::common::diagnostic::{GraphProblem, Severity};
+use crate::common::time_window::TimeWindow;
 use crate::graph::assemble::collect::CollectItem;
 use crate::graph::document::YamlNode;
 use crate::graph::exports::GraphExchange;
@@ -55,6 +56,9 @@ pub(super) struct ExpansionGaps {
     pub(super) noop_sources: Vec<u32>,
 }
 
+/// The key of a resource for an order without a dependency.
+pub(super) const ORDER_AFTER: &str = "order_after";
+
 /// An edge as written in the file.
 #[derive(Debug, Clone)]
 pub(super) struct RequestedEdge {
@@ -73,13 +77,14 @@ pub(super) struct RequestedEdge {
 }
 
 impl RequestedEdge {
-    /// An edge declared by a resource: `notify` points from it to the other one, `after` the other way round.
-    pub(super) fn from_resource(owner: &Id, other: Id, notify: bool, location: SourceLocation) -> Self {
-        let subject = owner.to_string();
+    /// An edge declared by a resource: `notify` points from it to the other one, the other keys the other way round.
+    pub(super) fn from_resource(owner: &Id, other: Id, key: &str, location: SourceLocation) -> Self {
+        let (subject, notify) = (owner.to_string(), key == "notify");
         if notify {
             return Self { subject, key: Some("notify"), location, from: owner.clone(), to: other, notify };
         }
-        Self { subject, key: Some("after"), location, from: other, to: owner.clone(), notify }
+        let key = Some(if key == ORDER_AFTER { ORDER_AFTER } else { "after" });
+        Self { subject, key, location, from: other, to: owner.clone(), notify }
     }
 }
 
@@ -97,6 +102,8 @@ pub(super) struct DeclaredResource<'d> {
     /// Whether it is not applied on the host that declares it. It may still be exported.
     pub(super) hidden: bool,
     pub(super) meta: Meta,
+    /// The times at which it may be repaired. Empty: always.
+    pub(super) windows: Vec<TimeWindow>,
     pub(super) params: Params,
     /// Its name on the exporting host, if it was collected.
     pub(super) exported_name: Option<String>,
@@ -151,6 +158,7 @@ impl<'d> DeclaredResource<'d> {
             applies_here: true,
             hidden: false,
             meta,
+            windows: Vec::new(),
             params: Params::default(),
             exported_name: None,
             confined_to: None,

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::graph::catalog::CatalogOptions;
 use crate::graph::facts::FactSettings;
 use crate::graph::fleet::AssumedHost;
 use crate::graph::secrets::OperatorIdentities;
@@ -48,6 +49,8 @@ pub struct SiteOptions {
     pub is_review: bool,
     /// Whether the graph is read to find its secret files. They are not opened then, and need not exist.
     pub lists_secrets: bool,
+    /// How a Puppet catalog is read.
+    pub catalog: CatalogOptions,
     /// What to assume instead of reading this host and its mesh.
     pub other_host: Option<Arc<AssumedHost>>,
 }

@@ -4,6 +4,8 @@
 //! Paths are compared as written first, and then by where they lead on this host: the same file may be reached through a
 //! symbolic link, which exists already or is created by the graph.
 
+pub(super) mod edited_lines;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;

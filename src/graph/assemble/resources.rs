@@ -24,7 +24,8 @@ mod original;
 use names::ResourceNames;
 
 /// Keys that resources of all kinds have.
-pub(crate) const COMMON_KEYS: [&str; 7] = ["name", "names", "meta", "hosts", "after", "notify", "sensitive"];
+pub(crate) const COMMON_KEYS: [&str; 8] =
+    ["name", "names", "meta", "hosts", "after", "order_after", "notify", "sensitive"];
 
 /// Keys of a resource that only the second format has.
 const SECOND_FORMAT_KEYS: [&str; 5] = ["for", "when", "template", "check", "once"];
@@ -260,7 +261,9 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
             self.reject(problem.hint(DELETE_GRAPH_LINE.to_owned()), declared, problems);
             return Ok(());
         }
-        let field = declared.info.fields.iter().find(|field| field.name == pair.key);
+        // In the first format, `comment` is a note on every resource, also on a user.
+        let is_note = self.format == GraphFormat::First && (declared.info.name, pair.key) == ("user", "comment");
+        let field = declared.info.fields.iter().find(|field| field.name == pair.key && !is_note);
         // Such a key of a kind is also the one of every resource: what names a resource is an edge.
         let is_edge = field.is_some() && matches!(pair.key, "after" | "before") && self.names_resources(pair.value);
         if is_edge && pair.key == "before" {
@@ -278,7 +281,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
                 let keys = meta::read_meta(pair.value, &mut declared.meta, &subject, self.options, problems);
                 declared.semaphores = keys.semaphores;
                 declared.rejections.extend(keys.rejections);
-                declared.hidden = keys.hidden;
+                (declared.hidden, declared.windows) = (keys.hidden, keys.windows);
             }
             "hosts" if pair.value.is_null() => {}
             "hosts" => {
@@ -294,13 +297,13 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
                 declared.meta.sensitive =
                     convert::boolean(pair.value).map_err(|error| error.into_problem(&subject(), pair.key))?;
             }
-            "after" | "notify" => {
+            "after" | "order_after" | "notify" => {
                 for (text, location) in
                     convert::texts(pair.value).map_err(|error| error.into_problem(&subject(), pair.key))?
                 {
                     let other = convert::parse_reference(text, location)
                         .map_err(|error| error.into_problem(&subject(), pair.key))?;
-                    let edge = RequestedEdge::from_resource(&declared.id, other, pair.key == "notify", location);
+                    let edge = RequestedEdge::from_resource(&declared.id, other, pair.key, location);
                     declared.edges.push(edge);
                 }
             }

@@ -11,7 +11,7 @@ pub(super) const DELETE_GRAPH_LINE: &str =
     "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The keys of `meta`.
-pub(crate) const META_KEYS_SUPPORTED: [&str; 12] = [
+pub(crate) const META_KEYS_SUPPORTED: [&str; 13] = [
     "noop",
     "retry",
     "delay",
@@ -24,6 +24,7 @@ pub(crate) const META_KEYS_SUPPORTED: [&str; 12] = [
     "autogroup",
     "hidden",
     "removals",
+    "window",
 ];
 
 /// Keys of `meta` that only the original mgmt supports.
@@ -31,7 +32,7 @@ pub(crate) const META_KEYS_UNSUPPORTED: [&str; 7] =
     ["rewatch", "reset", "realize", "reverse", "export", "dollar", "retryreset"];
 
 /// Meta parameters that restrict a resource, so that they must not be ignored outside of `meta`.
-const RESTRICTING_META_KEYS: [&str; 3] = ["noop", "sema", "hidden"];
+const RESTRICTING_META_KEYS: [&str; 4] = ["noop", "sema", "hidden", "window"];
 
 /// What happens to a resource with a key that must not be ignored.
 pub(super) const NOT_APPLIED: &str = "the resource is not applied";

@@ -3,6 +3,7 @@
 mod announcements;
 mod rejected;
 mod waiting;
+mod windowed;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -61,10 +62,12 @@ impl VertexBuilder<'_> {
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
-        for (DeclaredResource { id, location, meta, note, .. }, built) in declarations {
+        for (DeclaredResource { id, location, mut meta, note, windows, .. }, built) in declarations {
+            meta.origin = problems.origin(location).map(Into::into);
+            let resource = windowed::within(windows, built.resource, &mut meta);
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
             vertices.exchange.waiting.extend(note.waits_for.map(|reason| (id.clone(), reason)));
-            let result = graph.add(Vertex { id, resource: built.resource, meta });
+            let result = graph.add(Vertex { id, resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
             vertices.relations.push(built.relations);
@@ -363,7 +366,8 @@ fn may_be_equal(
 ) -> bool {
     first.note.waits_for.is_some()
         || second.note.waits_for.is_some()
-        || (first.meta == second.meta && first_built.resource.equals(&*second_built.resource))
+        || ((&first.meta, &first.windows) == (&second.meta, &second.windows)
+            && first_built.resource.equals(&*second_built.resource))
 }
 
 /// A failing resource for a `collect` item that must not be used.

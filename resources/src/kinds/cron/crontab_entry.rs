@@ -72,12 +72,11 @@ impl CrontabEntry {
     }
 }
 
-/// How many of the lines below a marker belong to its entry. If no job follows, only the variables next to it do.
+/// How many of the lines below a marker belong to its entry: variables, and the job right after them. After a comment or
+/// an empty line, a job is another one.
 fn entry_length(below: &[&str]) -> usize {
-    match below.iter().position(|line| !is_comment(line) && !is_variable(line)) {
-        Some(job) => job + 1,
-        None => below.iter().take_while(|line| is_variable(line)).count(),
-    }
+    let variables = below.iter().take_while(|line| is_variable(line)).count();
+    variables + usize::from(below.get(variables).is_some_and(|line| !is_comment(line) && !line.trim_ascii().is_empty()))
 }
 
 fn is_comment(line: &str) -> bool {
@@ -133,7 +132,7 @@ mod tests {
         assert_eq!(edited("exists", ""), ENTRY);
         assert_eq!(edited("exists", other.trim_end()), format!("{other}{ENTRY}"));
         assert_eq!(edited("exists", &format!("{ENTRY}{other}")), "=");
-        let old = "# mgmt a b\n# why\nB = 2\n'C D'=3\n@reboot X=1 y\n";
+        let old = "# mgmt a b\nB = 2\n'C D'=3\n@reboot X=1 y\n";
         assert_eq!(edited("exists", &format!("{other}{old}{other}{ENTRY}")), format!("{other}{ENTRY}{other}"));
         assert_eq!(edited("absent", &format!("{other}{old}{other}")), format!("{other}{other}"));
         assert_eq!((edited("absent", ENTRY), edited("absent", other)), (String::new(), "=".to_owned()));
@@ -142,7 +141,8 @@ mod tests {
     #[test]
     fn an_entry_without_a_job_is_completed() {
         assert_eq!(edited("exists", "# mgmt a b\nB=2\n# end\n"), format!("{ENTRY}# end\n"));
-        assert_eq!(edited("exists", "# mgmt a b\n\n@daily x\n"), format!("{ENTRY}@daily x\n"));
+        assert_eq!(edited("exists", "# mgmt a b\n\n@daily x\n"), format!("{ENTRY}\n@daily x\n"));
+        assert_eq!(edited("exists", "# mgmt a b\n#@daily own\n@daily x\n"), format!("{ENTRY}#@daily own\n@daily x\n"));
     }
 
     #[test]

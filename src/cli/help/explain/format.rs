@@ -20,11 +20,16 @@ pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
 ];
 
 /// Keys of every resource.
-pub const RESOURCE_KEY_DOCS: [KeyDoc; 7] = [
+pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
     key_doc("name", "", "Its name. Kind and name identify a resource: `file[motd]`."),
     key_doc("names", "", "A list of names: one resource for each. An edge to `name` then goes to all of them."),
     key_doc("meta", "", "Meta parameters, such as retries and time limits (`mgmt explain meta`)."),
     key_doc("after", "", "Resources that come before this one: a list such as `[\"file[motd]\"]`."),
+    key_doc(
+        "order_after",
+        "",
+        "Resources that come before this one, which runs even if they fail. Dependencies that contradict it count more.",
+    ),
     key_doc("notify", "", "Resources that come after this one, and are refreshed when it changed something."),
     key_doc("hosts", "", "A list of host names, with `*` and `?`: the resource applies only to these hosts."),
     key_doc(

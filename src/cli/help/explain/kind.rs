@@ -8,7 +8,8 @@ use mgmt_resources::kind::{ParamInfo, ParamType};
 use crate::cli::help::explain::topics::paragraph;
 use crate::cli::print;
 
-const COMMON: &str = "Every resource also has: name, meta, after, notify, hosts, sensitive (mgmt explain graph).";
+const COMMON: &str =
+    "Every resource also has: name, meta, after, order_after, notify, hosts, sensitive (mgmt explain graph).";
 
 /// Column where the descriptions of parameters start.
 pub(super) const DESCRIPTION_COLUMN: usize = 18;

@@ -70,13 +70,15 @@ fn a_kind_is_explained_from_its_table() {
             Changes nothing and is always in the desired state. Use it
             to order groups of resources: let many resources come before
             one noop, and others after it. Nothing is watched. A refresh
-            does nothing.
+            does nothing, unless `pass` is set.
 
             Parameters:
               comment         Text. A note for readers of the file.
+              pass            Boolean; default: false. Pass a refresh on
+                              to the resources that this one notifies.
 
-            Every resource also has: name, meta, after, notify, hosts,
-            sensitive (mgmt explain graph).
+            Every resource also has: name, meta, after, order_after,
+            notify, hosts, sensitive (mgmt explain graph).
 
             Example:
               resources:
@@ -93,27 +95,34 @@ fn a_kind_is_printed_as_json() {
         Some("noop"),
         true,
         expect![[r#"
-        {
-          "format_version": 1,
-          "kind": {
-            "name": "noop",
-            "summary": "does nothing; gives edges a common point",
-            "notes": [
-              "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it. Nothing is watched. A refresh does nothing."
-            ],
-            "parameters": [
-              {
-                "name": "comment",
-                "shape": "text",
-                "choices": null,
-                "default": null,
-                "doc": "A note for readers of the file."
+            {
+              "format_version": 1,
+              "kind": {
+                "name": "noop",
+                "summary": "does nothing; gives edges a common point",
+                "notes": [
+                  "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it. Nothing is watched. A refresh does nothing, unless `pass` is set."
+                ],
+                "parameters": [
+                  {
+                    "name": "comment",
+                    "shape": "text",
+                    "choices": null,
+                    "default": null,
+                    "doc": "A note for readers of the file."
+                  },
+                  {
+                    "name": "pass",
+                    "shape": "bool",
+                    "choices": null,
+                    "default": "false",
+                    "doc": "Pass a refresh on to the resources that this one notifies."
+                  }
+                ],
+                "example": "resources:\n  noop:\n  - name: all-users-exist\n    comment: all users exist from here on\n"
               }
-            ],
-            "example": "resources:\n  noop:\n  - name: all-users-exist\n    comment: all users exist from here on\n"
-          }
-        }
-    "#]],
+            }
+        "#]],
     );
 }
 

@@ -16,7 +16,7 @@ pub struct KeyDoc {
 }
 
 /// The supported meta parameters.
-pub const META_KEY_DOCS: [KeyDoc; 12] = [
+pub const META_KEY_DOCS: [KeyDoc; 13] = [
     key_doc("noop", "false", "Check but never change; `--noop` sets it everywhere. Later resources are still checked."),
     key_doc(
         "retry",
@@ -42,6 +42,12 @@ pub const META_KEY_DOCS: [KeyDoc; 12] = [
         "Allow changes together with others of the same kind, if that saves work: packages in one transaction.",
     ),
     key_doc("hidden", "false", "Do not apply the resource on this host. An exported resource is exported anyway."),
+    key_doc(
+        "window",
+        "always",
+        "Local times at which it is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. At other \
+         times it counts as right. A refresh waits for the next window, unless mgmt ends before.",
+    ),
     key_doc(
         "removals",
         "20 in the service",

@@ -11,10 +11,11 @@ use crate::graph::assemble::collect::{CollectItem, SETUID};
 /// Kinds that any host may add to a graph, because they change nothing.
 const HARMLESS_KINDS: [&str; 2] = ["noop", "msg"];
 /// File parameters that are always accepted.
-const ACCEPTED_PARAMETERS: [&str; 6] = ["path", "dirname", "basename", "content", "state", "mode"];
+const ACCEPTED_PARAMETERS: [&str; 9] =
+    ["path", "dirname", "basename", "content", "encoding", "state", "mode", "replace", "keep_directories"];
 /// File parameters that cannot be dropped without changing the meaning of the file. It is skipped if one is not
 /// allowed.
-const ESSENTIAL_PARAMETERS: [&str; 3] = ["symlink", "source", "fragments"];
+const ESSENTIAL_PARAMETERS: [&str; 4] = ["symlink", "source", "fragments", "any_type"];
 /// Permission bits that are always accepted.
 const PERMISSION_BITS: u32 = 0o777;
 
@@ -54,6 +55,11 @@ fn filter_file_parameters(item: &CollectItem, params: &Params) -> Result<(Params
                 }
                 ModeBits::Special => dropped.push(format!("mode {text} is not allowed")),
             },
+            ParamValue::Text(text)
+                if field == "directory_mode" && !allowed(SETUID) && !matches!(classify_mode(text), ModeBits::Plain) =>
+            {
+                dropped.push(format!("directory_mode {text} is not allowed"));
+            }
             value
                 if ACCEPTED_PARAMETERS.contains(&field)
                     || allowed(field)

@@ -149,6 +149,7 @@ impl<'a> Expander<'a> {
             text,
             hidden_lines: Vec::new(),
             via,
+            origin: None,
         });
         self.secret_sources.extend(is_secret_file(path).then_some(source));
         self.sources.insert(key, source);

@@ -20,15 +20,22 @@ use crate::graph::site_files::list_directory;
 pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;
 
 /// Kinds whose names belong to their module.
-const MODULE_KINDS: [&str; 5] = ["exec", "noop", "timer", "msg", "line"];
+const MODULE_KINDS: [&str; 6] = ["exec", "noop", "timer", "msg", "line", "ini"];
 /// Kinds that are known by their `path`.
 pub(super) const PATH_KINDS: [&str; 4] = ["file", "download", "archive", "mount"];
 /// The parameters in which the values of other hosts may stand, besides the values of `env`.
-const CONTENT_FIELDS: [(&str, &str); 6] =
-    [("file", "content"), ("line", "line"), ("line", "block"), ("msg", "body"), ("kv", "value"), ("exec", "once")];
+const CONTENT_FIELDS: [(&str, &str); 7] = [
+    ("file", "content"),
+    ("ini", "value"),
+    ("line", "line"),
+    ("line", "block"),
+    ("msg", "body"),
+    ("kv", "value"),
+    ("exec", "once"),
+];
 /// Keys whose values are shown even for a sensitive resource.
-pub(super) const SHOWN_KEYS: [&str; 9] =
-    ["name", "names", "path", "dirname", "basename", "key", "after", "notify", "meta"];
+pub(super) const SHOWN_KEYS: [&str; 10] =
+    ["name", "names", "path", "dirname", "basename", "key", "after", "order_after", "notify", "meta"];
 
 /// The pairs of an item that stay in the plain graph.
 fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item = YamlPair<'_>> {
@@ -97,7 +104,7 @@ impl Expander<'_> {
             // Values may be missing on this host.
             drop(this.fill_name(item, node, scope));
             for pair in plain_pairs(node, item.section).filter(|pair| !matches!(pair.key, "name" | "names")) {
-                if !has_expressions(pair.value) || matches!(pair.key, "path" | "after" | "notify") {
+                if !has_expressions(pair.value) || matches!(pair.key, "path" | "after" | "order_after" | "notify") {
                     drop(this.fill_field(item, pair, node, scope));
                 } else {
                     item.set(pair.key, Datum::new((), pair.location));
@@ -320,7 +327,7 @@ fn keep_last_version(item: &mut ExpandedItem, last: Option<&ExpandedItem>) {
         item.note.is_incomplete = true;
         return;
     };
-    let is_edge = |field: &DataEntry| matches!(field.name(), "after" | "notify");
+    let is_edge = |field: &DataEntry| matches!(field.name(), "after" | "order_after" | "notify");
     item.fields.retain(is_edge);
     item.fields.extend(last.fields.iter().filter(|field| !is_edge(field)).cloned());
     item.rendered.clone_from(&last.rendered);

@@ -137,7 +137,7 @@ impl Expander<'_> {
         let mut item = ExpandedItem::new(info.expect("every table of kinds has noop"), module, node.place());
         if is_resource && node.get("for").or(node.get("when")).is_none() {
             self.fill_elsewhere(&mut item, node, scope);
-            item.fields.retain(|field| matches!(field.name(), "after" | "notify"));
+            item.fields.retain(|field| matches!(field.name(), "after" | "order_after" | "notify"));
         }
         let label = if is_resource {
             written.trim_start_matches('@').to_owned()
@@ -165,7 +165,7 @@ impl Expander<'_> {
     ) {
         let keys: &[&str] = match section.name() {
             "file" | "mount" => &["path", "dirname", "name"],
-            "line" | "download" | "archive" => &["path"],
+            "line" | "ini" | "download" | "archive" => &["path"],
             "pkg" | "kv" | "msg" | "noop" | "timer" | "group" | "edge" => return,
             _ => &[],
         };

@@ -11,6 +11,7 @@ use serde::Serialize;
 use crate::common::diagnostic::{GraphProblems, SourceLocation};
 use crate::graph::assemble::model::{ExpansionGaps, ResourceNote};
 use crate::graph::assemble::options::AssembleOptions;
+use crate::graph::catalog::TranslatedCatalog;
 use crate::graph::document::Document;
 use crate::graph::facts::{self, HostFacts};
 use crate::graph::host_files::HostFiles;
@@ -146,6 +147,8 @@ pub struct Expansion {
     pub(super) secret_places: HashSet<SourceLocation>,
     pub(super) values: Vec<ResolvedValue>,
     pub(super) memory: ExpansionMemory,
+    /// The Puppet catalog that the document was written from.
+    pub catalog: Option<TranslatedCatalog>,
     /// The secret files that layers name for this host.
     pub secret_files: BTreeSet<PathBuf>,
     /// Whether a graph file or a layer has an error, so that there may be more of them.
@@ -183,7 +186,8 @@ impl Expansion {
             if problem.location.is_some_and(|location| self.secret_places.contains(&location)) {
                 "this value does not fit, and the reason is hidden because it may contain a secret"
                     .clone_into(&mut problem.message);
-                problem.hint = Some("try it with a harmless value: --set NAME=VALUE".to_owned());
+                problem.hint =
+                    self.catalog.is_none().then(|| "try it with a harmless value: --set NAME=VALUE".to_owned());
             }
         }
     }

@@ -1,11 +1,12 @@
 //! A graph file or directory, with all files that it has used and what it has made last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_resources::system::paths::normalize_path;
 
+use super::catalog::OpenedCatalog;
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
 use super::write::write_document;
@@ -13,6 +14,7 @@ use crate::common::diagnostic::{GraphProblem, GraphProblems};
 use crate::graph::assemble::kinds::KindTable;
 use crate::graph::assemble::options::AssembleOptions;
 use crate::graph::assemble::top_level::declares_name;
+use crate::graph::catalog::Catalog;
 use crate::graph::document::{self, Document};
 use crate::graph::jinja::{Marks, TemplateSet};
 use crate::graph::known_exports::KnownExports;
@@ -33,6 +35,8 @@ pub struct GraphSite {
     templates: TemplateSet,
     memory: Arc<ExpansionMemory>,
     host_inputs: Option<HostInputs>,
+    /// Set by the first expansion of a file that is a Puppet catalog.
+    catalog: Option<OpenedCatalog>,
 }
 
 fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
@@ -46,7 +50,14 @@ fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
 impl GraphSite {
     fn new(root: SiteRoot) -> Self {
         let files = Arc::<SiteFiles>::default();
-        Self { root, templates: TemplateSet::new(Arc::clone(&files)), files, memory: Arc::default(), host_inputs: None }
+        Self {
+            root,
+            templates: TemplateSet::new(Arc::clone(&files)),
+            files,
+            memory: Arc::default(),
+            host_inputs: None,
+            catalog: None,
+        }
     }
 
     /// The graph in a file or directory (`-`: standard input). Problems are reported when it is assembled.
@@ -107,7 +118,51 @@ impl GraphSite {
         self.host_inputs.as_ref()
     }
 
+    /// Notes the resources of a catalog that have errors. Returns whether the next expansion differs because of that.
+    pub(in crate::graph::assemble) fn leave_refused_to_puppet(
+        &mut self,
+        expansion: &Expansion,
+        problems: &GraphProblems,
+    ) -> bool {
+        let both = self.catalog.as_mut().zip(expansion.catalog.as_ref());
+        both.is_some_and(|(catalog, translated)| catalog.note_refused(translated, problems))
+    }
+
+    /// The catalog, if the graph is one.
+    fn open_catalog(&mut self) -> Result<Option<&OpenedCatalog>, GraphProblem> {
+        let file = match &self.root {
+            SiteRoot::File(path) if self.catalog.is_none() => self.files.get(path),
+            SiteRoot::Text(text) if self.catalog.is_none() => Arc::clone(text),
+            _ => return Ok(self.catalog.as_ref()),
+        };
+        let catalog = file.bytes.as_deref().ok().and_then(Catalog::parse).transpose()?;
+        self.catalog = catalog.map(|catalog| OpenedCatalog { catalog, refused: BTreeMap::new() });
+        Ok(self.catalog.as_ref())
+    }
+
     pub(in crate::graph::assemble) fn expand(
+        &mut self,
+        options: &AssembleOptions,
+        known_exports: &KnownExports,
+        kinds: KindTable<'_>,
+        problems: &mut GraphProblems,
+    ) -> Expansion {
+        let choice = &options.site.catalog;
+        let problem = match self.open_catalog() {
+            Ok(Some(catalog)) => return catalog.expand(options, known_exports, kinds, problems),
+            Ok(None) if choice.only.is_empty() && choice.except.is_empty() => {
+                return self.expand_files(options, known_exports, kinds, problems);
+            }
+            Ok(None) => {
+                GraphProblem::error(None, "", "is no Puppet catalog, so --only and --except cannot choose from it")
+            }
+            Err(problem) => problem,
+        };
+        problems.push(problem);
+        Expansion::default()
+    }
+
+    fn expand_files(
         &mut self,
         options: &AssembleOptions,
         known_exports: &KnownExports,

@@ -74,12 +74,14 @@ impl ResourceIndex<'_> {
     /// A field with its references resolved; `None` if it has none.
     fn resolve_field(&self, item: &ExpandedItem, field: &DataEntry) -> Option<Datum> {
         match (item.section, field.name()) {
-            (ItemSection::Resources(_), "after" | "notify") => Some(field.datum.map_items(|reference| {
-                let resolved = reference.text().and_then(|text| Id::parse(&text)).and_then(|id| {
-                    Some(format!("{}[{}]", id.kind, self.resolve(&item.module, id.kind.as_str(), &id.name)?))
-                });
-                resolved.map_or_else(|| reference.clone(), |text| reference.with_text(&text))
-            })),
+            (ItemSection::Resources(_), "after" | "order_after" | "notify") => {
+                Some(field.datum.map_items(|reference| {
+                    let resolved = reference.text().and_then(|text| Id::parse(&text)).and_then(|id| {
+                        Some(format!("{}[{}]", id.kind, self.resolve(&item.module, id.kind.as_str(), &id.name)?))
+                    });
+                    resolved.map_or_else(|| reference.clone(), |text| reference.with_text(&text))
+                }))
+            }
             (ItemSection::Edges, "from" | "to") => {
                 let kind = ["kind", "res", "type"].iter().find_map(|key| field.datum.get(key))?.text()?;
                 let mut entries = field.datum.entries()?.to_vec();

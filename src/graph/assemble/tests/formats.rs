@@ -52,7 +52,7 @@ fn a_resource_with_a_key_that_decides_something_is_not_applied() {
         ("file", "{name: /s, state: exists, permissions: '0600'}", "write 'mode'"),
         ("file", "{name: /s, state: exists, sensitiv: yes}", "did you mean 'sensitive'?"),
         ("file", "{name: /s, ensure: absent}", "write 'state'"),
-        ("file", "{name: /s, source: /x, exclude: [a]}", "exceptions"),
+        ("file", "{name: /s, source: /x, exclude: [a]}", "write 'ignore'"),
         ("file", "{name: /s, state: exists, host: web2}", "write 'hosts'"),
         ("file", "{name: /s, state: exists, hosts: all}", "write '*'"),
         ("file", "{name: /s, state: exists, hosts: 'web1,web2'}", "as a list"),

@@ -66,12 +66,13 @@ pub(super) fn waiting(
 ) -> BuiltResource {
     let (resource, relations) = built.map(|built| (built.resource, built.relations)).unzip();
     let mut relations = relations.unwrap_or_else(|| {
-        let made = paths.iter().filter(|_| declared.info.name != "line");
+        let made = paths.iter().filter(|_| !matches!(declared.info.name, "line" | "ini"));
         ResourceRelations { provides: made.cloned().map(DependencyKey::Path).collect(), ..ResourceRelations::default() }
     });
     // A command would run again, and a directory may have unknown members.
-    let is_repaired =
-        !declared.note.is_incomplete && matches!(declared.info.name, "file" | "line") && !relations.manages_members;
+    let is_repaired = !declared.note.is_incomplete
+        && matches!(declared.info.name, "file" | "line" | "ini")
+        && !relations.manages_members;
     if !is_repaired {
         (relations.purges, relations.manages_members, relations.edits, relations.edited_file) =
             (None, false, None, None);

@@ -13,7 +13,12 @@ use crate::graph::assemble::model::VertexTable;
 const COMPARED_MAX: usize = 500;
 
 /// Reports each resource that contradicts an earlier one: as an error if `strict`, otherwise as a warning.
-pub(super) fn check_edited_lines(graph: &Graph, vertices: &VertexTable, strict: bool, problems: &mut GraphProblems) {
+pub(in crate::graph::assemble) fn check_edited_lines(
+    graph: &Graph,
+    vertices: &VertexTable,
+    strict: bool,
+    problems: &mut GraphProblems,
+) {
     let mut files: BTreeMap<&Path, Vec<(usize, &EditedLines)>> = BTreeMap::new();
     for (number, relations) in vertices.relations.iter().enumerate() {
         if let Some(edits) = &relations.edits {

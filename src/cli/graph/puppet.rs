@@ -1,0 +1,97 @@
+//! Puppet code as the graph of a command: its first compilation, and the file of its catalog.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_resources::HostServices;
+use tempfile::TempDir;
+
+use crate::agent::settings::GraphSource;
+use crate::cli::graph::problems::print_problems;
+use crate::common::diagnostic::Escaped;
+use crate::common::failure::{Exit, Failure};
+use crate::common::plural::counted;
+use crate::graph::assemble::{AssembleOptions, KnownExports};
+use crate::kinds::KINDS;
+use crate::puppet::code_files::CodeFiles;
+use crate::puppet::compile::PuppetCode;
+use crate::puppet::program::private_directory;
+use crate::service::catalog_compiler::{CatalogCompiler, CompileFailure, PuppetStart};
+
+/// Whether a path is a manifest, or a control repository that has no graph file.
+pub fn is_puppet_code(path: &Path) -> bool {
+    let is_repository = || path.join("environment.conf").is_file() && !path.join("graph.yaml").exists();
+    path.extension().is_some_and(|ending| ending == "pp") || is_repository()
+}
+
+/// The compiler of this source if it is Puppet code. Source and options then name the catalog in `directory`.
+///
+/// # Errors
+/// There is no current directory.
+pub fn prepare(
+    source: &mut GraphSource,
+    options: &mut AssembleOptions,
+    is_asked_for: bool,
+    (directory, node): (&Path, Option<&str>),
+) -> Result<Option<CatalogCompiler>, Failure> {
+    let Some(path) = source.file().filter(|path| is_asked_for || is_puppet_code(path)) else { return Ok(None) };
+    let absolute = std::path::absolute(path).map_err(|error| Failure::new(Exit::Usage, error))?;
+    let absolute: PathBuf = absolute.components().collect();
+    options.file = path.display().to_string();
+    let module_path = options.site.catalog.module_path.clone();
+    let code = PuppetCode { path: absolute, module_path, node: node.map(str::to_owned) };
+    code.root().clone_into(&mut options.directory);
+    let file = CatalogCompiler::file_in(directory);
+    *source = GraphSource::File(file.clone());
+    Ok(Some(CatalogCompiler { code, file, options: options.clone(), kinds: KINDS }))
+}
+
+/// Compiles the code now. With `may_use_last`, the last good catalog serves if that fails.
+///
+/// # Errors
+/// There is no catalog to use.
+pub fn compile(
+    compiler: CatalogCompiler,
+    known: &KnownExports,
+    host: &Arc<HostServices>,
+    may_use_last: bool,
+) -> Result<PuppetStart, Failure> {
+    let last = compiler.last_notes();
+    let files = CodeFiles::list(&compiler.code, last.as_ref().map_or(&[], |notes| &notes.module_path));
+    tracing::info!("compiling {}", Escaped(&compiler.options.file));
+    let compilation = compiler.clone().compile(Arc::new(known.clone()), Arc::clone(host));
+    let failure = match crate::agent::runtime()?.block_on(compilation) {
+        Ok(()) => None,
+        Err(CompileFailure::NoCatalog(why)) => Some(Escaped(&why).to_string()),
+        Err(CompileFailure::Invalid(problems)) => {
+            print_problems(&problems);
+            Some(format!("the catalog of {} has {}", compiler.options.file, counted(problems.errors() as u64, "error")))
+        }
+    };
+    match failure {
+        Some(why) if !may_use_last || last.is_none() => Err(Failure::new(Exit::Graph, why)),
+        failure => Ok(PuppetStart { compiler, compiled_files: Some(files), failure }),
+    }
+}
+
+/// For a command without state: compiles the source if it is Puppet code. The catalog lasts as long as the result.
+///
+/// # Errors
+/// It cannot be compiled.
+pub fn compile_for_now(
+    source: &mut GraphSource,
+    options: &mut AssembleOptions,
+    (is_asked_for, node): (bool, Option<&str>),
+    known: &KnownExports,
+    host: &Arc<HostServices>,
+) -> Result<Option<TempDir>, Failure> {
+    if !source.file().is_some_and(|path| is_asked_for || is_puppet_code(path)) {
+        return Ok(None);
+    }
+    let directory = private_directory()
+        .map_err(|error| Failure::new(Exit::CannotCreate, format!("cannot create a temporary directory: {error}")))?;
+    if let Some(compiler) = prepare(source, options, true, (directory.path(), node))? {
+        compile(compiler, known, host, false)?;
+    }
+    Ok(Some(directory))
+}

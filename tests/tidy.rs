@@ -48,7 +48,8 @@ const SLEEP_EXCEPTIONS: [(&str, &str); 11] = [
 ];
 
 /// Files with ignored tests, and why they are ignored.
-const IGNORED_TEST_EXCEPTIONS: [(&str, &str); 2] = [
+const IGNORED_TEST_EXCEPTIONS: [(&str, &str); 3] = [
+    ("tests/lab/puppet/judge.rs", "the sites with public modules take minutes"),
     ("resources/src/system/watches/tests.rs", "prints figures"),
     ("src/graph/assemble/tests/hostile.rs", "prints figures"),
 ];

@@ -9,6 +9,7 @@ pub mod credentials;
 pub mod deploys;
 pub mod exchange;
 pub mod expressions;
+pub mod ini_files;
 pub mod log_files;
 pub mod messages;
 pub mod store;
@@ -49,5 +50,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "collected", check: exchange::collected, read: exchange::read_collected },
     Target { name: "expression", check: expressions::expression, read: expressions::read_expression },
     Target { name: "archive", check: archives::archive, read: archives::read_archive },
+    Target { name: "ini", check: ini_files::ini, read: ini_files::read_ini },
     Target { name: "deploy", check: deploys::deploy, read: deploys::read_deploy },
 ];

@@ -53,6 +53,7 @@ mod packages;
 mod page;
 mod partitions;
 mod permissions;
+mod puppet;
 mod quorum_loss;
 mod rolling_upgrade;
 mod safeguards;

@@ -65,7 +65,7 @@ fn all_types_agree() {
     let site = JudgedSite {
         code: "/srv/sites/core",
         for_puppet: "--environmentpath /srv/sites --environment core /srv/sites/core/manifests",
-        packages: "cron",
+        packages: "cron hello",
         preparation: ". /srv/sites/core/prepare.sh",
         // A purge without `force` keeps directories.
         lasting_notice: Some("File[/srv/old/purged/sub]/ensure"),

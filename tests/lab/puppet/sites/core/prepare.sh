@@ -9,3 +9,5 @@ printf 'First yes\n#Port 22\nGone 1\nLast yes\n' >lines
 printf '; about\n[look]\n  colour=blue\n' >app.ini
 useradd old -G audio
 printf '[Service]\nExecStart=/bin/true\n' >/lib/systemd/system/unwanted.service
+# Puppet puts the job of a user into the crontab of root if cron is installed in the same run.
+apt-get install -qy cron

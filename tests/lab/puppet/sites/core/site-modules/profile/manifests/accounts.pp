@@ -13,7 +13,7 @@ class profile::accounts {
   }
   user { 'old': ensure => present, groups => ['crew'] }
   user { 'daemon': groups => [] }
-  package { 'cron': ensure => installed }
+  package { ['cron', 'hello']: ensure => installed }
   cron { 'backup': command => '/bin/true', hour => 2, minute => [0, 30], environment => 'A=1', require => Package['cron'] }
   cron { 'boot': command => '/bin/true', user => 'bela', special => 'reboot', require => Package['cron'] }
 }

@@ -1,5 +1,7 @@
 //! Catalogs that are wrong, damaged, or need Puppet.
 
+use std::os::unix::fs::PermissionsExt;
+
 use serde_json::{Value, json};
 
 use crate::catalogs::{TestCatalog, assert_has};
@@ -77,6 +79,10 @@ fn secrets_appear_in_no_output() {
         assert!(!format!("{output:?}").contains("hunter2"), "{line}: {output:?}");
     }
     assert_eq!(catalog.read("marked") + &catalog.read("joined"), "hunter2hunter2");
+    for (mode, is_exposed) in [(0o644, true), (0o600, false)] {
+        std::fs::set_permissions(catalog.directory.path("web1.json"), PermissionsExt::from_mode(mode)).unwrap();
+        assert_eq!(catalog.mgmt("plan web1.json").err.contains("all users can read it"), is_exposed);
+    }
 }
 
 #[test]
@@ -187,4 +193,13 @@ fn no_value_of_any_parameter_causes_a_panic() {
     catalog.contain("Class[main]", "Stage[main]");
     let output = catalog.mgmt("validate web1.json");
     assert!(output.code == 65 && !output.err.contains("panic"), "{output:?}");
+}
+
+#[test]
+fn a_graph_file_is_never_taken_for_puppet() {
+    let catalog = TestCatalog::new();
+    catalog.directory.write("graph.pp", "graph: g\nresources:\n  noop: [{name: a}]\n");
+    catalog.directory.write("graph.json", r#"{"values": {"resources": []}, "resources": {"noop": [{"name": "a"}]}}"#);
+    assert_has(&catalog.mgmt_as_is("validate graph.pp graph.json").out, &["graph.pp: valid", "graph.json: valid"]);
+    assert_has(&catalog.mgmt_as_is("validate graph.json --only a").err, &["is no Puppet catalog"]);
 }

@@ -12,6 +12,7 @@ use crate::common::diagnostic::Escaped;
 use crate::common::failure::{Exit, Failure};
 use crate::common::plural::counted;
 use crate::graph::assemble::{AssembleOptions, KnownExports};
+use crate::graph::document;
 use crate::kinds::KINDS;
 use crate::puppet::code_files::CodeFiles;
 use crate::puppet::compile::PuppetCode;
@@ -21,7 +22,13 @@ use crate::service::catalog_compiler::{CatalogCompiler, CompileFailure, PuppetSt
 /// Whether a path is a manifest, or a control repository that has no graph file.
 pub fn is_puppet_code(path: &Path) -> bool {
     let is_repository = || path.join("environment.conf").is_file() && !path.join("graph.yaml").exists();
-    path.extension().is_some_and(|ending| ending == "pp") || is_repository()
+    (path.extension().is_some_and(|ending| ending == "pp") && !is_graph_file(path)) || is_repository()
+}
+
+/// Whether a file is a graph, whatever its name says.
+pub(super) fn is_graph_file(path: &Path) -> bool {
+    let is_graph_key = |line: &[u8]| line.starts_with(b"graph:") || line.starts_with(b"resources:");
+    document::read(path).is_ok_and(|bytes| bytes.split(|byte| *byte == b'\n').any(is_graph_key))
 }
 
 /// The compiler of this source if it is Puppet code. Source and options then name the catalog in `directory`.

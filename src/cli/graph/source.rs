@@ -61,8 +61,7 @@ fn is_mcl(file: &str) -> bool {
     if ["lang", "puppet", "langpuppet"].contains(&file) {
         return !Path::new(file).exists();
     }
-    let is_yaml = |text: String| text.lines().any(|line| line.starts_with("graph:") || line.starts_with("resources:"));
-    file.ends_with(".mcl") && !std::fs::read_to_string(file).is_ok_and(is_yaml)
+    file.ends_with(".mcl") && !super::puppet::is_graph_file(Path::new(file))
 }
 
 /// The failure for a program in the language of the original mgmt.

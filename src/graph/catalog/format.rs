@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 use crate::common::diagnostic::GraphProblem;
-use crate::graph::document;
+use crate::graph::document::{self, YamlValue};
 use crate::puppet::values::{OrderedValue, json_starts};
 
 /// The newest `catalog_format` that is known.
@@ -118,7 +118,12 @@ impl Catalog {
                 Err(newer) => error = Some(newer),
             }
         }
-        Some(Err(unreadable(&error?, bytes)))
+        // A graph file in braces may have such a list among its values.
+        let is_graph = |document: document::Document| {
+            let is_map = |key| document.root().get(key).is_some_and(|node| matches!(node.value(), YamlValue::Map(_)));
+            is_map("resources") || is_map("types")
+        };
+        error.filter(|_| !document::parse(bytes).is_ok_and(is_graph)).map(|error| Err(unreadable(&error, bytes)))
     }
 
     fn check_format(self) -> Result<Self, GraphProblem> {

@@ -1,6 +1,7 @@
 //! A graph file or directory, with all files that it has used and what it has made last.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -149,7 +150,11 @@ impl GraphSite {
     ) -> Expansion {
         let choice = &options.site.catalog;
         let problem = match self.open_catalog() {
-            Ok(Some(catalog)) => return catalog.expand(options, known_exports, kinds, problems),
+            Ok(Some(catalog)) => {
+                let expansion = catalog.expand(options, known_exports, kinds, problems);
+                problems.extend(self.exposed_secrets(&expansion));
+                return expansion;
+            }
             Ok(None) if choice.only.is_empty() && choice.except.is_empty() => {
                 return self.expand_files(options, known_exports, kinds, problems);
             }
@@ -160,6 +165,15 @@ impl GraphSite {
         };
         problems.push(problem);
         Expansion::default()
+    }
+
+    /// The warning for a catalog with secrets that all users can read. mgmt changes no file of its user.
+    fn exposed_secrets(&self, expansion: &Expansion) -> Option<GraphProblem> {
+        let SiteRoot::File(path) = &self.root else { return None };
+        let is_public = || path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0);
+        let warning =
+            || GraphProblem::warning(None, "", "has sensitive values in clear text, and all users can read it");
+        (!expansion.secret_places.is_empty() && is_public()).then(|| warning().hint("chmod 600 it".to_owned()))
     }
 
     fn expand_files(

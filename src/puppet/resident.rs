@@ -21,7 +21,7 @@ pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 const ANSWER_BYTES_MAX: u64 = 32 << 20;
 
 static RESIDENT: Mutex<Option<RubyProcess>> = Mutex::new(None);
-/// The process that works on a batch; 0 if there is none.
+/// The id of the Ruby process while it runs a batch, and 0 at other times.
 static WORKING_PROCESS: AtomicU32 = AtomicU32::new(0);
 /// Rises when the code of modules may have changed.
 static CODE_VERSION: AtomicU64 = AtomicU64::new(0);
@@ -106,7 +106,7 @@ impl Drop for RubyProcess {
     }
 }
 
-/// Asks the process in `place`, which is started if there is none for these modules.
+/// Sends a request to the process in `place`. Starts a new one if that has ended or has other modules.
 fn ask_in<T: DeserializeOwned>(
     place: &mut Option<RubyProcess>,
     module_path: &[PathBuf],

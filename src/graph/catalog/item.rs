@@ -136,7 +136,7 @@ pub struct CatalogProblem {
     pub severity: Severity,
     /// Whether the resource will fail. That makes the catalog invalid for `mgmt validate`.
     pub is_refusal: bool,
-    /// What is wrong, and what to do.
+    /// The fault, with its remedy.
     pub message: String,
 }
 

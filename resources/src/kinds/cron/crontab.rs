@@ -38,7 +38,7 @@ pub(super) struct Crontab {
     host: HostRef,
 }
 
-/// What is wrong with the entry.
+/// The difference between the present entry and the wanted one.
 #[derive(Debug)]
 pub(super) struct CrontabDrift {
     difference: &'static str,

@@ -7,9 +7,10 @@ pub mod id;
 pub mod meta;
 
 use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::collections::hash_map::Entry;
-use std::collections::{BinaryHeap, HashMap};
 
+use foldhash::HashMap;
 use petgraph::acyclic::Acyclic;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef as _;
@@ -92,6 +93,12 @@ impl Graph {
     /// The name of the graph.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Makes room for this many more vertices.
+    pub fn reserve(&mut self, count: usize) {
+        self.vertices.reserve_exact(count);
+        self.numbers.reserve(count);
     }
 
     /// Adds a vertex and returns its number.
@@ -195,6 +202,9 @@ impl Graph {
     /// # Errors
     /// Returns one cycle among the edges that the graph already had.
     pub fn finish(&mut self, optional_edges: &[Edge]) -> Result<Vec<Edge>, Cycle> {
+        if self.edges.is_empty() && optional_edges.is_empty() {
+            return Ok(Vec::new());
+        }
         let mut digraph = DiGraph::<(), (), u32>::with_capacity(self.vertices.len(), self.edges.len());
         for _ in &self.vertices {
             digraph.add_node(());
@@ -246,7 +256,7 @@ impl Graph {
         // A breadth-first search from the lowest vertex of the component back to itself finds a shortest cycle.
         let start = *component.iter().min().expect("a component is not empty");
         let members: std::collections::BTreeSet<_> = component.into_iter().collect();
-        let mut predecessors: HashMap<NodeIndex<u32>, NodeIndex<u32>> = HashMap::new();
+        let mut predecessors: HashMap<NodeIndex<u32>, NodeIndex<u32>> = HashMap::default();
         let mut queue = std::collections::VecDeque::from([start]);
         let mut end = None;
         while let Some(vertex) = queue.pop_front() {

@@ -13,19 +13,21 @@ mod action_future;
 pub mod core;
 pub mod job;
 mod operator;
+mod parked;
 mod semaphore_task;
 mod worker;
 
 use core::{DeferredDrop, EngineCore, ObserverMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch as latest;
+use tokio::task::AbortHandle;
 
 use crate::clock::{Clock, Moment};
 use crate::cluster_semaphores::ClusterSemaphores;
@@ -41,9 +43,16 @@ use crate::schedule::{PendingRefreshes, Schedule, ScheduleOptions};
 const EXIT_SOFTWARE: i32 = 70;
 /// With this many waiting reports, a slow observer slows the engine.
 const OUTBOX_MAX: usize = 65_536;
-/// Minimum and maximum number of worker threads. The default is twice the number of cores: half of the workers are a
-/// reserve that steps in when others block.
+/// The range for the limit of worker threads. The default is twice the number of cores: half of the workers are a
+/// reserve that steps in when others block. A worker starts when the last idle one gets work.
 const WORKERS: std::ops::RangeInclusive<usize> = 2..=16;
+
+/// The number of cores that this process may use. Finding it out reads several files, so that is done once.
+pub fn cores() -> usize {
+    static CORES: LazyLock<usize> =
+        LazyLock::new(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
+    *CORES
+}
 
 /// Receives the reports of the engine, in order, from one thread at a time, and outside the engine's lock. A slow
 /// observer delays reports. It delays repairs only when too many reports wait.
@@ -70,7 +79,7 @@ pub trait PendingRefreshStore: Send + Sync {
 pub struct Config {
     /// Options that apply to all vertices.
     pub options: ScheduleOptions,
-    /// Number of worker threads; `None`: depends on the number of cores.
+    /// Largest number of worker threads; `None`: depends on the number of cores.
     pub workers: Option<usize>,
 }
 
@@ -90,13 +99,13 @@ pub struct EngineSnapshot {
 /// A running engine. Dropping it ends its watches and worker threads, but does not wait for actions that run as tasks.
 pub struct Engine {
     shared: Arc<EngineShared>,
-    workers: Vec<JoinHandle<()>>,
 }
 
 struct EngineShared {
     core: Mutex<EngineCore>,
     /// Notified when an action is ready, when a deadline is nearer, and when the engine ends.
     work: Condvar,
+    workers: Mutex<Vec<JoinHandle<()>>>,
     /// Held by the thread that hands reports to the observer.
     delivery: Mutex<()>,
     observer: Box<dyn Observer>,
@@ -129,13 +138,14 @@ impl Engine {
         observer: Box<dyn Observer>,
         pending_refresh_store: Box<dyn PendingRefreshStore>,
     ) -> io::Result<Self> {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let cores = cores();
         let count = config.workers.unwrap_or((cores * 2).clamp(*WORKERS.start(), *WORKERS.end()));
         let shared = Arc::new_cyclic(|weak_self| EngineShared {
             core: Mutex::new(EngineCore {
                 schedule: Schedule::new(config.options),
-                graph: Graph::default(),
+                graph: Arc::default(),
                 slots: Vec::new(),
+                started: 1,
                 idle: 0,
                 wake_times: vec![None; count],
                 active: 0,
@@ -149,6 +159,7 @@ impl Engine {
                 semaphore_tasks: BTreeMap::new(),
             }),
             work: Condvar::new(),
+            workers: Mutex::default(),
             delivery: Mutex::new(()),
             observer,
             pending_refresh_store,
@@ -162,13 +173,8 @@ impl Engine {
             cluster_semaphores: OnceLock::new(),
             weak_self: weak_self.clone(),
         });
-        let mut workers = Vec::with_capacity(count);
-        for number in 0..count {
-            let shared = Arc::clone(&shared);
-            let worker = std::thread::Builder::new().name(format!("worker-{number}"));
-            workers.push(worker.spawn(move || shared.run_worker(number))?);
-        }
-        Ok(Self { shared, workers })
+        shared.start_worker(0)?;
+        Ok(Self { shared })
     }
 
     /// Sets the source of cluster semaphores. Only the first call counts. Without a source, a vertex that needs cluster
@@ -203,7 +209,7 @@ impl Engine {
             }
         }
         core.fill_slots(&graph, &slots, &difference);
-        dropped.push(DeferredDrop::Graph(std::mem::replace(&mut core.graph, graph)));
+        dropped.push(DeferredDrop::Graph(std::mem::replace(&mut core.graph, Arc::new(graph))));
         core.published_state = EngineState::Working;
         self.shared.state.send_replace(EngineState::Working);
         self.shared.publish_results(core);
@@ -270,8 +276,8 @@ impl Engine {
     }
 
     /// The present graph.
-    pub fn graph(&self) -> Graph {
-        self.shared.lock().graph.clone()
+    pub fn graph(&self) -> Arc<Graph> {
+        Arc::clone(&self.shared.lock().graph)
     }
 
     /// The name of the present graph, and its number of vertices and of edges.
@@ -281,19 +287,28 @@ impl Engine {
     }
 
     /// Ends all watches and worker threads. Call it after draining: it does not wait for actions that run as tasks.
-    pub fn stop(mut self) {
-        self.end();
+    pub fn stop(self) {
+        drop(self);
     }
 
-    fn end(&mut self) {
+    /// Like [`stop`](Self::stop), for a process that is about to end. Resources and passive watches are never dropped,
+    /// because the kernel frees them faster.
+    pub fn stop_before_exit(self) {
         let mut core = self.shared.lock();
         core.stopped = true;
-        let watches: Vec<_> = core.slots.iter_mut().filter_map(|slot| slot.watch.take()).collect();
-        core.semaphore_tasks.clear();
+        core.slots.iter().filter_map(|slot| slot.watch.as_ref()?.task.as_ref()).for_each(AbortHandle::abort);
         drop(core);
-        drop(watches);
+        self.end_threads();
+        std::mem::forget(self);
+    }
+
+    /// Waits for the workers of a stopped engine.
+    fn end_threads(&self) {
+        self.shared.lock().semaphore_tasks.clear();
         self.shared.work.notify_all();
-        for worker in self.workers.drain(..) {
+        // A worker may start another one until it has ended.
+        let next_worker = || self.shared.workers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        for worker in std::iter::from_fn(next_worker) {
             worker.join().expect("a worker catches the panics of what it runs");
         }
         // A task may be about to deliver the last reports. The caller must be able to rely on them after this.
@@ -303,9 +318,12 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if !self.workers.is_empty() {
-            self.end();
-        }
+        let mut core = self.shared.lock();
+        core.stopped = true;
+        let watches: Vec<_> = core.slots.iter_mut().filter_map(|slot| slot.watch.take()).collect();
+        drop(core);
+        drop(watches);
+        self.end_threads();
     }
 }
 

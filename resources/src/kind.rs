@@ -95,12 +95,23 @@ pub enum ParamValue {
 
 /// The parameters of one resource. Each typed getter removes the parameter that it returns.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Params(BTreeMap<&'static str, ParamValue>);
+pub struct Params(
+    /// Sorted by name. There are few, and most lookups are for one that is not given.
+    Vec<(&'static str, ParamValue)>,
+);
 
 impl Params {
     /// Sets a parameter.
     pub fn set(&mut self, field: &'static str, value: ParamValue) {
-        self.0.insert(field, value);
+        match self.0.binary_search_by_key(&field, |(name, _)| name) {
+            Ok(index) => self.0[index].1 = value,
+            Err(index) => self.0.insert(index, (field, value)),
+        }
+    }
+
+    fn remove(&mut self, field: &str) -> Option<ParamValue> {
+        let index = self.0.iter().position(|(name, _)| *name == field)?;
+        Some(self.0.remove(index).1)
     }
 
     /// All given parameters, sorted by name.
@@ -110,12 +121,12 @@ impl Params {
 
     /// Whether the parameter is given.
     pub fn has(&self, field: &str) -> bool {
-        self.0.contains_key(field)
+        self.0.iter().any(|(name, _)| *name == field)
     }
 
     /// Removes and returns a text.
     pub fn text(&mut self, field: &str) -> Option<String> {
-        match self.0.remove(field)? {
+        match self.remove(field)? {
             ParamValue::Text(text) => Some(text),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
         }
@@ -123,7 +134,7 @@ impl Params {
 
     /// Removes a text or bytes, and returns bytes.
     pub fn bytes(&mut self, field: &str) -> Option<Vec<u8>> {
-        match self.0.remove(field)? {
+        match self.remove(field)? {
             ParamValue::Text(text) => Some(text.into_bytes()),
             ParamValue::Bytes(bytes) => Some(bytes),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
@@ -137,7 +148,7 @@ impl Params {
 
     /// Removes and returns a boolean.
     pub fn bool(&mut self, field: &str) -> Option<bool> {
-        match self.0.remove(field)? {
+        match self.remove(field)? {
             ParamValue::Bool(value) => Some(value),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
         }
@@ -145,7 +156,7 @@ impl Params {
 
     /// Removes and returns a whole number.
     pub fn count(&mut self, field: &str) -> Option<u64> {
-        match self.0.remove(field)? {
+        match self.remove(field)? {
             ParamValue::Count(value) => Some(value),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
         }
@@ -153,7 +164,7 @@ impl Params {
 
     /// Removes and returns a number of seconds.
     pub fn seconds(&mut self, field: &str) -> Option<f64> {
-        match self.0.remove(field)? {
+        match self.remove(field)? {
             ParamValue::Seconds(value) => Some(value),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
         }
@@ -161,7 +172,7 @@ impl Params {
 
     /// Removes and returns a list; empty if it is not given.
     pub fn texts(&mut self, field: &str) -> Vec<String> {
-        match self.0.remove(field) {
+        match self.remove(field) {
             None => Vec::new(),
             Some(ParamValue::Texts(values)) => values,
             Some(other) => unreachable!("the table declares another type for {field}: {other:?}"),
@@ -170,7 +181,7 @@ impl Params {
 
     /// Removes and returns a map; empty if it is not given.
     pub fn map(&mut self, field: &str) -> BTreeMap<String, String> {
-        match self.0.remove(field) {
+        match self.remove(field) {
             None => BTreeMap::new(),
             Some(ParamValue::Map(values)) => values,
             Some(other) => unreachable!("the table declares another type for {field}: {other:?}"),
@@ -204,8 +215,8 @@ pub struct BuildContext<'a> {
     pub confined_to: Option<&'a Path>,
 }
 
-/// The empty value that [`BuildContext::new`] borrows.
-static NO_PATHS: LazyLock<Arc<GraphPaths>> = LazyLock::new(Arc::default);
+/// The value of [`BuildContext::graph_paths`] in the first build.
+pub static NO_PATHS: LazyLock<Arc<GraphPaths>> = LazyLock::new(Arc::default);
 
 impl<'a> BuildContext<'a> {
     /// This resource of the given kind, as the limit on removals knows it.

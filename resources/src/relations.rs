@@ -14,9 +14,9 @@ use crate::system::lines::pattern::EditedLines;
 pub struct ResourceRelations {
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
     pub owns: Option<PathBuf>,
-    /// What it decides about that path, by name. Another resource may reach the path through a symbolic link if both
-    /// decide the same. Empty if no other resource may.
-    pub owned_state: BTreeMap<&'static str, String>,
+    /// What it decides about that path. Another resource may reach the path through a symbolic link if both decide the
+    /// same. `None` if no other resource may.
+    pub owned_state: Option<OwnedState>,
     /// The contents that it gives to that path.
     pub writes: Option<WrittenContents>,
     /// A file of which it manages a part, without owning the file.
@@ -54,8 +54,40 @@ pub struct ResourceRelations {
     pub needs_mesh: bool,
 }
 
-/// The key in [`ResourceRelations::owned_state`] for the type of the entry: [`DIRECTORY`], [`NOTHING`] or another word.
-pub(crate) const ENTRY_TYPE: &str = "type";
+/// The state that a resource gives to the path that it owns. Equal if the type is, because the rest repeats the resource.
+#[derive(Clone)]
+pub struct OwnedState {
+    /// [`DIRECTORY`], [`NOTHING`] or another word.
+    pub(crate) entry_type: &'static str,
+    pub(crate) details: Arc<dyn StateDetails>,
+}
+
+/// Lists what a resource decides about its path. Few graphs need that list.
+pub(crate) trait StateDetails: Send + Sync {
+    /// The decisions, by name.
+    fn decisions(&self) -> BTreeMap<&'static str, String>;
+}
+
+impl StateDetails for BTreeMap<&'static str, String> {
+    fn decisions(&self) -> Self {
+        self.clone()
+    }
+}
+
+impl fmt::Debug for OwnedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.entry_type)
+    }
+}
+
+impl PartialEq for OwnedState {
+    fn eq(&self, other: &Self) -> bool {
+        self.entry_type == other.entry_type
+    }
+}
+
+impl Eq for OwnedState {}
+
 /// The type of a directory.
 pub(crate) const DIRECTORY: &str = "a directory";
 /// The type of a path that is removed.
@@ -63,7 +95,7 @@ pub(crate) const NOTHING: &str = "nothing";
 
 impl ResourceRelations {
     fn owned_type(&self) -> Option<&str> {
-        self.owned_state.get(ENTRY_TYPE).map(String::as_str)
+        self.owned_state.as_ref().map(|state| state.entry_type)
     }
 
     /// Whether it owns a directory. A symbolic link to a directory serves as one.
@@ -78,9 +110,10 @@ impl ResourceRelations {
 
     /// Whether both cannot own the same entry, reached by different paths.
     pub fn contradicts_owner(&self, other: &Self) -> bool {
-        let differs =
-            |(part, wanted): (&&str, &String)| other.owned_state.get(*part).is_some_and(|other| other != wanted);
-        self.owned_state.is_empty() || other.owned_state.is_empty() || self.owned_state.iter().any(differs)
+        let (Some(own), Some(other)) = (&self.owned_state, &other.owned_state) else { return true };
+        let others = other.details.decisions();
+        let differs = |(part, wanted): (&&str, &String)| others.get(*part).is_some_and(|other| other != wanted);
+        own.entry_type != other.entry_type || own.details.decisions().iter().any(differs)
     }
 }
 

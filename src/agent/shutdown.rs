@@ -34,20 +34,21 @@ impl Agent {
             }
         }
         // Taken before draining, to report what was still unfinished.
-        let snapshot = self.engine.snapshot();
+        let before = self.has_vertex(|state| state == VertexState::Retrying).then(|| self.engine.snapshot());
         self.drain_engine().await;
         self.settings.progress.hide();
         self.stop_mesh().await;
         let converged = converged && exchange.waiting.is_empty();
-        let snapshot = merge_snapshots(snapshot, self.engine.snapshot(), converged);
+        let snapshot = merge_snapshots(before, self.engine.snapshot(), converged);
         let counters = Arc::clone(&self.control.counters);
         let (records, checked_only) =
             (Arc::clone(&self.control.records), self.control.brakes.state().problem().is_some());
         let restarts = self.operator.restart.is_certain && !self.outdated;
         let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
+        self.host.watches.stop_before_exit();
         drop((socket, control, operator, upkeep));
         match Arc::try_unwrap(engine) {
-            Ok(engine) => tokio::task::block_in_place(|| engine.stop()),
+            Ok(engine) => tokio::task::block_in_place(|| engine.stop_before_exit()),
             // A control connection still holds a reference for a moment. Dropping the last one stops the engine too.
             Err(engine) => engine.flush(),
         }
@@ -164,19 +165,14 @@ async fn wait_for_children(signals: &mut ProcessSignals) {
 
 /// Combines the states before and after draining, because pending retries are no longer visible afterwards. If the
 /// graph had converged, pending checks were only caused by its own last repair and count as done.
-fn merge_snapshots(before: EngineSnapshot, after: EngineSnapshot, converged: bool) -> EngineSnapshot {
-    let vertices = before.vertices.into_iter().zip(after.vertices).map(|(before, mut after)| match after.state {
-        _ if before.state == VertexState::Retrying => before,
-        VertexState::Busy | VertexState::Waiting if converged => {
-            after.state = if after.changes > 0 { VertexState::Changed } else { VertexState::Clean };
-            after
+fn merge_snapshots(before: Option<EngineSnapshot>, mut after: EngineSnapshot, converged: bool) -> EngineSnapshot {
+    let mut earlier = before.into_iter().flat_map(|snapshot| snapshot.vertices);
+    for vertex in &mut after.vertices {
+        if let Some(retrying) = earlier.next().filter(|earlier| earlier.state == VertexState::Retrying) {
+            *vertex = retrying;
+        } else if converged && matches!(vertex.state, VertexState::Busy | VertexState::Waiting) {
+            vertex.state = if vertex.changes > 0 { VertexState::Changed } else { VertexState::Clean };
         }
-        _ => after,
-    });
-    EngineSnapshot {
-        vertices: vertices.collect(),
-        quiet_since: after.quiet_since,
-        converged: after.converged,
-        now: after.now,
     }
+    after
 }

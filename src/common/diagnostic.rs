@@ -154,6 +154,9 @@ impl fmt::Display for Escaped<'_> {
 
 /// Writes at most `max_chars` characters, with control characters escaped, so that text cannot control the terminal.
 fn write_escaped(text: &str, max_chars: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    if text.len() <= max_chars && text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return f.write_str(text);
+    }
     for (index, c) in text.chars().enumerate() {
         if index == max_chars {
             return f.write_str("…");

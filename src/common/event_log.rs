@@ -220,10 +220,12 @@ impl EventHistory {
         if history.events.len() == STORED_EVENTS_MAX {
             history.events.pop_front();
         }
-        history.events.push_back(event.clone());
+        // Sent while the lock is held, so that a new follower sees each event once. Sending fails if the last has left.
+        if self.followers.receiver_count() > 0 {
+            drop(self.followers.send(event.clone()));
+        }
+        history.events.push_back(event);
         history.total += 1;
-        // Sent while the lock is held, so that a new follower sees each event once. Without followers, sending fails.
-        drop(self.followers.send(event));
         self.latest.send_replace(history.total);
     }
 

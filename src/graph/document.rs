@@ -7,13 +7,14 @@
 
 mod build;
 mod read;
+mod simple;
 mod syntax_help;
 mod write;
 
 use std::iter::FusedIterator;
 
 pub use crate::common::diagnostic::SourceLocation;
-pub use build::{decode, parse, read_text};
+pub use build::{decode, parse, parse_in_full, read_text};
 pub use read::read;
 pub(crate) use write::DocumentWriter;
 
@@ -34,7 +35,7 @@ pub const SYNTAX_CHARS_MAX: usize = 2_000_000;
 pub const TEXT_TAG: &str = "!text";
 
 /// A parsed document. Its nodes are accessed through [`YamlNode`].
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Document {
     /// All scalars, concatenated.
     text: String,
@@ -44,7 +45,7 @@ pub struct Document {
 }
 
 /// A node, in the order of the file. A list or map is followed by its contents.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct YamlEntry {
     location: SourceLocation,
     node_kind: NodeKind,

@@ -35,12 +35,12 @@ pub(super) struct SiteFile {
     pub(super) bytes: Result<Vec<u8>, GraphProblem>,
     pub(super) is_missing: bool,
     text: OnceLock<Result<Arc<SourceText>, GraphProblem>>,
-    document: OnceLock<Result<Arc<Document>, GraphProblem>>,
+    document: Mutex<Option<Result<Arc<Document>, GraphProblem>>>,
 }
 
 impl SiteFile {
     pub(super) fn new(bytes: Result<Vec<u8>, GraphProblem>) -> Self {
-        Self { bytes, is_missing: false, text: OnceLock::new(), document: OnceLock::new() }
+        Self { bytes, is_missing: false, text: OnceLock::new(), document: Mutex::default() }
     }
 
     /// The text, with the line ends of Unix.
@@ -51,7 +51,8 @@ impl SiteFile {
     }
 
     pub(super) fn document(&self) -> Result<Arc<Document>, GraphProblem> {
-        self.document.get_or_init(|| document::parse(self.bytes.as_ref().map_err(Clone::clone)?).map(Arc::new)).clone()
+        let parse = || document::parse(self.bytes.as_ref().map_err(Clone::clone)?).map(Arc::new);
+        self.document.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(parse).clone()
     }
 
     /// Whether it has only comments and empty lines.
@@ -85,6 +86,11 @@ impl SiteFiles {
 
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
         self.files().keys().cloned().collect()
+    }
+
+    /// Frees the parsed forms. They are made again from the same bytes when they are needed.
+    pub(super) fn free_documents(&self) {
+        self.files().values().for_each(|file| *file.document.lock().unwrap_or_else(PoisonError::into_inner) = None);
     }
 
     /// Whether a file has changed since it was read.

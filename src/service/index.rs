@@ -1,10 +1,10 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
-use std::collections::HashMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 use mgmt_resources::system::files::{Durability, if_present, replace_file};
@@ -16,8 +16,8 @@ use crate::graph::exports::GraphExchange;
 const INDEX_FILE: &str = "resources";
 
 /// An id that is stored and sent as `kind[name]`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "String")]
 pub struct StoredId(pub Id);
 
 impl TryFrom<String> for StoredId {
@@ -28,9 +28,9 @@ impl TryFrom<String> for StoredId {
     }
 }
 
-impl From<StoredId> for String {
-    fn from(id: StoredId) -> Self {
-        id.0.to_string()
+impl Serialize for StoredId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&[self.0.kind.as_str(), "[", &self.0.name, "]"].concat())
     }
 }
 
@@ -73,7 +73,8 @@ impl IndexedResource {
             true => Some(MemberUse::Replaces),
             false => relations.manages_members.then_some(MemberUse::Manages),
         };
-        let mut paths: Vec<_> = relations.owns.into_iter().chain(relations.edited_file.map(|file| file.path)).collect();
+        let mut paths = relations.owns.map_or_else(Vec::new, |path| vec![path]);
+        paths.extend(relations.edited_file.map(|file| file.path));
         match vertex.id.kind.as_str() {
             "user" => paths.extend(["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into)),
             "group" => paths.push("/etc/group".into()),

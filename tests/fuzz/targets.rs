@@ -14,6 +14,7 @@ pub mod log_files;
 pub mod messages;
 pub mod store;
 pub mod store_model;
+pub mod yaml;
 
 /// A decoder with the checks of its result.
 #[derive(Clone, Copy)]
@@ -51,5 +52,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "expression", check: expressions::expression, read: expressions::read_expression },
     Target { name: "archive", check: archives::archive, read: archives::read_archive },
     Target { name: "ini", check: ini_files::ini, read: ini_files::read_ini },
+    Target { name: "yaml", check: yaml::yaml, read: yaml::read_yaml },
     Target { name: "deploy", check: deploys::deploy, read: deploys::read_deploy },
 ];

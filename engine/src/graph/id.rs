@@ -62,7 +62,7 @@ impl Id {
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}[{}]", self.kind, self.name)
+        [self.kind.as_str(), "[", &self.name, "]"].into_iter().try_for_each(|part| f.write_str(part))
     }
 }
 

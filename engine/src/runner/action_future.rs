@@ -15,7 +15,7 @@ use crate::schedule::{ActionKind, ScheduledAction};
 /// Creates the future that runs a job.
 pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
     let ActionJob { action, resource, repair, stop, timeout } = job;
-    let stop = stop.unwrap_or_else(StopSignal::never);
+    let stop = || stop.unwrap_or_else(StopSignal::never);
     match action.kind {
         ActionKind::Check => {
             let context = CheckContext {
@@ -30,11 +30,11 @@ pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
         ActionKind::Apply => {
             let repair = repair.expect("only a check that found a drift leads to a repair");
             Box::pin(async move {
-                ActionResult::Applied(run_or_stop(|context| repair.apply(context), action, stop, timeout).await)
+                ActionResult::Applied(run_or_stop(|context| repair.apply(context), action, stop(), timeout).await)
             })
         }
         ActionKind::Refresh => Box::pin(async move {
-            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context), action, stop, timeout).await)
+            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context), action, stop(), timeout).await)
         }),
     }
 }

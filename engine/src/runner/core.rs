@@ -32,8 +32,10 @@ pub enum EngineState {
 /// What the engine's mutex protects.
 pub(super) struct EngineCore {
     pub(super) schedule: Schedule,
-    pub(super) graph: Graph,
+    pub(super) graph: Arc<Graph>,
     pub(super) slots: Vec<SlotData>,
+    /// Number of workers that were started.
+    pub(super) started: usize,
     /// Number of sleeping workers.
     pub(super) idle: usize,
     /// When each worker wakes by itself; `None`: it is awake, or sleeps until it is notified.
@@ -102,7 +104,7 @@ impl Drop for ActiveWatch {
 pub(super) enum DeferredDrop {
     Watch(ActiveWatch),
     Slot(SlotData),
-    Graph(Graph),
+    Graph(Arc<Graph>),
 }
 
 impl EngineCore {
@@ -230,6 +232,13 @@ impl EngineCore {
         let remaining = ready - usize::from(pulls).min(ready);
         let wanted = if active < cores { cores - active } else { usize::from(!self.reserve_watches) };
         remaining.min(wanted).max(usize::from(self.is_deadline_missed())).min(self.idle)
+    }
+
+    /// The number of the worker to start, if none would be left to watch the time and the ready actions.
+    pub(super) fn next_worker(&mut self) -> Option<usize> {
+        let is_needed = self.active >= self.started && self.started < self.wake_times.len();
+        self.started += usize::from(is_needed);
+        is_needed.then(|| self.started - 1)
     }
 
     /// Whether all remaining work is running on a worker, or will be in a moment.

@@ -1,16 +1,18 @@
 //! The loop of a worker: wait, pull a batch of actions, poll each future once, report.
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::resource::{Fault, ResourceWatch, Signal, SignalReceiver, Urgency, VertexTicket};
 use crate::runner::EngineShared;
 use crate::runner::action_future::{PanicCatcher, action_future, panic_fault};
-use crate::runner::core::ActiveWatch;
+use crate::runner::core::{ActiveWatch, EngineCore};
 use crate::runner::job::{ActionJob, ActionResult};
+use crate::runner::parked::ParkingPlace;
 use crate::schedule::{ActionKind, ScheduleEvent};
 
 /// Maximum number of actions that a worker pulls at once.
@@ -27,11 +29,19 @@ const HELP_MAX: usize = 2;
 const RESERVE_AFTER: Duration = Duration::from_millis(1);
 
 impl EngineShared {
+    /// Starts the thread of a worker.
+    pub(super) fn start_worker(self: &Arc<Self>, number: usize) -> io::Result<()> {
+        let (shared, thread) = (Arc::clone(self), std::thread::Builder::new().name(format!("worker-{number}")));
+        let worker = thread.spawn(move || shared.run_worker(number))?;
+        self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(worker);
+        Ok(())
+    }
+
     /// The loop of one worker.
-    pub(super) fn run_worker(self: &Arc<Self>, number: usize) {
+    fn run_worker(self: &Arc<Self>, number: usize) {
         let _runtime = self.runtime.enter();
-        let mut jobs = Vec::with_capacity(BATCH_MAX);
-        let mut results: Vec<(VertexTicket, ActionResult)> = Vec::with_capacity(BATCH_MAX);
+        let mut jobs = Vec::new();
+        let mut results: Vec<(VertexTicket, ActionResult)> = Vec::new();
         let mut count_max = BATCH_FIRST;
         while self.pull_batch(number, count_max, &mut jobs) {
             count_max = self.run_batch(&mut jobs, &mut results, count_max);
@@ -78,7 +88,7 @@ impl EngineShared {
     }
 
     /// Waits until there are actions to run, and pulls a fair share of them. Returns `false` when the engine ends.
-    fn pull_batch(&self, number: usize, count_max: usize, jobs: &mut Vec<ActionJob>) -> bool {
+    fn pull_batch(self: &Arc<Self>, number: usize, count_max: usize, jobs: &mut Vec<ActionJob>) -> bool {
         let mut core = self.lock();
         let mut is_reserve = false;
         loop {
@@ -103,6 +113,7 @@ impl EngineShared {
                         // Another worker has to watch the time while this one works.
                         self.work.notify_one();
                     }
+                    self.add_worker_if_needed(core);
                     return true;
                 }
                 if core.schedule.has_output() {
@@ -140,6 +151,16 @@ impl EngineShared {
         }
     }
 
+    fn add_worker_if_needed(self: &Arc<Self>, mut core: MutexGuard<'_, EngineCore>) {
+        let Some(number) = core.next_worker() else { return };
+        drop(core);
+        if self.start_worker(number).is_err() {
+            // The present workers do all the work, and the next batch tries again. Only the last number can be reused.
+            let mut core = self.lock();
+            core.started -= usize::from(core.started == number + 1);
+        }
+    }
+
     /// Starts an action and polls it once. If it is not done then, it continues as a task, which reports the result.
     fn start_action(self: &Arc<Self>, job: ActionJob) -> Option<ActionResult> {
         let ticket = job.action.ticket;
@@ -156,7 +177,10 @@ impl EngineShared {
             Ok(future) => PanicCatcher(future),
             Err(panic) => return Some(ActionResult::failed(kind, panic_fault(&*panic))),
         };
-        match Pin::new(&mut future).poll(&mut Context::from_waker(Waker::noop())) {
+        // Most checks end at once. One that does not needs a task right away, to notice that it is cancelled.
+        let place = (kind != ActionKind::Check).then(|| ParkingPlace::new(self.runtime.clone()));
+        let waker = place.clone().map(Waker::from);
+        match Pin::new(&mut future).poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
             Poll::Ready(result) => Some(result.unwrap_or_else(|fault| ActionResult::failed(kind, fault))),
             Poll::Pending => {
                 let shared = Arc::clone(self);
@@ -165,7 +189,7 @@ impl EngineShared {
                     core.tasks += 1;
                     (kind == ActionKind::Check).then(|| core.stop_of_check(ticket))
                 };
-                self.runtime.spawn(async move {
+                let rest = async move {
                     let cancelled = async {
                         match &stop {
                             Some(stop) => stop.wait_for(Urgency::Cancel).await,
@@ -184,7 +208,11 @@ impl EngineShared {
                     core.handle_result(ticket, result, now);
                     shared.publish_results(core);
                     shared.persist_finished_refreshes();
-                });
+                };
+                match place {
+                    Some(place) => place.park(Box::pin(rest)),
+                    None => drop(self.runtime.spawn(rest)),
+                }
                 None
             }
         }

@@ -12,7 +12,7 @@ impl Schedule {
         if self.vertices[slot as usize].meta.sema.is_empty() {
             return;
         }
-        let released = std::mem::take(&mut self.vertices[slot as usize].meta.sema);
+        let released = self.vertices[slot as usize].meta.sema.clone();
         self.local_semaphores.release(&released);
         let mut position = 0;
         while let Some(waiter) = self.local_semaphores.waiter(position, &released) {
@@ -30,7 +30,6 @@ impl Schedule {
                 position += 1;
             }
         }
-        self.vertices[slot as usize].meta.sema = released;
     }
 
     /// Updates whether successors may run, and starts the vertex itself if it may run.

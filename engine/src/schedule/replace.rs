@@ -73,7 +73,9 @@ impl Schedule {
 
     fn add_vertex(&mut self, vertex: &crate::graph::Vertex, cause: Cause, refresh_pending: bool, now: Moment) -> u32 {
         self.generation_count = self.generation_count.wrapping_add(1);
-        let mut new = ScheduledVertex::new(vertex.id.clone(), vertex.meta.clone(), self.generation_count, cause, now);
+        let equal = self.vertices.last().map(|last| &last.meta).filter(|meta| ***meta == vertex.meta);
+        let meta = equal.cloned().unwrap_or_else(|| vertex.meta.clone().into());
+        let mut new = ScheduledVertex::new(vertex.id.clone(), meta, self.generation_count, cause, now);
         new.uses_shipped_things = vertex.resource.uses_shipped_things();
         new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
         new.runs_last = vertex.resource.runs_last();

@@ -7,6 +7,7 @@
 mod brakes;
 mod states;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Moment;
@@ -46,8 +47,8 @@ impl SemaphoreClaim {
 #[derive(Debug)]
 pub(crate) struct ScheduledVertex {
     pub(crate) id: Id,
-    /// Its semaphores are those of this host only.
-    pub(crate) meta: Meta,
+    /// Its semaphores are those of this host only. Shared, because most vertices have the same.
+    pub(crate) meta: Arc<Meta>,
     /// Cluster semaphores, sorted by name.
     pub(crate) cluster_semaphores: Box<[Semaphore]>,
     /// Boxed, because few vertices use cluster semaphores.
@@ -129,9 +130,11 @@ pub(crate) struct ScheduledVertex {
 }
 
 impl ScheduledVertex {
-    pub(crate) fn new(id: Id, mut meta: Meta, generation: u32, cause: Cause, now: Moment) -> Self {
-        let mut cluster_semaphores: Vec<_> =
-            meta.sema.extract_if(.., |semaphore| semaphore.is_cluster_wide()).collect();
+    pub(crate) fn new(id: Id, mut meta: Arc<Meta>, generation: u32, cause: Cause, now: Moment) -> Self {
+        let mut cluster_semaphores = Vec::new();
+        if meta.sema.iter().any(Semaphore::is_cluster_wide) {
+            cluster_semaphores.extend(Arc::make_mut(&mut meta).sema.extract_if(.., |one| one.is_cluster_wide()));
+        }
         cluster_semaphores.sort();
         Self {
             event_limit: meta.limit.map(|limit| Box::new(TokenBucket::new(limit, now))),

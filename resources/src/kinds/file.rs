@@ -26,6 +26,7 @@ mod stale_temp;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unnamed;
 mod write;
 
 use std::path::Path;
@@ -165,13 +166,12 @@ impl PartialEq for SharedFlags {
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let (desired, warnings) = desired::parse_spec(params, context)?;
-    let relations = desired.relations();
     let resource = FileResource::new(desired, context);
     let has_contents = matches!(&resource.desired.entry_type, DesiredType::File(contents) if contents.is_managed());
     // Other resources may edit a file that only gets its first version here.
     let writes = (has_contents && resource.desired.options.replace)
         .then(|| WrittenContents(Arc::<FileSpec>::clone(&resource.desired)));
-    let relations = ResourceRelations { writes, ..relations };
+    let relations = ResourceRelations { writes, ..resource.desired.relations() };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
@@ -189,8 +189,9 @@ impl FileResource {
         }
         (desired.entry_type, desired.create) =
             (DesiredType::File(DesiredContents::Produced(ProducedContents(producer))), true);
-        let relations = desired.relations();
-        Ok((Self::new(desired, context), relations))
+        let resource = Self::new(desired, context);
+        let relations = resource.desired.relations();
+        Ok((resource, relations))
     }
 
     /// A file with these contents, or no file at this path if there are none. For kinds that keep something in files.
@@ -234,17 +235,21 @@ impl Resource for FileResource {
         let desired = &*self.desired;
         // Leftover temporary files are removed here and not in `check`, which writes nothing.
         if !desired.slow && !self.host.noop {
-            stale_temp::clean_directory(&desired.parent, || ParentDir::try_open(desired)?.directory(desired));
+            stale_temp::clean_directory(desired.parent(), || ParentDir::try_open(desired)?.directory(desired));
         }
         // Watched by name, even if the path is confined. A symbolic link on the way could lead to events from
         // elsewhere, but an event only triggers a check, and the check follows no link. A missed event does no harm
         // either: every directory on the way is watched, so the change that caused it raises an event itself.
         let watches = &self.host.watches;
-        let mut guards: Vec<FileWatchGuard> = vec![match (desired.is_tree(), &desired.behind_link) {
+        let own_guard = match (desired.is_tree(), &desired.behind_link) {
             (true, _) => watches.watch_tree(&desired.path, signal)?,
             (false, Some(_)) => watches.watch_target(&desired.path, signal)?,
             (false, None) => watches.watch_path(&desired.path, signal)?,
-        }];
+        };
+        if desired.entry_type.sources().next().is_none() {
+            return Ok(ResourceWatch::Held(Box::new(own_guard)));
+        }
+        let mut guards: Vec<FileWatchGuard> = vec![own_guard];
         for source in desired.entry_type.sources() {
             guards.push(match &desired.entry_type {
                 DesiredType::Directory(_) => watches.watch_tree(source, signal)?,
@@ -405,7 +410,7 @@ impl FileResource {
         }
         match planned.effect_on(&desired.path) {
             None => Ok(PathForecast::Present),
-            Some((changed_path, PlannedEffect::Directory, _)) if changed_path == desired.parent => {
+            Some((changed_path, PlannedEffect::Directory, _)) if changed_path == desired.parent() => {
                 Ok(PathForecast::NewParent)
             }
             Some((changed_path, PlannedEffect::Directory, _)) if changed_path != desired.path => {

@@ -5,13 +5,15 @@
 //! know who writes what.
 //!
 //! One thread, started by the first request, serves all waiting requests together, while the next batch gathers. A
-//! single repair is therefore served at once, and 5,000 new files cost a handful of `syncfs` calls.
+//! single repair is therefore served at once. If several wait, the thread also waits while more keep coming, so 5,000 new
+//! files cost a handful of `syncfs` calls.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags, fstat, fsync, open, stat, syncfs};
 use rustix::io::Errno;
@@ -20,6 +22,12 @@ use tokio::sync::{Semaphore, oneshot};
 /// Up to this many waiting requests of one file system are synced one by one. More than that share a `syncfs`, which
 /// may also have to write data of other programs.
 const SINGLE_SYNCS_MAX: usize = 16;
+/// The first pause in which more requests may come. Each pause that brings some is followed by one twice as long, up to
+/// the second value.
+const GATHER_PAUSE_FIRST: Duration = Duration::from_micros(250);
+const GATHER_PAUSE_MAX: Duration = Duration::from_millis(2);
+/// The most pauses before one batch: about 0.1 s.
+const GATHER_PAUSES_MAX: usize = 50;
 /// Requests that may wait at once, each a few words long. Further requests wait for a free place.
 const WAITING_SYNCS_MAX: usize = 65_536;
 
@@ -45,6 +53,8 @@ struct SyncThreadState {
 struct SyncQueue {
     /// The waiting requests, by device number.
     file_systems: BTreeMap<u64, FsyncBatch>,
+    /// The number of those requests.
+    count: usize,
     running: bool,
     closed: bool,
 }
@@ -149,13 +159,17 @@ impl SyncThreadState {
         let (reply, receiver) = oneshot::channel();
         let mut queue = self.queue();
         queue.file_systems.entry(device).or_default().add(extent, reply)?;
+        queue.count += 1;
+        let is_first = queue.count == 1;
         if !queue.running {
             let shared = Arc::clone(self);
             std::thread::Builder::new().name("mgmt-syncs".to_owned()).spawn(move || shared.serve())?;
             queue.running = true;
         }
         drop(queue);
-        self.wake.notify_one();
+        if is_first {
+            self.wake.notify_one();
+        }
         Ok(receiver)
     }
 
@@ -169,10 +183,26 @@ impl SyncThreadState {
                 }
                 queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
             }
+            queue = self.gather(queue);
             let batches = std::mem::take(&mut queue.file_systems);
+            queue.count = 0;
             drop(queue);
             batches.into_values().for_each(FsyncBatch::serve);
         }
+    }
+
+    /// Waits while requests keep coming. A single request does not wait: the next one may depend on it.
+    fn gather<'q>(&'q self, mut queue: MutexGuard<'q, SyncQueue>) -> MutexGuard<'q, SyncQueue> {
+        let (mut known, mut pause) = (1, GATHER_PAUSE_FIRST);
+        for _ in 0..GATHER_PAUSES_MAX {
+            if queue.count <= known {
+                break;
+            }
+            known = queue.count;
+            queue = self.wake.wait_timeout(queue, pause).unwrap_or_else(PoisonError::into_inner).0;
+            pause = GATHER_PAUSE_MAX.min(pause * 2);
+        }
+        queue
     }
 }
 

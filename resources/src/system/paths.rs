@@ -101,9 +101,28 @@ pub fn unescape(field: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Whether a path is below the root directory and [`normalize_path`] would leave it as it is.
+pub fn is_normalized(path: &Path) -> bool {
+    let mut parts = path.as_os_str().as_encoded_bytes().split(|byte| *byte == b'/');
+    path.has_root() && parts.next().is_some() && parts.all(|part| !matches!(part, b"" | b"." | b".."))
+}
+
+/// The directory and the name of a normalised path, several times faster than [`Path::parent`]. The root directory is its
+/// own directory, with an empty name.
+pub fn split_path(path: &Path) -> (&Path, &std::ffi::OsStr) {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
+    let bytes = path.as_os_str().as_bytes();
+    let Some(slash) = bytes.iter().rposition(|byte| *byte == b'/') else { return (Path::new(""), path.as_os_str()) };
+    (Path::new(OsStr::from_bytes(&bytes[..slash.max(1)])), OsStr::from_bytes(&bytes[slash + 1..]))
+}
+
 /// Normalises a path by its text alone: absolute, `..` resolved, without `.`, empty parts and a trailing slash.
 pub fn normalize_path(path: &Path) -> PathBuf {
     use std::path::Component;
+    if is_normalized(path) {
+        return path.to_owned();
+    }
     let mut out = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -120,6 +139,21 @@ pub fn normalize_path(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_shortcuts_agree_with_the_standard_library() {
+        let parts = ["", "/", "a", ".", "..", "/b", "/.c"];
+        for number in 0..parts.len().pow(5) {
+            let text: String = (0..5).map(|place| parts[number / parts.len().pow(place) % parts.len()]).collect();
+            // The dot keeps the shortcut from being taken.
+            let normal = normalize_path(Path::new(&format!("/./{text}")));
+            assert_eq!(normalize_path(Path::new(&text)).as_os_str(), normal.as_os_str());
+            assert_eq!(
+                split_path(&normal),
+                (normal.parent().unwrap_or(&normal), normal.file_name().unwrap_or_default())
+            );
+        }
+    }
 
     #[test]
     fn the_table_of_shared_directories_can_be_searched() {

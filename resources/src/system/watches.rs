@@ -22,7 +22,6 @@ mod polling;
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
 use std::{io, thread};
@@ -32,7 +31,7 @@ use rustix::event::EventfdFlags;
 
 use mgmt_engine::resource::{Fault, Signal};
 
-use crate::system::paths::normalize_path;
+use crate::system::paths::{is_normalized, normalize_path, split_path};
 
 use followed_paths::FollowedId;
 use kernel::KernelWatches;
@@ -172,6 +171,13 @@ impl FileWatches {
         Ok(self.subscribe(|registry| Watched::Followed(registry.follow(&path, true, signal))))
     }
 
+    /// Ends all watches, for a process that is about to end. Closing an instance that has watches makes the kernel wait
+    /// for up to 20 ms. It does not wait if they were all removed a moment earlier.
+    pub fn stop_before_exit(&self) {
+        self.0.0.stop();
+        self.0.0.registry().remove_kernel_watches();
+    }
+
     /// Counters for `mgmt status` and for tests.
     pub fn counts(&self) -> WatchCounts {
         self.0.0.registry().counts()
@@ -194,8 +200,8 @@ impl FileWatches {
 
 fn subscribe_entry(registry: &mut WatchRegistry, path: &Path, signal: &Signal) -> SubscriptionId {
     // The root directory is no entry of another directory. An empty name stands for a directory itself.
-    let name = path.file_name().unwrap_or_else(|| OsStr::new(""));
-    registry.subscribe(path.parent().unwrap_or(path), Some(name), signal)
+    let (directory, name) = split_path(path);
+    registry.subscribe(directory, Some(name), signal)
 }
 
 /// Checks and normalises a path.
@@ -206,6 +212,5 @@ fn normalize_watched(path: &Path) -> Result<std::borrow::Cow<'_, Path>, Fault> {
     if path.as_os_str().as_encoded_bytes().contains(&0) {
         return Err(Fault::path("watch", path, "the path contains a zero byte"));
     }
-    let has_no_parent_parts = path.components().all(|part| !matches!(part, std::path::Component::ParentDir));
-    Ok(if has_no_parent_parts { path.into() } else { normalize_path(path).into() })
+    Ok(if is_normalized(path) { path.into() } else { normalize_path(path).into() })
 }

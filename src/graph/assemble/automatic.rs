@@ -3,10 +3,10 @@
 pub(super) mod linked_paths;
 mod shipped;
 
-use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use foldhash::{HashMap, HashMapExt as _};
 use mgmt_engine::graph::{Edge, Graph};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 

@@ -9,7 +9,6 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::KindInfo;
@@ -232,7 +231,7 @@ impl<'a> ExportCollector<'a, '_> {
         declared.params = params;
         declared.exported_name = Some(exported_name.to_owned());
         declared.confined_to.clone_from(&item.pattern);
-        match self.builder.build_one(&mut declared, &Arc::default()) {
+        match self.builder.build_one(&mut declared, &mgmt_resources::kind::NO_PATHS) {
             (Some(built), _) => Ok((declared, built)),
             (None, problems) => {
                 let messages = problems.iter().map(|problem| match problem.field {

@@ -6,14 +6,15 @@
 
 pub(super) mod edited_lines;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use mgmt_engine::graph::Graph;
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
-use mgmt_resources::system::paths::RealPaths;
+use mgmt_resources::system::paths::{RealPaths, split_path};
 
 use crate::common::diagnostic::{GraphProblem, GraphProblems};
 use crate::graph::assemble::automatic::linked_paths::real_paths_of;
@@ -94,8 +95,8 @@ impl<'a> OwnerCheck<'a> {
         let mut directories: HashSet<&[u8]> = HashSet::new();
         for (_, relations) in self.relations() {
             let Some(path) = &relations.owns else { continue };
-            let directory = if relations.owns_directory() { Some(path.as_path()) } else { path.parent() };
-            if let Some(directory) = directory.filter(|path| directories.insert(path.as_os_str().as_bytes())) {
+            let directory = if relations.owns_directory() { path.as_path() } else { split_path(path).0 };
+            if directories.insert(directory.as_os_str().as_bytes()) {
                 real_paths.of_target(directory);
             }
         }

@@ -117,6 +117,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
     ) {
         for (kind, info, list) in kind_lists(map, self.kinds, problems) {
             let YamlValue::List(items) = list.value() else { continue };
+            self.declared.reserve(items.count());
             for item in items {
                 match info {
                     Some(info) => self.read_resources(item, info, &kind, first_dialect, applies_here, problems),
@@ -328,10 +329,11 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
             *poll = Some(std::time::Duration::from_secs(seconds)).filter(|poll| !poll.is_zero());
             return Ok(());
         }
+        let value = convert::convert(pair.value, field.param_type, &self.options.directory);
         let remedy = convert::text(pair.value)
             .ok()
+            .filter(|_| value.is_err() || field.param_type == ParamType::Text)
             .and_then(|text| foreign_words::value_remedy(declared.info.name, field.name, text));
-        let value = convert::convert(pair.value, field.param_type, &self.options.directory);
         let problem = |error: convert::ValueError| error.better_hint(remedy).into_problem(&subject(), pair.key);
         if let Some(value) = value.map_err(problem)? {
             declared.params.set(field.name, value);

@@ -5,15 +5,17 @@ mod rejected;
 mod waiting;
 mod windowed;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use foldhash::{HashMap, HashMapExt as _};
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_resources::kind::{
-    BuildContext, BuiltResource, GraphPaths, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
+    BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
 
 use super::model::ExpansionGaps;
@@ -62,6 +64,8 @@ impl VertexBuilder<'_> {
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
+        graph.reserve(declarations.len());
+        vertices.relations.reserve_exact(declarations.len());
         for (DeclaredResource { id, location, mut meta, note, windows, .. }, built) in declarations {
             meta.origin = problems.origin(location).map(Into::into);
             let resource = windowed::within(windows, built.resource, &mut meta);
@@ -91,7 +95,8 @@ impl VertexBuilder<'_> {
         let mut semaphores = SemaphoreCounts::new(self.options);
         let mut declarations: Vec<BuiltDeclaration<'d>> = Vec::with_capacity(declared.len());
         let mut numbers: HashMap<Id, usize> = HashMap::with_capacity(declared.len());
-        let mut owners: HashMap<PathBuf, usize> = HashMap::new();
+        let mut owners: HashMap<OsString, usize> = HashMap::new();
+        let merges_equal = declared.iter().any(|declared| declared.format == GraphFormat::Second);
         for mut declared in declared {
             let entry = announcements::MeshEntry::of(&declared);
             let Some(mut built) = self.build_or_wait(&mut declared, problems) else {
@@ -121,8 +126,8 @@ impl VertexBuilder<'_> {
             } else {
                 let number = declarations.len();
                 numbers.insert(declared.id.clone(), number);
-                owned_names(&built).for_each(|name| {
-                    owners.entry(name).or_insert(number);
+                owned_names(&built).filter(|_| merges_equal).for_each(|name| {
+                    owners.entry(name.to_owned()).or_insert(number);
                 });
                 declarations.push((declared, built));
             }
@@ -270,7 +275,7 @@ impl VertexBuilder<'_> {
         let built = match &declared.note {
             note if note.is_placeholder => None,
             // Its problems may come from the parameters that it lacks.
-            note if note.is_incomplete => self.build_one(declared, &Arc::default()).0,
+            note if note.is_incomplete => self.build_one(declared, &NO_PATHS).0,
             _ => self.build_and_report(declared, problems),
         };
         match declared.note.waits_for.clone() {
@@ -285,7 +290,7 @@ impl VertexBuilder<'_> {
         declared: &mut DeclaredResource<'_>,
         problems: &mut GraphProblems,
     ) -> Option<BuiltResource> {
-        let (built, build_problems) = self.build_one(declared, &Arc::default());
+        let (built, build_problems) = self.build_one(declared, &NO_PATHS);
         for problem in build_problems {
             let location = value_location(declared, problem.field);
             let message = match problem.field {
@@ -339,22 +344,22 @@ impl VertexBuilder<'_> {
 }
 
 /// The paths and names of which only one resource may be the owner.
-fn owned_names(built: &BuiltResource) -> impl Iterator<Item = PathBuf> + '_ {
-    let exclusive_name = built.relations.exclusive_name.as_ref().map(PathBuf::from);
-    built.relations.owns.iter().cloned().chain(exclusive_name)
+fn owned_names(built: &BuiltResource) -> impl Iterator<Item = &OsStr> {
+    let exclusive_name = built.relations.exclusive_name.as_ref().map(OsStr::new);
+    built.relations.owns.iter().map(|path| path.as_os_str()).chain(exclusive_name)
 }
 
 /// The earlier resource for the same path or unit, if it differs only in its name. The second format merges them.
 fn find_equal(
     declared: &DeclaredResource<'_>,
     built: &BuiltResource,
-    owners: &HashMap<PathBuf, usize>,
+    owners: &HashMap<OsString, usize>,
     declarations: &[BuiltDeclaration<'_>],
 ) -> Option<usize> {
     if declared.format != GraphFormat::Second {
         return None;
     }
-    let number = owned_names(built).find_map(|name| owners.get(&name).copied())?;
+    let number = owned_names(built).find_map(|name| owners.get(name).copied())?;
     let (first, first_built) = &declarations[number];
     (first.id.kind == declared.id.kind && may_be_equal((first, first_built), (declared, built))).then_some(number)
 }

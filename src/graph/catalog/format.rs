@@ -103,12 +103,15 @@ impl Catalog {
         let has_mark = matches!(bytes, [0xef | 0xfe | 0xff, ..]);
         let decoded = has_mark.then(|| document::decode(bytes).ok()).flatten();
         let bytes = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
+        let is_graph_key = |line: &[u8]| line.starts_with(b"resources:") || line.starts_with(b"graph:");
+        let mut before_json = bytes.split(|byte| *byte == b'\n').take_while(|line| !line.starts_with(b"{"));
+        if !bytes.trim_ascii_start().starts_with(b"{") && before_json.any(is_graph_key) {
+            return None;
+        }
         let mut starts = json_starts(bytes).peekable();
         let first = *starts.peek()?;
-        let before = &bytes[..bytes.len() - first.len()];
-        let is_graph_key = |line: &[u8]| line.starts_with(b"resources:") || line.starts_with(b"graph:");
         let is_cut = first.starts_with(br#"{"tags":["#);
-        if before.split(|byte| *byte == b'\n').any(is_graph_key) || !(is_cut || has_resource_list(first)) {
+        if !(is_cut || has_resource_list(first)) {
             return None;
         }
         let mut error = None;

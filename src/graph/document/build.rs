@@ -8,7 +8,7 @@ use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use crate::common::diagnostic::{GraphProblem, SourceLocation};
 use crate::graph::document::{
     ALIAS_NODES_MAX, Document, GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX, NodeKind, SYNTAX_CHARS_MAX, YamlEntry,
-    read, syntax_help,
+    read, simple, syntax_help,
 };
 
 /// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
@@ -25,15 +25,33 @@ pub fn read_text(path: &std::path::Path) -> Result<String, GraphProblem> {
 /// The first problem that makes the bytes an invalid YAML document or exceeds a limit. Further problems are not
 /// reported, because positions after the first one are unreliable.
 pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
+    let text = &*checked_text(bytes)?;
+    let mut builder = DocumentBuilder::for_text(text);
+    match simple::read(text, &mut builder) {
+        Some(()) => Ok(builder.document),
+        None => parse_text(text),
+    }
+}
+
+/// Like [`parse`], but always with the full parser. Tests compare both.
+///
+/// # Errors
+/// As for [`parse`].
+pub fn parse_in_full(bytes: &[u8]) -> Result<Document, GraphProblem> {
+    parse_text(&checked_text(bytes)?)
+}
+
+fn checked_text(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
     if bytes.len() > GRAPH_FILE_BYTES_MAX {
         return Err(read::too_large());
     }
-    let text = &*decode(bytes)?;
+    let text = decode(bytes)?;
     check_syntax_chars(text.as_bytes())?;
-    let mut builder = DocumentBuilder::default();
-    // Most scalars are about as long in the file as in the tree, and a node takes about eight bytes of the file.
-    builder.document.text.reserve(bytes.len() / 2);
-    builder.document.entries.reserve(bytes.len() / 16);
+    Ok(text)
+}
+
+fn parse_text(text: &str) -> Result<Document, GraphProblem> {
+    let mut builder = DocumentBuilder::for_text(text);
     let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| syntax_problem(text, &error))?;
@@ -147,7 +165,7 @@ struct OpenNode {
 }
 
 #[derive(Default)]
-struct DocumentBuilder {
+pub(super) struct DocumentBuilder {
     document: Document,
     open: Vec<OpenNode>,
     /// Finished nodes with an anchor: number and size.
@@ -160,6 +178,30 @@ struct DocumentBuilder {
 }
 
 impl DocumentBuilder {
+    fn for_text(text: &str) -> Self {
+        let mut builder = Self::default();
+        // Most scalars are about as long in the file as in the tree, and a node takes about sixteen bytes of the file.
+        builder.document.text.reserve(text.len());
+        builder.document.entries.reserve(text.len() / 16);
+        builder
+    }
+
+    /// Adds a scalar without a tag or an anchor.
+    pub(super) fn add_plain(
+        &mut self,
+        text: &str,
+        kind: NodeKind,
+        location: SourceLocation,
+    ) -> Result<(), GraphProblem> {
+        let style = if kind == NodeKind::Plain { ScalarStyle::Plain } else { ScalarStyle::DoubleQuoted };
+        self.scalar(text, style, 0, None, location)
+    }
+
+    /// Starts a list or map without a tag or an anchor.
+    pub(super) fn start_plain(&mut self, kind: NodeKind, location: SourceLocation) -> Result<(), GraphProblem> {
+        self.start_collection(kind, 0, None, location)
+    }
+
     fn handle_event(&mut self, event: Event<'_>, location: SourceLocation) -> Result<(), GraphProblem> {
         match event {
             Event::Scalar(text, style, anchor, tag) => self.scalar(&text, style, anchor, tag.as_deref(), location),
@@ -248,7 +290,7 @@ impl DocumentBuilder {
         Ok(())
     }
 
-    fn end_collection(&mut self) -> Result<(), GraphProblem> {
+    pub(super) fn end_collection(&mut self) -> Result<(), GraphProblem> {
         let open = self.open.pop().expect("the parser only ends what it has started");
         if open.is_map {
             self.check_keys(&open)?;
@@ -355,7 +397,8 @@ impl DocumentBuilder {
         // Most maps have few keys, and comparing those is cheaper than a set.
         let repeated = if open.children <= 32 {
             self.keys(open.number, end).find_map(|key| {
-                let first = self.keys(open.number, key).find(|earlier| self.key(*earlier) == self.key(key));
+                let text = self.key(key);
+                let first = self.keys(open.number, key).find(|earlier| self.key(*earlier) == text);
                 first.map(|first| (first, key))
             })
         } else {

@@ -192,3 +192,64 @@ proptest! {
         }
     }
 }
+
+fn is_simple(text: &str) -> bool {
+    simple::read(text, &mut build::DocumentBuilder::default()).is_some()
+}
+
+#[test]
+fn usual_files_need_no_full_parser() {
+    let usual = "---\n# é\nresources:\n  file:\n  - name: a # b\n    content: |\n      x\n\n       y\n    mode: '0644'\n    \
+                 owner:\n  exec:\n    - {name: é, cmd: \"a\\n\", after: ['file[a]']}\n";
+    assert!(is_simple(usual));
+    assert_eq!(parse(usual.as_bytes()), parse_in_full(usual.as_bytes()));
+    for rare in ["a: &x b", "a: !text b", "a: b\n  c", "a: >\n  b\n", "a: [b,\n c]", "a: b\r\n", "a:\tb", "a: 1\na: 2"]
+    {
+        assert!(!is_simple(rare), "{rare:?}");
+    }
+}
+
+/// All texts of up to three of these pieces, after each start and before each end.
+#[test]
+fn both_parsers_agree_on_short_texts() {
+    let pieces = [
+        "",
+        "a",
+        "b: ",
+        "c:",
+        "- ",
+        "-",
+        "\n",
+        "\n  ",
+        "\n ",
+        " ",
+        "#",
+        "'",
+        "'x'",
+        "\"",
+        "\\n",
+        "[",
+        "]",
+        "{",
+        "}",
+        ", ",
+        ":",
+        "|\n  t",
+        "|-\n    t",
+        "---",
+        "é",
+        "?",
+        "<<",
+    ];
+    let places =
+        [("", ""), ("a: ", "\n"), ("a:\n- ", "\nz: 1"), ("a: [", "]"), ("- {k: ", "}\n"), ("a: |\n  x\n", "\n")];
+    let mut simple = 0;
+    for number in 0..pieces.len().pow(3) {
+        let middle: String = (0..3).map(|place| pieces[number / pieces.len().pow(place) % pieces.len()]).collect();
+        for text in places.map(|(start, end)| format!("{start}{middle}{end}")).iter().filter(|text| is_simple(text)) {
+            assert_eq!(parse(text.as_bytes()), parse_in_full(text.as_bytes()), "{text:?}");
+            simple += 1;
+        }
+    }
+    assert!(simple > 10_000, "{simple}");
+}

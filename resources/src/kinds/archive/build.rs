@@ -175,10 +175,10 @@ fn relations(archive: &Archive) -> ResourceRelations {
     wants.extend(archive.group.iter().filter(is_name).cloned().map(DependencyKey::Group));
     ResourceRelations {
         owns: Some(path.clone()),
-        owned_state: BTreeMap::from([
-            (kind::ENTRY_TYPE, kind::DIRECTORY.to_owned()),
-            ("archive", source.display().to_string()),
-        ]),
+        owned_state: Some(kind::OwnedState {
+            entry_type: kind::DIRECTORY,
+            details: std::sync::Arc::new(BTreeMap::from([("archive", source.display().to_string())])),
+        }),
         replaces_directory: true,
         decides_member_attributes: true,
         uses: std::iter::once(path.clone()).chain(archive.creates.iter().map(|creates| path.join(creates))).collect(),

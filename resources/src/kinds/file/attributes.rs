@@ -87,6 +87,9 @@ pub(super) fn has_capability(capability: CapabilitySet) -> bool {
 /// Whether this process may give these owners to an existing file, or to a new one, which belongs to this process at
 /// first.
 pub(super) fn check_chown(path: &Path, ids: OwnerIds, stat: Option<&Stat>) -> Result<(), Fault> {
+    if ids.is_empty() {
+        return Ok(());
+    }
     let euid = geteuid().as_raw();
     let (user, group) = match stat {
         None => (ids.user.is_none_or(|uid| uid == euid), ids.group.is_none_or(is_member)),

@@ -352,7 +352,7 @@ impl FileCheck<'_> {
         }
         // Relative to the parent directory, because a confined lookup refuses absolute paths.
         let parent = self.parent_dir.directory(self.desired);
-        let parent = parent.map_err(|error| Fault::path("open", &self.desired.parent, error))?;
+        let parent = parent.map_err(|error| Fault::path("open", self.desired.parent(), error))?;
         match contains_mount(&parent, &self.desired.name(), 0) {
             Ok(false) => Ok(()),
             Ok(true) => Err(Fault::path("remove", self.path(), "something is mounted there or below").into()),
@@ -428,7 +428,7 @@ impl FileCheck<'_> {
 
     /// Fails if no entries can be created in the parent directory.
     fn check_parent(&self) -> Result<Option<Stat>, Fault> {
-        let parent = &self.desired.parent;
+        let parent = self.desired.parent();
         match self.forecast {
             PathForecast::Present => {}
             PathForecast::NewParent => return Ok(None),
@@ -446,7 +446,7 @@ impl FileCheck<'_> {
     }
 
     fn missing_parent_fault(&self) -> Fault {
-        parent_dir::missing_parent_fault(self.desired, &self.desired.parent)
+        parent_dir::missing_parent_fault(self.desired, self.desired.parent())
     }
 
     /// Fails if the entry must not be removed.

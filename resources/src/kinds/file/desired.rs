@@ -5,19 +5,19 @@ mod encoding;
 mod glob;
 mod ignore;
 pub(super) mod options;
+mod relations;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::kind::{self, BuildContext, DependencyKey, GraphPaths, ParamProblem, Params, ResourceRelations};
+use crate::kind::{BuildContext, GraphPaths, ParamProblem, Params};
 use crate::kinds::check_command::CheckCommand;
 use crate::kinds::file::confined;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::modes::FileMode;
-use crate::system::paths::normalize_path;
 use crate::system::paths::remote_mounts;
+use crate::system::paths::{normalize_path, split_path};
 
 use options::{FileOptions, parse_mode};
 
@@ -31,8 +31,6 @@ pub(super) const DIRECTORY_MODE: u32 = 0o755;
 pub(super) struct FileSpec {
     /// Normalised.
     pub(super) path: PathBuf,
-    /// The directory that contains `path`.
-    pub(super) parent: PathBuf,
     /// For a directory: the path by which it is reached through a symbolic link at `path`. A confined path has none,
     /// because no link is followed there.
     pub(super) behind_link: Option<PathBuf>,
@@ -121,12 +119,12 @@ pub(super) fn parse_spec(
     let force = params.bool("force").unwrap_or(false);
     problems.extend(contradicting_option(&options, &entry_type, force));
     let is_absent = matches!(entry_type, DesiredType::Absent { .. });
-    let Some(parent) = path.parent().map(Path::to_path_buf).filter(|_| problems.is_empty()) else {
-        if problems.is_empty() {
-            problems.push(ParamProblem::new("path", "the root directory cannot be managed"));
-        }
+    if problems.is_empty() && path.as_os_str() == "/" {
+        problems.push(ParamProblem::new("path", "the root directory cannot be managed"));
+    }
+    if !problems.is_empty() {
         return Err(problems);
-    };
+    }
     let is_directory = matches!(entry_type, DesiredType::Directory(_));
     // Without the source, a purge would remove all members.
     let source_ignored = file_params.source.is_some() && matches!(entry_type, DesiredType::Directory(None));
@@ -141,7 +139,6 @@ pub(super) fn parse_spec(
     }
     let desired = FileSpec {
         slow: remote_mounts::any_remote(std::iter::once(path.as_path()).chain(entry_type.sources())),
-        parent,
         is_edit: false,
         sensitive: context.sensitive,
         check: parse_check(params, &entry_type)?,
@@ -347,6 +344,11 @@ impl DesiredType {
 }
 
 impl FileSpec {
+    /// The directory that contains the path.
+    pub(super) fn parent(&self) -> &Path {
+        split_path(&self.path).0
+    }
+
     /// Whether members of a directory are compared, copied or purged.
     pub(super) fn is_tree(&self) -> bool {
         match &self.entry_type {
@@ -397,62 +399,6 @@ impl FileSpec {
         match &self.entry_type {
             DesiredType::File(contents) => contents.source_bits().is_some_and(|bits| bits & 0o004 == 0),
             _ => false,
-        }
-    }
-
-    /// What this resource decides about its path, for comparison with a resource that reaches the path by another way.
-    fn owned_state(&self) -> BTreeMap<&'static str, String> {
-        let (entry_type, contents) = match &self.entry_type {
-            DesiredType::Absent { .. } => (kind::NOTHING, None),
-            DesiredType::Directory(_) => (kind::DIRECTORY, None),
-            DesiredType::Link(target) => ("a link", Some(target.display().to_string())),
-            DesiredType::File(DesiredContents::Unmanaged) => ("a file", None),
-            DesiredType::File(contents) => ("a file", Some(contents.fingerprint())),
-        };
-        let is_number = |name: &&String| name.bytes().all(|byte| byte.is_ascii_digit());
-        let account = |name: &Option<String>, as_number| name.clone().filter(|name| is_number(&name) == as_number);
-        let mode = match self.mode_for(entry_type == kind::DIRECTORY) {
-            Some(FileMode::Exact(bits)) => Some(format!("{bits:04o}")),
-            _ => None,
-        };
-        let parts = [
-            (kind::ENTRY_TYPE, Some(entry_type.to_owned())),
-            ("contents", contents),
-            ("mode", mode),
-            ("owner", account(&self.owner, false)),
-            ("uid", account(&self.owner, true)),
-            ("group", account(&self.group, false)),
-            ("gid", account(&self.group, true)),
-        ];
-        parts.into_iter().filter_map(|(part, value)| Some((part, value?))).collect()
-    }
-
-    /// How this resource relates to others of its graph.
-    pub(super) fn relations(&self) -> ResourceRelations {
-        let mut wants = vec![DependencyKey::NearestParent(self.path.clone())];
-        wants.extend(self.entry_type.sources().map(|source| DependencyKey::Path(source.to_path_buf())));
-        wants.extend(self.owner.iter().cloned().map(DependencyKey::User));
-        wants.extend(self.group.iter().cloned().map(DependencyKey::Group));
-        let link_target = match &self.entry_type {
-            DesiredType::Link(target) => Some(target),
-            _ => None,
-        };
-        ResourceRelations {
-            owns: Some(self.path.clone()),
-            purges: self.purge.then(|| self.path.clone()),
-            copies_from: match &self.entry_type {
-                DesiredType::Directory(source) if self.is_tree() => source.clone(),
-                _ => None,
-            },
-            manages_members: self.is_tree(),
-            decides_member_attributes: self.is_tree() && self.has_attributes(),
-            // A link that is not replaced may lead elsewhere.
-            links_to: link_target.filter(|_| self.options.replace).cloned(),
-            owned_state: self.owned_state(),
-            uses: link_target.map(|target| normalize_path(&self.parent.join(target))).into_iter().collect(),
-            provides: vec![DependencyKey::Path(self.path.clone())],
-            wants,
-            ..ResourceRelations::default()
         }
     }
 }

@@ -126,7 +126,6 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) fn new(path: &Path, edit: E, context: &BuildContext<'_>) -> Self {
         let path = normalize_path(path);
         let desired = FileSpec {
-            parent: path.parent().unwrap_or(&path).to_path_buf(),
             slow: remote_mounts::any_remote(std::iter::once(path.as_path())),
             path,
             behind_link: None,

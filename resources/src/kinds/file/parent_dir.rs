@@ -36,7 +36,7 @@ impl ParentDir {
     pub(super) fn try_open(desired: &FileSpec) -> Result<Self, Errno> {
         let Some(confining_dir) = desired.confined_to.as_deref() else { return Ok(Self::ByName) };
         let open = || {
-            let (root, relative) = (open_confining_dir(confining_dir)?, relative_path(confining_dir, &desired.parent));
+            let (root, relative) = (open_confining_dir(confining_dir)?, relative_path(confining_dir, desired.parent()));
             if relative.as_os_str().is_empty() { Ok(root) } else { open_below(&root, relative) }
         };
         match open() {
@@ -72,8 +72,8 @@ impl ParentDir {
     /// The same, but a missing parent directory is a fault.
     pub(super) fn entry_or_fault<'a>(&'a self, desired: &'a FileSpec) -> Result<EntryRef<'a>, Fault> {
         self.entry(desired).map_err(|error| match error {
-            Errno::NOENT => missing_parent_fault(desired, &desired.parent),
-            _ => not_a_directory_fault(desired, &desired.parent),
+            Errno::NOENT => missing_parent_fault(desired, desired.parent()),
+            _ => not_a_directory_fault(desired, desired.parent()),
         })
     }
 
@@ -81,7 +81,7 @@ impl ParentDir {
     pub(super) fn directory(&self, desired: &FileSpec) -> Result<OwnedFd, Errno> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         match self {
-            Self::ByName => open(&desired.parent, flags, Mode::empty()),
+            Self::ByName => open(desired.parent(), flags, Mode::empty()),
             Self::Open(directory) => openat(directory, c".", flags, Mode::empty()),
             Self::Missing(error) => Err(*error),
         }
@@ -90,7 +90,7 @@ impl ParentDir {
     /// The metadata of the parent directory.
     pub(super) fn stat(&self, desired: &FileSpec) -> Result<Stat, Errno> {
         match self {
-            Self::ByName => stat(&desired.parent),
+            Self::ByName => stat(desired.parent()),
             Self::Open(directory) => fstat(directory),
             Self::Missing(error) => Err(*error),
         }
@@ -99,11 +99,11 @@ impl ParentDir {
     /// Fails if no entries can be created in the parent directory.
     pub(super) fn check_writable(&self, desired: &FileSpec) -> Result<(), Fault> {
         match self {
-            Self::ByName => check_writable(CWD, &desired.parent),
+            Self::ByName => check_writable(CWD, desired.parent()),
             Self::Open(directory) => check_writable(directory, Path::new(".")),
             Self::Missing(error) => Err(*error),
         }
-        .map_err(|error| Fault::path("write into", &desired.parent, error))
+        .map_err(|error| Fault::path("write into", desired.parent(), error))
     }
 
     /// The path with symbolic links before its last part resolved, and those to a managed directory, for comparison with protected paths. Below the
@@ -203,7 +203,7 @@ pub(super) fn create_parents(
     };
     let mut directory = open_confining_dir(confining_dir).map_err(|error| Fault::path("open", confining_dir, error))?;
     let mut path = confining_dir.to_path_buf();
-    for name in relative_path(confining_dir, &desired.parent) {
+    for name in relative_path(confining_dir, desired.parent()) {
         path.push(name);
         let name = Path::new(name);
         if missing_dirs.contains(&path.as_path()) {

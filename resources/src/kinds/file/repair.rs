@@ -16,7 +16,7 @@ use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 
 use crate::host::HostServices;
 use crate::kinds::file::attributes::{self, OwnerIds};
-use crate::kinds::file::contents::{ContentStream, INLINE_BYTES_MAX};
+use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FileSpec};
 use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair, wanted_bits};
 use crate::kinds::file::entry_ref::EntryRef;
@@ -24,7 +24,7 @@ use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::{NewFileVersion, TempFile};
-use crate::kinds::file::{remove, stale_temp, steps};
+use crate::kinds::file::{remove, stale_temp, steps, unnamed};
 use crate::safety::restore_point::PathChange;
 use crate::safety::undo::UndoChange;
 use crate::system::fsync::SyncDirectory;
@@ -55,7 +55,7 @@ pub(super) async fn apply_repair(
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
         let store = host.safety.undo.as_ref().filter(|_| is_full);
         // If no room can be made, the full disk is the failure to report.
-        if !matches!(store.map(|store| store.make_room(&drift.desired.parent)), Some(Ok(true))) {
+        if !matches!(store.map(|store| store.make_room(drift.desired.parent())), Some(Ok(true))) {
             return result;
         }
     }
@@ -93,7 +93,7 @@ async fn try_repair(host: &HostServices, drift: &FileDrift, context: &ApplyConte
         _ => ParentDir::open(desired)?,
     };
     if !desired.slow {
-        stale_temp::clean_directory(&desired.parent, || parent_dir.directory(desired));
+        stale_temp::clean_directory(desired.parent(), || parent_dir.directory(desired));
     }
     match drift.repair {
         FileRepair::Write { remove_first, .. } => write_file(host, drift, parent_dir, remove_first, context).await,
@@ -118,23 +118,19 @@ async fn write_file(
     let desired = &*drift.desired;
     let entry = parent_dir.entry_or_fault(desired)?;
     let replaces = drift.replaced_file();
-    let mut temporary = {
-        let stream: Option<ContentStream<'_>> = match &desired.entry_type {
-            DesiredType::File(contents) => contents.stream()?,
-            _ => None,
-        };
-        let ids = replaces.map_or(drift.ids, |stat| drift.ids.or_present(stat));
-        let version = NewFileVersion { stream: stream.as_ref(), mode: drift.final_bits(), ids, replaces };
-        TempFile::create_with_contents(entry, &version, &context.stop)?
-    };
+    if is_simple_creation(drift)
+        && let Some((file, length)) =
+            with_version(drift, |version| unnamed::create_file(entry, version, &context.stop))?
+    {
+        warn_of_open_copy(drift);
+        sync(host, desired, parent_dir, Some(file)).await?;
+        return Ok(Applied::changed(format!("created, {length} bytes")));
+    }
+    let mut temporary = with_version(drift, |version| TempFile::create_with_contents(entry, version, &context.stop))?;
     if let Some(check) = &desired.check {
-        check.run(Some((&desired.parent.join(&temporary.name), &desired.path)), &context.stop).await?;
+        check.run(Some((&desired.parent().join(&temporary.name), &desired.path)), &context.stop).await?;
     }
-    let has_chosen_mode = desired.mode.is_some() || !desired.options.source_modes;
-    if !has_chosen_mode && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
-        let path = desired.path.display();
-        tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");
-    }
+    warn_of_open_copy(drift);
     let has_good_version =
         replaces.is_some_and(|stat| stat.st_size > 0) && (desired.is_edit || context.cause != Cause::Drift);
     if has_good_version && desired.durable {
@@ -157,6 +153,32 @@ async fn write_file(
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
+}
+
+/// Whether the file is missing, needs no name for a check, and is cheap to write a second time.
+fn is_simple_creation(drift: &FileDrift) -> bool {
+    let is_produced = matches!(drift.desired.entry_type, DesiredType::File(DesiredContents::Produced(_)));
+    drift.present.is_none() && drift.desired.check.is_none() && !is_produced && !may_block(drift)
+}
+
+/// Calls `write` with the version that repairs the drift.
+fn with_version<T>(drift: &FileDrift, write: impl FnOnce(&NewFileVersion<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+    let stream: Option<ContentStream<'_>> = match &drift.desired.entry_type {
+        DesiredType::File(contents) => contents.stream()?,
+        _ => None,
+    };
+    let replaces = drift.replaced_file();
+    let ids = replaces.map_or(drift.ids, |stat| drift.ids.or_present(stat));
+    write(&NewFileVersion { stream: stream.as_ref(), mode: drift.final_bits(), ids, replaces })
+}
+
+fn warn_of_open_copy(drift: &FileDrift) {
+    let desired = &*drift.desired;
+    let has_chosen_mode = desired.mode.is_some() || !desired.options.source_modes;
+    if !has_chosen_mode && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
+        let path = desired.path.display();
+        tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");
+    }
 }
 
 /// Whether nothing has written or replaced the entry in between.
@@ -367,7 +389,7 @@ async fn sync(host: &HostServices, desired: &FileSpec, parent_dir: ParentDir, fi
         return Ok(());
     }
     let sync = match parent_dir {
-        ParentDir::ByName => host.fsync.sync(file, SyncDirectory::Path(desired.parent.clone())),
+        ParentDir::ByName => host.fsync.sync(file, SyncDirectory::Path(desired.parent().to_owned())),
         parent_dir => {
             let directory = SyncDirectory::Open(open_parent_dir(desired, &parent_dir)?);
             // Many requests may wait for the sync, and should hold no descriptors meanwhile.
@@ -386,5 +408,5 @@ fn open_managed_dir(desired: &FileSpec, parent_dir: &ParentDir) -> Result<File, 
 
 /// Opens the parent directory of the path.
 fn open_parent_dir(desired: &FileSpec, parent_dir: &ParentDir) -> Result<File, Fault> {
-    parent_dir.directory(desired).map(File::from).map_err(|error| Fault::path("open", &desired.parent, error))
+    parent_dir.directory(desired).map(File::from).map_err(|error| Fault::path("open", desired.parent(), error))
 }

@@ -52,7 +52,7 @@ impl FileResource {
         // A directory that the graph mounts something on has to come before that mount.
         let writes_members = desired.is_tree() && !desired.graph_paths.used.contains(&desired.path);
         let mut result =
-            self.host.safety.mounts.guard(if writes_members { &desired.path } else { &desired.parent }, result)?;
+            self.host.safety.mounts.guard(if writes_members { &desired.path } else { desired.parent() }, result)?;
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
         if is_plan
             && let CheckResult::Drifted(drift) = &mut result

@@ -32,6 +32,27 @@ pub(super) struct NewFileVersion<'a> {
     pub(super) replaces: Option<&'a Stat>,
 }
 
+impl NewFileVersion<'_> {
+    /// Gives an empty file the contents and attributes. Returns its length.
+    pub(super) fn write(&self, file: &File, entry: EntryRef<'_>, stop: &StopSignal) -> Result<u64, Fault> {
+        let length = self.stream.map_or(Ok(0), |stream| stream.write(file, entry.path, stop))?;
+        // The owner comes first, because changing the owner clears the set-uid bit.
+        if !self.ids.is_empty() {
+            let stat = fstat(file).map_err(|e| Fault::path("look at", entry.path, e))?;
+            let differing_ids = self.ids.differing_from(&stat);
+            if !differing_ids.is_empty() {
+                fchown(file, differing_ids.uid(), differing_ids.gid())
+                    .map_err(|e| Fault::path("set the owner of", entry.path, e))?;
+            }
+        }
+        if self.replaces.is_some() {
+            attributes::copy_extended_attributes(entry, file)?;
+        }
+        fchmod(file, Mode::from_raw_mode(self.mode)).map_err(|e| Fault::path("set the mode of", entry.path, e))?;
+        Ok(length)
+    }
+}
+
 /// A file or symbolic link under a temporary name. Dropping it removes the file, unless it has been renamed.
 #[derive(Debug)]
 pub(super) struct TempFile<'a> {
@@ -52,22 +73,7 @@ impl<'a> TempFile<'a> {
     ) -> Result<Self, Fault> {
         let mut temporary = Self::create(entry)?;
         let Some(file) = &temporary.file else { unreachable!("create opens a file") };
-        if let Some(stream) = version.stream {
-            temporary.length = stream.write(file, entry.path, stop)?;
-        }
-        // The owner comes first, because changing the owner clears the set-uid bit.
-        if !version.ids.is_empty() {
-            let stat = fstat(file).map_err(|e| Fault::path("look at", entry.path, e))?;
-            let differing_ids = version.ids.differing_from(&stat);
-            if !differing_ids.is_empty() {
-                fchown(file, differing_ids.uid(), differing_ids.gid())
-                    .map_err(|e| Fault::path("set the owner of", entry.path, e))?;
-            }
-        }
-        if version.replaces.is_some() {
-            attributes::copy_extended_attributes(entry, file)?;
-        }
-        fchmod(file, Mode::from_raw_mode(version.mode)).map_err(|e| Fault::path("set the mode of", entry.path, e))?;
+        temporary.length = version.write(file, entry, stop)?;
         Ok(temporary)
     }
 

@@ -22,6 +22,13 @@ use crate::system::watches::trie::WatchTurn;
 /// The size of the read buffer, enough for about 2,000 events.
 const BUFFER_BYTES: usize = 64 * 1024;
 
+/// After this many waits in a row that were shorter than [`BURST_GAP`], the thread pauses for [`BURST_PAUSE`]. So it
+/// handles the events of a burst in batches, and does not take a core from their writer for each. A single repair causes
+/// fewer events.
+const BURST_TURNS: u32 = 12;
+const BURST_GAP: Duration = Duration::from_micros(300);
+const BURST_PAUSE: Duration = Duration::from_millis(2);
+
 /// Overflows within this time of each other are logged only once.
 const OVERFLOW_BURST_SECONDS: u64 = 60;
 
@@ -91,8 +98,12 @@ impl EventReader {
         let mut poll_at: Option<Instant> = None;
         let mut overflow_logged_at: Option<Instant> = None;
         let mut pause = RECOVERY_PAUSE_SECONDS;
+        let mut quick_turns = 0;
         loop {
+            let wait_start = Instant::now();
             let reasons = self.wait(poll_at);
+            let is_quick = reasons.events && wait_start.elapsed() < BURST_GAP;
+            quick_turns = if is_quick { BURST_TURNS.min(quick_turns + 1) } else { 0 };
             if self.shared.stop.load(Ordering::Acquire) {
                 return;
             }
@@ -103,6 +114,9 @@ impl EventReader {
                 Ok(()) => RECOVERY_PAUSE_SECONDS,
                 Err(_) => self.recover(pause),
             };
+            if quick_turns == BURST_TURNS {
+                std::thread::sleep(BURST_PAUSE);
+            }
         }
     }
 

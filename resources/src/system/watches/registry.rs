@@ -5,10 +5,10 @@
 //! subscriptions. A path may therefore be replaced while it is being armed, because the event that reports it is
 //! already in the queue.
 
-use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 
+use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use inotify::Inotify;
 
 use mgmt_engine::resource::Signal;
@@ -94,6 +94,11 @@ impl WatchRegistry {
         self.needs_full_check = true;
     }
 
+    /// Removes all watches from the kernel. No more events come.
+    pub(super) fn remove_kernel_watches(&mut self) {
+        self.kernel_watches.drain().for_each(|(_, watch)| self.kernel.remove(watch.descriptor));
+    }
+
     /// Makes the next turn check everything, because the registry may be out of step. Returns all signals.
     pub(super) fn request_full_check(&mut self) -> Vec<Signal> {
         self.needs_full_check = true;
@@ -176,6 +181,9 @@ impl WatchRegistry {
     /// subscriptions. Parents come before children, because the lookup of a child relies on the watch of its parent.
     fn arm_pending(&mut self, turn: &mut WatchTurn) {
         turn.nodes.append(&mut self.new_nodes);
+        if turn.nodes.is_empty() {
+            return self.remove_unlinked();
+        }
         self.topmost(&mut turn.nodes);
         let mut arm_counts: HashMap<NodeId, u8> = HashMap::new();
         while let Some(id) = turn.nodes.pop() {

@@ -4,11 +4,11 @@
 //! [`registry`](crate::system::watches::registry) records in each node whether the directory exists and which kernel
 //! watch it has. This module never asks the system.
 
-use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use foldhash::{HashMap, HashMapExt as _};
 use mgmt_engine::resource::Signal;
 
 use crate::system::watches::kernel::NameEvent;

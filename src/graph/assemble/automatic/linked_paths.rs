@@ -1,12 +1,12 @@
 //! Adds to the paths that resources provide and want the places to which they lead. So a file waits for its mount or
 //! directory although one of the two is named through a symbolic link.
 
-use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use foldhash::{HashMap, HashMapExt as _};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
-use mgmt_resources::system::paths::RealPaths;
+use mgmt_resources::system::paths::{RealPaths, is_normalized, split_path};
 
 /// Resolves paths with the symbolic links of this host and those that the graph creates.
 pub(crate) fn real_paths_of(relations: &[ResourceRelations]) -> RealPaths {
@@ -57,7 +57,9 @@ impl<'a> LinkResolver<'a> {
     }
 
     fn entry(&mut self, path: &'a Path) -> Option<PathBuf> {
-        Some(self.directory(path.parent()?)?.join(path.file_name()?))
+        let (directory, name) =
+            if is_normalized(path) { split_path(path) } else { (path.parent()?, path.file_name()?) };
+        Some(self.directory(directory)?.join(name))
     }
 
     fn directory(&mut self, path: &'a Path) -> Option<&Path> {

@@ -99,6 +99,11 @@ impl GraphSite {
         self.memory = Arc::new(expansion.memory);
     }
 
+    /// Frees memory that only another expansion would use.
+    pub fn free_documents(&self) {
+        self.files.free_documents();
+    }
+
     /// The files that were read, and those that were looked for.
     pub fn paths(&self) -> BTreeSet<PathBuf> {
         self.files.paths()

@@ -52,8 +52,10 @@ pub(in crate::graph::assemble) fn link_target_warning(
             _ => None,
         })
     };
-    let is_link = declared.info.name == "file" && declared.params.has("symlink");
-    let (path, target) = (text("path").filter(|_| is_link)?, text("source")?);
+    if declared.info.name != "file" || !declared.params.has("symlink") {
+        return None;
+    }
+    let (path, target) = (text("path")?, text("source")?);
     let (from_link, from_graph) = (path.parent()?.join(target), directory.join(target));
     if target.is_absolute() || from_link.exists() || !from_graph.exists() {
         return None;

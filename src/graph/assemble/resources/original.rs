@@ -32,7 +32,7 @@ const CRON_KEYS: &[&str] =
 
 /// Translates the resource, if it uses parameters of the original.
 pub(super) fn translate(kind: &str, name: &str, item: YamlNode<'_>, directory: &Path) -> Option<Translation> {
-    let YamlValue::Map(pairs) = item.value() else { return None };
+    let ("line" | "cron" | "mount" | "sysctl", YamlValue::Map(pairs)) = (kind, item.value()) else { return None };
     let find = |key: &str| pairs.clone().find(|pair| pair.key == key && !pair.value.is_null());
     let has_any = |keys: &[&str]| keys.iter().any(|key| find(key).is_some());
     let mut reader = Reader { subject: format!("{kind}[{name}]"), result: Translation::default() };

@@ -116,3 +116,32 @@ fn a_failed_sync_is_repeated() {
     assert_eq!(runtime().block_on(repair.apply(ApplyContext::for_cause(Cause::Drift))), Ok(Applied::changed("synced")));
     assert_eq!(outcome_text(check(&resource, &CheckContext::for_cause(Cause::Drift))), "converged");
 }
+
+#[test]
+fn programs_that_wait_for_closed_or_renamed_files_see_a_new_one() {
+    use rustix::fs::inotify::{CreateFlags, Reader, WatchFlags, add_watch, init};
+    let bench = Bench::new();
+    for (name, mode) in [("a", "0644"), ("b", "0444")] {
+        let events = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+        add_watch(&events, bench.path(name).parent().unwrap(), WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_TO).unwrap();
+        first_poll(
+            &bench,
+            Cause::First,
+            &[("path", name), ("content", "x"), ("mode", mode), ("state", "exists")],
+            || {},
+        );
+        let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
+        let mut reader = Reader::new(&events, &mut buffer);
+        // Reading fails when no event is left.
+        while reader.next().unwrap().file_name().unwrap().to_bytes() != name.as_bytes() {}
+    }
+}
+
+#[test]
+fn a_file_that_appears_after_the_check_is_replaced() {
+    let bench = Bench::new();
+    let pending = bench.pending_repair(&[("path", "a"), ("content", "right"), ("state", "exists")]);
+    bench.write("a", "wrong");
+    runtime().block_on(pending.apply(ApplyContext::for_cause(Cause::First))).unwrap();
+    assert_eq!(bench.read("a"), "right");
+}

@@ -1,0 +1,51 @@
+//! Creates a file where there is none: it is written without a name, and linked into its directory when it is complete.
+//!
+//! That is as atomic as a rename. It changes the directory once instead of three times, and a crash leaves nothing behind.
+
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, openat};
+
+use mgmt_engine::resource::{Fault, StopSignal};
+
+use crate::kinds::file::entry_ref::EntryRef;
+use crate::kinds::file::write::NewFileVersion;
+use crate::system::paths::split_path;
+
+/// Returns the file and its length. `None` if it has to be done with a temporary name: the file system cannot do it this
+/// way, or an entry has appeared meanwhile. That way also reports what is wrong with the directory.
+pub(super) fn create_file(
+    entry: EntryRef<'_>,
+    version: &NewFileVersion<'_>,
+    stop: &StopSignal,
+) -> Result<Option<(File, u64)>, Fault> {
+    // Without this permission, only root could announce the file.
+    if !Mode::from_raw_mode(version.mode).contains(Mode::WUSR) {
+        return Ok(None);
+    }
+    let directory = if entry.confined { Path::new(".") } else { split_path(entry.name).0 };
+    let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
+    let Ok(file) = openat(entry.dir, directory, flags, Mode::RUSR | Mode::WUSR).map(File::from) else {
+        return Ok(None);
+    };
+    let length = version.write(&file, entry, stop)?;
+    // Before Linux 6.10, only root may link a descriptor.
+    let linked = linkat(&file, c"", entry.dir, entry.name, AtFlags::EMPTY_PATH).or_else(|_| {
+        linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), entry.dir, entry.name, AtFlags::SYMLINK_FOLLOW)
+    });
+    Ok(linked.is_ok().then(|| {
+        announce(entry);
+        (file, length)
+    }))
+}
+
+/// Opens the file for writing and closes it. Many programs that watch a directory wait for a closed or renamed file, and
+/// would miss a link.
+fn announce(entry: EntryRef<'_>) {
+    let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    if let Err(error) = openat(entry.dir, entry.name, flags, Mode::empty()) {
+        tracing::debug!("cannot open the new file {}: {error}", entry.path.display());
+    }
+}

@@ -31,6 +31,7 @@ const CALLS: &[&str] = &[
     "syncfs",
     "rename",
     "renameat",
+    "linkat",
     "unlink",
     "unlinkat",
     "rmdir",

@@ -1,4 +1,4 @@
-//! Reads the part of YAML that most graph files use, ten times faster than the full parser.
+//! Reads the part of YAML that most graph files use, five times faster than the full parser.
 //!
 //! That part is: maps and lists by indentation, brackets and scalars within one line, comments, and texts after `|`.
 //! At anything else, and at any error, this reader gives up and the full parser reads the file. So it reports no

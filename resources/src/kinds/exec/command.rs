@@ -56,13 +56,16 @@ impl CommandLine {
     }
 
     /// The files that the program name may stand for, in the order in which they are tried.
-    pub(super) fn candidates(&self, path: &str, directory: &Path) -> Vec<PathBuf> {
-        if self.program.contains('/') {
-            return vec![directory.join(&self.program)];
-        }
+    pub(super) fn candidates(&self, path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
         // An empty entry of PATH means the working directory. Joining a relative entry to `directory` is correct as
         // well.
-        path.split(':').map(|entry| directory.join(entry).join(&self.program)).collect()
+        let entries = if self.program.contains('/') { "" } else { path };
+        entries.split(':').map(move |entry| {
+            let mut candidate =
+                PathBuf::with_capacity(directory.as_os_str().len() + entry.len() + self.program.len() + 2);
+            candidate.extend([directory, Path::new(entry), Path::new(&self.program)]);
+            candidate
+        })
     }
 }
 

@@ -78,6 +78,9 @@ pub const TAIL_BYTES_MAX: usize = 32 << 20;
 /// An update wakes seven threads and writes to the disk twice, which delays the journal. A batch of this many entries
 /// costs little more than a single entry does. Entries that the index lacks are read from the journal.
 pub const INDEX_LAG_ENTRIES: u64 = 512;
+/// The index is not updated while that many entries come in less than this time. Most of them would be purged within
+/// seconds, and the update would take a fifth of the CPU time of a write.
+pub const INDEX_BURST_TIME: Duration = Duration::from_millis(500);
 /// Concurrent handshakes above which a client must first prove its source address. A flood from forged addresses then
 /// costs only packets.
 pub const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 128;

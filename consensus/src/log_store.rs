@@ -38,7 +38,7 @@ use crate::platform::Platform;
 use crate::types::{LogEntry, LogId, RaftTypes, Vote};
 
 use index::EntryIndexOpener;
-use journal::{Journal, payload_bytes_max};
+use journal::{Journal, JournalAge, payload_bytes_max};
 use record::{LogRecord, entry_bytes};
 use shared::SharedLog;
 use writer::{WriteCallback, WriterRequest};
@@ -137,7 +137,7 @@ impl<G: Platform> LogStore<G> {
         G::run_blocking("journal-create", work)
             .await
             .ok_or_else(|| io::Error::other("creating the journal panicked"))??;
-        Self::open(disk, incarnation, options).await.map_err(io::Error::other)
+        Self::start(disk, incarnation, options, JournalAge::New).await.map_err(io::Error::other)
     }
 
     /// Opens a log.
@@ -145,8 +145,18 @@ impl<G: Platform> LogStore<G> {
     /// # Errors
     /// [`LogOpenError`]. The journal is then left as it was.
     pub async fn open(disk: G::Disk, incarnation: Incarnation, options: LogStoreOptions) -> Result<Self, LogOpenError> {
+        Self::start(disk, incarnation, options, JournalAge::Existing).await
+    }
+
+    /// Opens the journal, and starts the writer and the index task.
+    async fn start(
+        disk: G::Disk,
+        incarnation: Incarnation,
+        options: LogStoreOptions,
+        age: JournalAge,
+    ) -> Result<Self, LogOpenError> {
         let on = disk.clone();
-        let work = async move { Journal::<G>::open(&on, incarnation).await };
+        let work = async move { Journal::<G>::open(&on, incarnation, age).await };
         let opened = G::run_blocking("journal-open", work).await.ok_or_else(|| LogOpenError::Disk {
             file: journal::FOLDER.to_owned(),
             source: io::Error::other("reading the journal panicked"),

@@ -29,6 +29,7 @@ use mgmt_consensus::log_store::{LogStore, LogStoreOptions};
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use openraft::storage::RaftLogStorage as _;
+use openraft_rt_sim::SimRuntime;
 
 const ENTRIES: u64 = 300;
 
@@ -253,6 +254,37 @@ fn an_index_that_fails_panics_or_lies_is_rebuilt() {
             assert_eq!(trouble.1.load(Ordering::Relaxed), 2, "{bad:?}: the index is rebuilt once");
         });
     }
+}
+
+/// Opens the same index each time, which the test can read too.
+#[derive(Debug)]
+struct VisibleIndex(Arc<MemoryIndex>);
+
+impl EntryIndexOpener for VisibleIndex {
+    fn open(&self, _: bool) -> io::Result<Arc<dyn EntryIndex>> {
+        Ok(self.0.clone())
+    }
+}
+
+#[test]
+fn the_index_waits_for_the_end_of_a_burst() {
+    run(1, async {
+        let index = Arc::new(MemoryIndex::default());
+        let options = small(Arc::new(VisibleIndex(index.clone())));
+        let log = LogStore::<SimulatedPlatform>::create(disk(1), ME, options).await.unwrap();
+        let write = async |first: u64| append(&log, (first..first + 512).map(|n| entry(1, n, "x")).collect()).await;
+        idle().await;
+        for round in 0..4 {
+            write(round * 512).await.unwrap();
+            SimRuntime::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(index.get(511).unwrap().is_some() && index.get(512).unwrap().is_none());
+        assert_eq!(commands(&log).await.len(), 2048);
+        idle().await;
+        write(2048).await.unwrap();
+        idle().await;
+        assert!((0..2560).all(|number| index.get(number).unwrap().is_some()));
+    });
 }
 
 #[test]

@@ -58,6 +58,21 @@ const SUMMARY_BYTES_MAX: usize = 1 + (1 + 17) + 3 * (1 + 24);
 /// The largest size of any record that is not an entry.
 pub(super) const RECORD_BYTES_MAX: usize = SUMMARY_BYTES_MAX;
 
+/// Reads above this size get a buffer of [`MAPPED_BUFFER_BYTES`].
+const LARGE_READ_BYTES: usize = 1 << 20;
+/// glibc always returns a buffer of this size to the system. After a smaller one is freed, it keeps twice that size of
+/// free memory for good (`M_MMAP_THRESHOLD` in mallopt(3)). The unused part is never touched.
+const MAPPED_BUFFER_BYTES: usize = 33 << 20;
+
+/// Whether a journal has just been created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JournalAge {
+    /// It is durable, and has only a header. Nothing else needs to be read or synced.
+    New,
+    /// It may contain anything.
+    Existing,
+}
+
 /// The files of the segments by segment number, for readers.
 pub(super) type Segments<G> = Arc<Mutex<BTreeMap<u32, Arc<<<G as Platform>::Disk as Disk>::File>>>>;
 
@@ -98,6 +113,8 @@ pub(super) struct FramePosition {
 struct DiskSlots<'a, D: Disk> {
     names: &'a [String],
     files: &'a [D::File],
+    /// Only this many bytes of each file are read.
+    bytes_max: usize,
     buffer: Vec<u8>,
 }
 
@@ -112,7 +129,11 @@ impl<D: Disk> JournalSlots for DiskSlots<'_, D> {
 
     fn read_start(&mut self, nth: usize, most: usize) -> io::Result<Cow<'_, [u8]>> {
         let size = usize::try_from(self.files[nth].size()?).map_err(io::Error::other)?;
-        self.buffer.resize(size.min(most), 0);
+        let bytes = size.min(most).min(self.bytes_max);
+        if bytes > LARGE_READ_BYTES {
+            self.buffer.reserve(MAPPED_BUFFER_BYTES.saturating_sub(self.buffer.len()));
+        }
+        self.buffer.resize(bytes, 0);
         let read = self.files[nth].read_at(&mut self.buffer, 0)?;
         Ok(Cow::Borrowed(&self.buffer[..read]))
     }
@@ -142,6 +163,7 @@ impl<G: Platform> Journal<G> {
     pub(super) async fn open(
         disk: &G::Disk,
         incarnation: Incarnation,
+        age: JournalAge,
     ) -> Result<(Self, RecoveredJournal), LogOpenError> {
         let names = slots::slot_paths(disk)?;
         if names.is_empty() {
@@ -151,12 +173,15 @@ impl<G: Platform> Journal<G> {
         for name in &names {
             files.push(disk.open(name).map_err(LogOpenError::disk(name))?);
         }
-        let mut on_disk = DiskSlots::<G::Disk> { names: &names, files: &files, buffer: Vec::new() };
+        let bytes_max = if age == JournalAge::New { segment::HEADER_BYTES } else { usize::MAX };
+        let mut on_disk = DiskSlots::<G::Disk> { names: &names, files: &files, bytes_max, buffer: Vec::new() };
         let recovered = recover::recover_journal(&mut on_disk, incarnation)?;
         if recovered.torn {
             tracing::warn!(sequence = recovered.sequence, "the last frame of the journal is incomplete; it is removed");
         }
-        rewrite_last_frame(disk, &names, &files, &recovered).await?;
+        if age == JournalAge::Existing {
+            rewrite_last_frame(disk, &names, &files, &recovered).await?;
+        }
         let mut files: Vec<_> = files.into_iter().map(|file| Some(Arc::new(file))).collect();
         let mut by_number = BTreeMap::new();
         let mut older = VecDeque::new();

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use openraft::storage::IOFlushed;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use crate::limits::{BATCH_RECORDS_MAX, INDEX_LAG_ENTRIES};
+use crate::limits::{BATCH_RECORDS_MAX, INDEX_BURST_TIME, INDEX_LAG_ENTRIES};
 use crate::log_store::entry_locations::EntryLocation;
 use crate::log_store::fault::LogFault;
 use crate::log_store::journal::{FramePosition, Journal, RECORD_BYTES_MAX, payload_bytes_max};
 use crate::log_store::record::{self, LogRecord};
-use crate::log_store::shared::{SharedLog, SharedLogState};
+use crate::log_store::shared::{PlatformInstant, SharedLog, SharedLogState};
 use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
 use crate::types::{LogEntry, LogId, RaftTypes};
@@ -92,7 +92,9 @@ pub(super) async fn run_writer<G: Platform>(
     wake: mpsc::Sender<()>,
 ) {
     let noted = shared.state().summary.committed;
-    let mut writer = LogWriter { shared, journal, batch: WriteBatch::new(), written_committed: noted, wake };
+    let index_check = (shared.state().locations.end(), SharedLog::<G>::now());
+    let mut writer =
+        LogWriter { shared, journal, batch: WriteBatch::new(), written_committed: noted, index_check, wake };
     let stopping = writer.serve(&mut requests).await;
     let fault = match &stopping {
         Ok(_) => LogFault::stopped(),
@@ -123,6 +125,8 @@ struct LogWriter<G: Platform> {
     batch: WriteBatch<G>,
     /// The committed log id that was last written.
     written_committed: Option<LogId>,
+    /// The end of the log and the time when the rate of writes was last measured.
+    index_check: (u64, PlatformInstant<G>),
     wake: mpsc::Sender<()>,
 }
 
@@ -225,22 +229,32 @@ impl<G: Platform> LogWriter<G> {
     /// Makes a durable batch visible to readers and notifies its callers.
     fn publish(&mut self, put: FramePosition) {
         let mut batch = std::mem::replace(&mut self.batch, WriteBatch::new());
-        let index_is_due = {
+        let (written, needs_rebuild) = {
             let mut state = self.shared.state();
             for record in &batch.records {
                 state.apply_durable(record, put, &mut batch.entry_extents);
             }
             let written = state.locations.end();
             state.tail.trim(written);
-            state.index_is_due()
+            (written, state.index_progress.needs_rebuild)
         };
         batch.callbacks.into_iter().for_each(|done| done.complete(Ok(())));
         batch.payload.clear();
         self.batch.payload = batch.payload;
-        if index_is_due {
+        if self.index_is_due(written) || needs_rebuild {
             // If the channel is full, the index task will wake up anyway.
             let _told = self.wake.try_send(());
         }
+    }
+
+    /// Whether enough entries have come to wake the index task, and not in a burst. Reads do not need the index.
+    fn index_is_due(&mut self, end: u64) -> bool {
+        let (checked_end, checked_at) = self.index_check;
+        if end.abs_diff(checked_end) < INDEX_LAG_ENTRIES {
+            return false;
+        }
+        self.index_check = (end, SharedLog::<G>::now());
+        self.index_check.1 - checked_at >= INDEX_BURST_TIME
     }
 }
 
@@ -265,12 +279,6 @@ impl SharedLogState {
             LogRecord::Vote(vote) => self.summary.vote = Some(*vote),
             LogRecord::Purge(_) | LogRecord::Committed(_) | LogRecord::Summary(_) => {}
         }
-    }
-
-    /// Whether the index lags far enough behind to be worth waking its task. Reads do not need the index.
-    fn index_is_due(&self) -> bool {
-        self.index_progress.needs_rebuild
-            || self.locations.end().saturating_sub(self.index_progress.end) >= INDEX_LAG_ENTRIES
     }
 
     fn truncate(&mut self, end: u64) {

@@ -312,6 +312,49 @@ fn the_pipe_answers_every_request() {
 }
 
 #[test]
+fn the_pipe_also_reads_a_file() {
+    let founder = FoundedMesh::new();
+    std::fs::write(founder.bench.path("requests"), "1 GET none\n").unwrap();
+    let input = std::fs::File::open(founder.bench.path("requests")).unwrap();
+    let output = founder.bench.command(["kv", "pipe"]).stdin(input).stdout(Stdio::piped()).output().unwrap();
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), "1 ERR missing there is no such key\n");
+    assert!(output.status.success());
+}
+
+#[test]
+fn the_agent_serves_passed_pipes_until_their_process_ends() {
+    let founder = FoundedMesh::new();
+    let mut pipe = KvPipeProcess::start(&founder);
+    assert_eq!(pipe.request("1 LEADER"), "1 OK 0");
+    let process = format!("/proc/{}", pipe.child.id());
+    assert_eq!(std::fs::read_dir(format!("{process}/task")).unwrap().count(), 1, "no thread copies the input");
+    for descriptor in [0, 1] {
+        let info = std::fs::read_to_string(format!("{process}/fdinfo/{descriptor}")).unwrap();
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:")).unwrap().trim();
+        let flags = rustix::fs::OFlags::from_bits_retain(u32::from_str_radix(flags, 8).unwrap());
+        assert!(!flags.contains(rustix::fs::OFlags::NONBLOCK), "other users of these pipes still block");
+    }
+    pipe.child.kill().unwrap();
+    assert_eq!(pipe.read_line(), "", "the agent has closed the output");
+}
+
+#[test]
+fn the_pipe_ends_when_its_input_or_its_output_is_closed() {
+    let founder = FoundedMesh::new();
+    for closes_input in [true, false] {
+        let ((input, mut requests), (answers, output)) = (std::io::pipe().unwrap(), std::io::pipe().unwrap());
+        requests.write_all(b"1 LEADER\n").unwrap();
+        // One of the two is closed before the command starts.
+        let (_requests, answers) = ((!closes_input).then_some(requests), closes_input.then_some(answers));
+        let status = founder.bench.command(["kv", "pipe"]).stdin(input).stdout(output).status().unwrap();
+        assert!(status.success(), "{status}");
+        if let Some(answers) = answers {
+            assert_eq!(std::io::read_to_string(answers).unwrap(), "1 OK 0\n");
+        }
+    }
+}
+
+#[test]
 fn commands_report_a_missing_agent_or_mesh() {
     let bench = ProgramDirectory::new();
     for line in ["members", "kv get a", "kv put a b", "kv pipe", "token list", "cluster leave", "lock a -- true"] {

@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -125,7 +124,8 @@ impl MeshControl {
                     Err(failure) => connection.reply(Err(failure)).await,
                 };
             }
-            MeshControlRequest::Pipe => return self.serve_pipe(connection).await,
+            MeshControlRequest::Pipe => return self.serve_pipe(connection, false).await,
+            MeshControlRequest::PassPipes => return self.serve_pipe(connection, true).await,
             other => self.answer_single(other).await,
         };
         connection.reply(answer).await
@@ -183,6 +183,7 @@ impl MeshControl {
             MeshControlRequest::Watch { .. }
             | MeshControlRequest::List { .. }
             | MeshControlRequest::Lock { .. }
+            | MeshControlRequest::PassPipes
             | MeshControlRequest::Pipe => Err(Failure::new(Exit::Bug, "this request needs several answers")),
         }
     }
@@ -221,7 +222,7 @@ impl MeshControl {
         })
     }
 
-    async fn serve_pipe(&self, mut connection: ControlConnection) -> io::Result<()> {
+    async fn serve_pipe(&self, mut connection: ControlConnection, passes_pipes: bool) -> io::Result<()> {
         let store = match self.node() {
             Ok(node) => self.pipe_store(&node),
             Err(failure) => return connection.reply(Err(failure)).await,
@@ -234,8 +235,12 @@ impl MeshControl {
         let mut tasks = JoinSet::new();
         tasks.spawn_on(
             async move {
-                let (read, write) = UnixStream::from_std(stream)?.into_split();
-                pipe::serve_pipe(&*store, buffered.chain(read), write).await
+                let socket = UnixStream::from_std(stream)?;
+                if passes_pipes {
+                    pipe::connection::serve_passed_pipes(&*store, socket).await
+                } else {
+                    pipe::connection::serve_socket(&*store, buffered, socket).await
+                }
             },
             &runtime,
         );

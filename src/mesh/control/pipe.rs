@@ -3,6 +3,7 @@
 //! Each connection has one task. Requests are futures of that task, and all finished answers go out in one write. If a
 //! client stops reading, the server stops reading its requests, and other clients are not affected.
 
+pub mod connection;
 pub mod line;
 #[cfg(test)]
 mod tests;

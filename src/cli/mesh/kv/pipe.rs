@@ -1,12 +1,15 @@
 //! `mgmt kv pipe`: connects standard input and output to the agent, which speaks the line protocol.
+//!
+//! The agent gets pipes for its own use, which saves four thread switches for each request. Anything else is copied.
 
 use std::io::{BufRead as _, Read, Write};
 use std::net::Shutdown;
 
 use crate::cli::args::keys;
 use crate::common::failure::{Exit, Failure};
-use crate::control::connect_to_agent;
 use crate::control::mesh::MeshControlRequest;
+use crate::control::pipe_ends::PipeEnds;
+use crate::control::{ControlStream, connect_to_agent};
 
 /// Bytes copied at a time.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -16,8 +19,36 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// # Errors
 /// There is no agent or mesh, or output cannot be written.
 pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
+    let mut stream = match pass_pipes(args) {
+        Ok(stream) => stream,
+        Err(failure) => {
+            tracing::debug!("copying input and output, because they cannot be passed: {}", failure.message);
+            return copy_through_socket(args);
+        }
+    };
+    match stream.next()?.and_then(|number| i32::try_from(number.as_i64()?).ok()) {
+        Some(number) => Err(Failure::output(&std::io::Error::from_raw_os_error(number))),
+        None => Ok(Exit::Done),
+    }
+}
+
+fn agent_stopped() -> Failure {
+    Failure::new(Exit::Unavailable, "the agent has stopped")
+}
+
+/// Passes standard input and output to the agent. After a failure they are unused. An older agent closes the connection.
+fn pass_pipes(args: &keys::KvPipeArgs) -> Result<ControlStream, Failure> {
+    let failed = |error: std::io::Error| Failure::new(Exit::Unavailable, error.to_string());
+    let ends = PipeEnds::of_this_process().map_err(failed)?;
+    let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::PassPipes)?;
+    stream.next()?.ok_or_else(agent_stopped)?;
+    ends.send(stream.socket()).map_err(failed)?;
+    stream.next()?.ok_or_else(agent_stopped)?;
+    Ok(stream)
+}
+
+fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::Pipe)?;
-    let agent_stopped = || Failure::new(Exit::Unavailable, "the agent has stopped");
     stream.next()?.ok_or_else(agent_stopped)?;
     let mut reader = stream.into_inner();
     let mut writer = reader.get_ref().try_clone().map_err(|e| Failure::output(&e))?;

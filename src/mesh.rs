@@ -46,10 +46,6 @@ use state_dir::MeshStateDir;
 
 pub use settings::MeshSettings;
 
-/// Worker threads of the mesh runtime, which is separate so that Raft and QUIC never wait for a resource. One is
-/// enough: the work is steps of microseconds that wake each other, and a switch between threads takes longer than a
-/// step. Disk access has its own threads.
-const WORKER_THREADS: usize = 1;
 /// Pause between two attempts to start a member: doubles from the first value to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -65,11 +61,7 @@ impl Mesh {
     /// # Errors
     /// The system cannot create a thread.
     pub fn start(settings: MeshSettings, decision: Option<StartDecision>) -> std::io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(WORKER_THREADS)
-            .thread_name("mesh")
-            .enable_all()
-            .build()?;
+        let (runtime, guard) = RuntimeGuard::start()?;
         let store = Arc::<StoreHandle>::default();
         let (confirmed_tokens, tokens) = mpsc::channel(1);
         let mesh = Self(Arc::new(Inner {
@@ -80,7 +72,7 @@ impl Mesh {
             store,
             stop: watch::Sender::new(false),
             confirmed_tokens,
-            runtime: runtime.handle().clone(),
+            runtime: runtime.clone(),
             admitted: AtomicBool::new(false),
             pending_work: Arc::default(),
             task: Mutex::new(None),
@@ -89,7 +81,7 @@ impl Mesh {
         let order = JoinOrder::from_flags(mesh.settings()).filter(|_| resumes);
         let trial = order.map(|order| runtime.spawn(mesh.clone().use_token_of_flags(order)));
         let task = runtime.spawn(mesh.clone().run(decision, tokens, trial));
-        *mesh.0.task.lock().unwrap_or_else(PoisonError::into_inner) = Some((task, RuntimeGuard(Some(runtime))));
+        *mesh.0.task.lock().unwrap_or_else(PoisonError::into_inner) = Some((task, guard));
         Ok(mesh)
     }
 
@@ -244,8 +236,11 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_the_runtime_in_a_task_does_not_block() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("threads");
+        let (runtime, guard) = RuntimeGuard::start().expect("a thread");
+        assert_eq!(runtime.spawn(async { 7 }).await.expect("the runtime runs tasks"), 7);
+        let endless = runtime.spawn(std::future::pending::<()>());
         // Dropping a plain runtime would panic here: blocking is not allowed in an async context.
-        drop(RuntimeGuard(Some(runtime)));
+        drop(guard);
+        assert!(endless.await.is_err_and(|error| error.is_cancelled()));
     }
 }

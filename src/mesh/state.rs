@@ -69,15 +69,32 @@ pub(crate) struct ConfirmedToken {
     pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
 }
 
-/// The runtime of the mesh. Dropping it does not block: the thread that drops it may be an async worker, which must not
-/// wait for these threads.
-pub(crate) struct RuntimeGuard(pub(crate) Option<tokio::runtime::Runtime>);
+/// The runtime of the mesh ends when this is dropped. That does not block: the thread that drops it may be an async
+/// worker, which must not wait.
+pub(crate) struct RuntimeGuard(#[expect(dead_code, reason = "it is held, not read")] oneshot::Sender<()>);
 
-impl Drop for RuntimeGuard {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
+impl RuntimeGuard {
+    /// Starts the runtime, which is separate so that Raft and QUIC never wait for a resource.
+    ///
+    /// One thread is enough: the work is steps of microseconds that wake each other, and a switch between threads takes
+    /// longer than a step. Disk access has its own threads. This kind of runtime runs tasks in the order in which they
+    /// were woken, so requests that arrive together share a batch. `block_in_place` panics on it.
+    pub(crate) fn start() -> std::io::Result<(tokio::runtime::Handle, Self)> {
+        let ((guard, dropped), (started, result)) = (oneshot::channel(), std::sync::mpsc::sync_channel(1));
+        // Built on its own thread, because an async caller could not drop it if that thread failed to start.
+        std::thread::Builder::new().name("mesh".to_owned()).spawn(move || {
+            let built = tokio::runtime::Builder::new_current_thread().thread_name("mesh").enable_all().build();
+            let report = |result| started.send(result).expect("the caller waits for the result");
+            match built {
+                Ok(runtime) => {
+                    report(Ok(runtime.handle().clone()));
+                    let _closed = runtime.block_on(dropped);
+                    runtime.shutdown_background();
+                }
+                Err(error) => report(Err(error)),
+            }
+        })?;
+        Ok((result.recv().map_err(std::io::Error::other)??, Self(guard)))
     }
 }
 

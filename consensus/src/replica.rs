@@ -12,6 +12,7 @@ mod housekeeping;
 mod inbox;
 mod launch;
 pub(crate) mod network;
+mod pacing;
 pub mod recover;
 pub mod request_handler;
 mod requests;
@@ -20,7 +21,6 @@ pub mod sender_check;
 pub mod settings;
 mod shares;
 pub mod startup;
-mod startup_election;
 mod status;
 pub mod stored_state;
 mod unknown_leader;
@@ -111,6 +111,8 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     leader_heard_ms: AtomicU64,
     /// Whether a leader was heard since the start. Until then, the leader that the log names may be outdated.
     heard_leader: AtomicBool,
+    /// Notified when a leader is heard after a pause.
+    leader_contact: Notify,
     /// Whether the disk is full.
     disk_full: AtomicBool,
     /// Notified when the replica has stopped because of a fault.
@@ -305,13 +307,6 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             metrics.current_leader.filter(|_| heard || metrics.state == ServerState::Leader)?
         };
         Some((id, self.find_member(id)?))
-    }
-
-    /// Records that a leader was heard now.
-    fn record_leader_contact(&self) {
-        use std::sync::atomic::Ordering;
-        self.0.leader_heard_ms.store(self.now_ms(), Ordering::Relaxed);
-        self.0.heard_leader.store(true, Ordering::Relaxed);
     }
 
     /// Sends a request to the leader. If another leader is heard of meanwhile, the old one may be dead, which the

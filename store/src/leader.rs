@@ -103,7 +103,10 @@ impl LeaderService {
                     self.raise_level(&replica, &mut rising).await;
                 }
             }
-            replica.sleep(CHECK_PAUSE).await;
+            replica.sleep_until_beat(CHECK_PAUSE).await;
+            if term.is_none() {
+                replica.wait_for_leadership().await;
+            }
         }
     }
 

@@ -171,9 +171,9 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             tracing::warn!(%error, "cannot delete the copy of the store that this host had while it was attached");
         }
         while !(replica.is_removed() && self.may_attach(&replica)) {
-            self.sleep(MEMBER_CHECK_INTERVAL).await;
+            replica.sleep_until_beat(MEMBER_CHECK_INTERVAL * if replica.is_voter() { 2 } else { 1 }).await;
             // The leader sends nothing to a learner that it has released.
-            if replica.time_without_leader() > MEMBER_CHECK_INTERVAL / 2 && self.may_attach(&replica) {
+            if replica.time_without_leader() > self.0.startup.settings.late_heartbeat() && self.may_attach(&replica) {
                 replica.ask_membership(&replica.voter_peers()).await;
             }
         }

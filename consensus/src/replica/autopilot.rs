@@ -69,7 +69,7 @@ pub async fn run_autopilot<G: Platform, M: StateMachine>(
     let preparation = Arc::<VoterPreparation>::default();
     while !replica.has_stopped() {
         run_once(&replica, &hooks, &mut health_tracker, &preparation);
-        let pause = pin!(<G::Runtime as AsyncRuntime>::sleep(pause));
+        let pause = pin!(replica.sleep_until_beat(pause));
         let _whichever = select(pause, pin!(preparation.ready.notified())).await;
     }
 }

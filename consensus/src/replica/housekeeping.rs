@@ -6,14 +6,13 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::feeder::locked;
 use crate::log_store::DiskSpace;
 use crate::machine::StateMachine;
 use crate::platform::Platform;
-use crate::replica::{Replica, Runtime};
+use crate::replica::Replica;
 use crate::transport::Transport as _;
 use crate::types::SnapshotMeta;
 
@@ -58,7 +57,7 @@ pub(super) async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, 
             replica.ask_membership(&replica.voter_peers()).await;
             knocks_at = replica.now_ms() + LEADERLESS_CHECK_INTERVAL.as_millis() as u64;
         }
-        Runtime::<G>::sleep(HOUSEKEEPING_INTERVAL).await;
+        replica.sleep_until_beat(HOUSEKEEPING_INTERVAL).await;
     }
 }
 

@@ -13,13 +13,12 @@ use crate::machine::StateMachine;
 use crate::platform::Platform;
 use crate::replica::applier::Applier;
 use crate::replica::network::{MemberConnections, ReplicaNetwork};
+use crate::replica::pacing::startup_election;
 use crate::replica::request_handler::RequestHandler;
 use crate::replica::settings::RaftSettings;
 use crate::replica::shares::MemberShares;
 use crate::replica::stored_state::cut_conflicting_tail;
-use crate::replica::{
-    Replica, ReplicaInner, ReplicaStartError, Runtime, housekeeping, inbox, sender_check, startup_election,
-};
+use crate::replica::{Replica, ReplicaInner, ReplicaStartError, Runtime, housekeeping, inbox, sender_check};
 use crate::snapshots::SnapshotStore;
 use crate::wire::NO_RAFT_ID;
 use crate::wire::envelope::Envelope;
@@ -78,6 +77,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             fault: Mutex::new(None),
             leader_heard_ms: AtomicU64::new(0),
             heard_leader: AtomicBool::new(false),
+            leader_contact: Notify::new(),
             disk_full: AtomicBool::new(false),
             failed: Notify::new(),
             missed_entries: AtomicBool::new(false),
@@ -87,6 +87,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         drop(Runtime::<G>::spawn(inbox::serve_requests(replica.clone())));
         drop(Runtime::<G>::spawn(housekeeping::housekeep(replica.clone())));
         drop(Runtime::<G>::spawn(startup_election::run_startup_election(replica.clone())));
+        drop(Runtime::<G>::spawn(replica.clone().run_timers()));
         drop(Runtime::<G>::spawn(replica.clone().run_feeder()));
         Ok(replica)
     }

@@ -1,5 +1,7 @@
 //! openraft's network interface to the other members, on top of a [`Transport`](crate::transport::Transport).
 
+mod commit_notices;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
@@ -8,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use futures_util::future::{Either, select};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 
@@ -31,6 +35,8 @@ use crate::wire::{
     self, AppendMessage, AppendReply, RequestMismatch, TransferMessage, TransferReply, VoteMessage, VoteReply,
     WireAnswer, WireRequest,
 };
+
+use commit_notices::merge_notices;
 
 /// How long a member may take to store a piece of a snapshot, and at the end to install all of it.
 const SNAPSHOT_PIECE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -360,6 +366,18 @@ impl<G: Platform> RaftNetworkV2<RaftTypes<G>> for MemberConnection<G> {
             Ok(_) => Err(rpc_error::<G>(&MemberRequestError::UnexpectedAnswer)),
             Err(error) => Err(rpc_error::<G>(&error)),
         }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<RaftTypes<G>>, RaftRpcError<G>>>, RaftRpcError<G>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<RaftTypes<G>>> + Send + Unpin + 'static,
+    {
+        let merged = merge_notices::<G::Runtime, S>(input, |request| request.entries.is_empty());
+        stream_append_sequential(self, Box::pin(merged), option)
     }
 
     async fn vote(

@@ -12,7 +12,7 @@ const PURGE_BATCH: u64 = 256;
 /// Timing and size settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// Interval between heartbeats of the leader. Longer than a round trip with a slow disk sync.
+    /// Interval between heartbeats of the leader, unless the group is idle. Longer than a round trip with a slow disk sync.
     pub heartbeat: Duration,
     /// A follower that hears nothing stands for election after `election_max` plus a random time between `election_min`
     /// and `election_max`. This is the time that it takes to replace a leader.
@@ -44,6 +44,17 @@ impl RaftSettings {
         members_max: RAFT_MEMBERS_MAX,
         entries_kept: 5_000,
     };
+
+    /// Interval between heartbeats while the group is idle. A leader refuses writes `election_max` after its last
+    /// answered heartbeat, so one of them may be lost.
+    pub(crate) fn idle_heartbeat(&self) -> Duration {
+        (self.election_max / 2).max(self.heartbeat)
+    }
+
+    /// A longer silence between a leader and a member means that a heartbeat is missing.
+    pub(crate) fn late_heartbeat(&self) -> Duration {
+        self.idle_heartbeat() + self.heartbeat / 2
+    }
 
     /// Deadline for the answer to an append message. It allows for a slow disk sync.
     pub(crate) fn append_deadline(&self) -> Duration {

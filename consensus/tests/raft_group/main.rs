@@ -3,6 +3,7 @@
 
 mod forged_votes;
 mod guards;
+mod pacing;
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -58,10 +58,16 @@ pub async fn announce_to_seeds<N: BootstrapNetwork>(
                 BootstrapRequest { from: own_host.clone(), expect: config.expect, what: kind, seen: Vec::new() };
             requests.spawn(send_request(network.clone(), config.secret.clone(), address, request));
         }
+        let (asked, mut members) = (requests.len(), 0);
         while let Some(answer) = requests.join_next().await {
             if let Ok((address, Ok(BootstrapAnswer::Member(other)))) = answer {
                 check_same_cluster(&mesh(), &other, address, &mut reported);
+                members += 1;
             }
+        }
+        // Each request costs a handshake, and no seed is waiting for one.
+        if asked > 0 && members == asked {
+            pause = ANNOUNCE_PAUSE_MAX;
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(ANNOUNCE_PAUSE_MAX);

@@ -55,7 +55,7 @@ impl Node {
                 }
             }
             self.member_health.set_attached_views(attached.into_values().collect());
-            tokio::time::sleep(HEALTH_INTERVAL).await;
+            group.sleep_until_beat(HEALTH_INTERVAL).await;
         }
     }
 }

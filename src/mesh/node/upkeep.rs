@@ -116,7 +116,9 @@ impl Node {
             if self.replica.feed().is_some_and(|feed| feed.is_current) {
                 check_pause(&self.replica, SEARCH_PAUSE).await;
             }
-            if self.replica.feed().is_none_or(|feed| !feed.is_current) {
+            if let Some(group) = self.replica.group().filter(|_| !self.is_cut_off()) {
+                group.sleep_until_beat(SEARCH_PAUSE).await;
+            } else if self.replica.feed().is_none_or(|feed| !feed.is_current) {
                 tokio::time::sleep(pause).await;
             }
             if !self.is_cut_off() {

@@ -38,7 +38,7 @@ enum VoterPoll {
 }
 
 /// Asks the other voters until there is a leader or the time is over.
-pub(super) async fn run_startup_election<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
+pub(in crate::replica) async fn run_startup_election<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
     let mut leaderless = None;
     while !replica.has_stopped()
         && replica.now_ms() < u64::try_from(STARTUP_ELECTION_PERIOD.as_millis()).unwrap_or(u64::MAX)

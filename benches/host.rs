@@ -1,26 +1,48 @@
-//! The whole program on one host, beside floors: the fewest system calls with the same result.
+//! The whole program, on one host and in a mesh. Each figure stands beside a floor or a peer, and beside its target.
 //!
-//! `cargo bench --bench host` runs everything at full size in about ten minutes. `-- quick` uses small sizes and needs
-//! less than one. `-- drift files` runs only those rows. `-- date=2026-11-22` prints a date above the final table.
-//! `MGMT_BIN` names another binary to measure, such as a released one.
+//! | `cargo bench --bench host -- …` | effect |
+//! | --- | --- |
+//! | nothing | all rows at full size, in about ten minutes |
+//! | `quick` | small sizes, in about one minute; the targets are meant for the full sizes |
+//! | `drift files` | only these rows |
+//! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |
 //!
-//! The program and the floor run in turn, because other work on the machine affects both. Compare only rows of
-//! one run. A floor is a process like the program: this bench starts itself with `floor …`.
+//! `MGMT_BIN` names another binary to measure, such as a released one. `TMPDIR` selects the file system.
+//!
+//! A floor makes the fewest system calls with the same result. It is a process like the program: this bench starts
+//! itself with `floor …`. The peer of the mesh is etcd, if it is in `PATH`. All contenders run in turn, because other
+//! work on the machine affects them alike. Compare only figures of one run.
 
 #![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 
 #[path = "host/agent.rs"]
 mod agent;
+#[path = "host/cluster.rs"]
+mod cluster;
 #[path = "host/commands.rs"]
 mod commands;
 #[path = "host/drift.rs"]
 mod drift;
+#[path = "host/etcd.rs"]
+mod etcd;
+#[path = "host/exchange.rs"]
+mod exchange;
+#[path = "host/figure.rs"]
+mod figure;
 #[path = "host/files.rs"]
 mod files;
 #[path = "host/floor.rs"]
 mod floor;
+#[path = "host/grpc.rs"]
+mod grpc;
+#[path = "host/kv_pipe.rs"]
+mod kv_pipe;
 #[path = "host/lost_events.rs"]
 mod lost_events;
+#[path = "host/mesh.rs"]
+mod mesh;
+#[path = "host/process.rs"]
+mod process;
 #[path = "host/process_costs.rs"]
 mod process_costs;
 #[path = "host/service.rs"]
@@ -28,44 +50,88 @@ mod service;
 #[path = "host/tools.rs"]
 mod tools;
 
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use figure::{Figure, format_table, measure_until_sure};
 use tools::{BenchRun, describe_machine, load_average};
 
-type Row = (&'static str, fn(&mut BenchRun));
+type Row = (&'static str, fn(&BenchRun) -> Vec<Figure>);
 
-/// Rows that remove many files come last: see `tools::scratch`.
 const ROWS: &[Row] = &[
-    ("start", process_costs::start),
+    ("files", files::first_converge),
+    ("dirty", files::first_converge_on_busy_disk),
+    ("recheck", files::recheck),
+    ("commands", commands::layers),
+    ("drift", drift::repairs),
+    ("put", mesh::one_client),
+    ("rate", mesh::many_clients),
+    ("idle", mesh::idle),
+    ("failover", mesh::failover),
     ("memory", process_costs::memory),
-    ("idle", process_costs::idle),
-    ("commands", commands::run),
-    ("reloads", process_costs::reloads),
-    ("drift", drift::run),
+    ("mesh-memory", mesh::memory),
+    ("join", exchange::join),
+    ("start", process_costs::start),
+    ("more-files", files::growth),
+    ("more-hosts", exchange::growth_with_hosts),
+    ("more-exports", exchange::growth_with_exports),
+    ("more-reloads", process_costs::growth_with_reloads),
+    ("export", exchange::change),
+    ("chain", commands::chain),
+    ("idle-alone", process_costs::idle),
     ("undo", service::undo),
     ("requests", service::requests),
-    ("files", files::run),
-    ("lost", lost_events::run),
+    ("lost", lost_events::edits),
 ];
 
-fn main() {
+const SERVICES_NOTE: &str = "200 services need a host with systemd: \
+                             MGMT_LAB=require cargo test --release --test lab -- two_hundred_services --nocapture";
+
+fn main() -> ExitCode {
     let mut words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
     if words.first().is_some_and(|word| word == "floor") {
         floor::run(&words[1..]);
-        return;
+        return ExitCode::SUCCESS;
     }
     let quick = words.iter().any(|word| word == "quick");
-    let date = words.iter().find_map(|word| word.strip_prefix("date=").map(str::to_owned)).unwrap_or_default();
-    words.retain(|word| word != "quick" && !word.starts_with("date="));
+    let old = words.iter().find_map(|word| word.strip_prefix("against=").map(PathBuf::from));
+    words.retain(|word| word != "quick" && !word.starts_with("against="));
     if let Some(unknown) = words.iter().find(|word| ROWS.iter().all(|(name, _)| name != word)) {
         let known: Vec<_> = ROWS.iter().map(|(name, _)| *name).collect();
         println!("there is no row '{unknown}': use one of {}", known.join(" "));
-        std::process::exit(64);
+        return ExitCode::from(64);
     }
-    let mut bench = BenchRun::new(quick);
-    println!("{}; load {}", describe_machine(), load_average());
-    for (name, row) in ROWS {
-        if words.is_empty() || words.iter().any(|word| word == name) {
-            row(&mut bench);
-        }
+    let new = std::env::var_os("MGMT_BIN").map_or_else(|| env!("CARGO_BIN_EXE_mgmt").into(), PathBuf::from);
+    let binaries: Vec<_> = [new].into_iter().chain(old).collect();
+    if let Some(missing) = binaries.iter().find(|path| !path.is_file()) {
+        println!("there is no binary {}: give its path", missing.display());
+        return ExitCode::from(64);
     }
-    bench.print_table(&date);
+    let rows = ROWS.iter().filter(|(name, _)| words.is_empty() || words.iter().any(|word| word == name));
+    run_rows(&BenchRun::new(quick, binaries), rows)
+}
+
+fn run_rows<'a>(bench: &BenchRun, rows: impl Iterator<Item = &'a Row>) -> ExitCode {
+    let (load, mut table) = (load_average(), Vec::new());
+    for (name, row) in rows {
+        let figures = measure_until_sure(|| {
+            // Writes of an earlier row must not slow down this one.
+            rustix::fs::sync();
+            let began = Instant::now();
+            let figures = row(bench);
+            println!("{name}, measured in {:.0} s", began.elapsed().as_secs_f64());
+            figures.iter().for_each(|figure| println!("  {}", figure.cells().join(" | ")));
+            figures
+        });
+        table.extend(figures.into_iter().map(|figure| (*name, figure)));
+    }
+    println!("\n{}; load {load} at the start, {} at the end", describe_machine(), load_average());
+    println!("Times are medians.{}\n", bench.size_for("", " The sizes are small: the targets do not apply to them."));
+    println!("{}\n{SERVICES_NOTE}", format_table(&table));
+    let worse: Vec<_> = table.iter().filter(|(_, figure)| figure.is_worse()).collect();
+    for (name, figure) in &worse {
+        println!("worse by more than a fifth, in each measurement: {name}: {}", figure.what);
+    }
+    if worse.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,47 +1,51 @@
-//! Commands: a chain of slow ones, and many fast ones.
+//! Commands: many fast ones, and a chain of slow ones.
 
 use std::fmt::Write as _;
 use std::fs;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::process::Stdio;
 
-use crate::tools::{
-    BenchRandom, BenchRun, Contender, ProcessTime, converge_command, floor_command, scratch, time_command,
-};
+use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::tools::{BenchRandom, BenchRun, Contender, floor_command, in_turn, medians, time_command};
 
-pub(crate) fn run(bench: &mut BenchRun) {
-    let scratch = scratch();
-    let second = bench.size_for(1.0, 0.3);
-    let chain = scratch.path().join("chain.yaml");
-    let names: Vec<_> = (1..=4).map(|n| (format!("exec{n}"), format!("sleep {second}"))).collect();
-    fs::write(&chain, graph(&names, &[(0, 1), (1, 2)])).expect("space");
-    let floored = ProcessTime { wall: Duration::from_secs_f64(3.0 * second), cpu: Duration::ZERO };
-    let contenders: Vec<Contender<'_>> =
-        vec![("", Box::new(|| time_command(converge_command(&chain)))), ("by arithmetic", Box::new(|| floored))];
-    bench.compare_with_floors(
-        &format!("3 × sleep {second} in a chain, 1 beside"),
-        bench.size_for(3, 1),
-        contenders,
-        "≤ 3.01 s",
-    );
-
+pub(crate) fn layers(bench: &BenchRun) -> Vec<Figure> {
     let (width, layers) = (bench.size_for(100, 20), 10);
     let count = width * layers;
-    let many = scratch.path().join("many.yaml");
-    let names: Vec<_> = (0..count).map(|n| (format!("v{n:05}"), "true".to_owned())).collect();
-    fs::write(&many, graph(&names, &edges(width, layers))).expect("space");
-    let count = count.to_string();
-    let contenders: Vec<Contender<'_>> = vec![
-        ("", Box::new(|| time_command(converge_command(&many)))),
-        ("2 at once", Box::new(|| time_command(floor_command(&["spawn", &count, "2"])))),
-        ("8 at once", Box::new(|| time_command(floor_command(&["spawn", &count, "8"])))),
-        ("64 at once", Box::new(|| time_command(floor_command(&["spawn", &count, "64"])))),
-    ];
-    bench.compare_with_floors(
-        &format!("{count} × true in 10 random layers"),
-        bench.size_for(7, 3),
-        contenders,
-        "≤ 1.1 × floor",
-    );
+    let commands: Vec<_> = (0..count).map(|n| (format!("v{n:05}"), "true".to_owned())).collect();
+    let graphs = write_graphs(bench, &graph(&commands, &edges(width, layers)));
+    // A run with a log shows that all commands run. The timed runs only have to succeed.
+    for (binary, graph) in bench.binaries.iter().zip(&graphs) {
+        let output = binary.converge_command(graph).stderr(Stdio::piped()).output().expect("it can be started");
+        let log = String::from_utf8_lossy(&output.stderr).replace(',', "");
+        assert!(log.contains(&format!(" {count} changes 0 failures")), "{log}");
+    }
+    let floors = ["bare spawn, 2 at once", "bare spawn, 8 at once", "bare spawn, 64 at once"];
+    let (ours, name, floor) = bench.race(bench.size_for(9, 3), &floors, |contender| match contender {
+        Contender::Binary(at) => time_command(bench.binaries[at].converge_command(&graphs[at])),
+        Contender::Floor(at) => time_command(floor_command(&["spawn", &count.to_string(), ["2", "8", "64"][at]])),
+    });
+    let figure = Figure::new(format!("{count} × `true` in {layers} random layers"), FigureUnit::Millis, &ours);
+    vec![figure.beside(name, floor).target(FigureTarget::RatioAtMost(1.2))]
+}
+
+pub(crate) fn chain(bench: &BenchRun) -> Vec<Figure> {
+    let seconds = bench.size_for(1.0, 0.1);
+    let commands: Vec<_> = (1..=4).map(|n| (format!("exec{n}"), format!("sleep {seconds}"))).collect();
+    let graphs = write_graphs(bench, &graph(&commands, &[(0, 1), (1, 2)]));
+    let run = |at: usize| time_command(bench.binaries[at].converge_command(&graphs[at]));
+    let (ours, floor) = (medians(&in_turn(bench.size_for(3, 1), graphs.len(), run)), 3e3 * seconds);
+    assert!(ours.iter().all(|time| *time >= floor), "the commands have not run one after another");
+    let figure = Figure::new(format!("3 × `sleep {seconds}` in a chain, 1 beside"), FigureUnit::Millis, &ours);
+    vec![figure.beside("the sum", floor)]
+}
+
+/// Writes the graph once for each binary, so that each has its own state.
+fn write_graphs(bench: &BenchRun, text: &str) -> Vec<PathBuf> {
+    bench.for_each_binary(|_| {
+        let file = bench.new_directory().join("graph.yaml");
+        fs::write(&file, text).expect("space");
+        file
+    })
 }
 
 /// Each vertex depends on one to three of the layer before.

@@ -12,7 +12,7 @@ use std::time::Instant;
 use rustix::fs::inotify::{CreateFlags, Reader, WatchFlags, add_watch, init};
 use rustix::fs::{fsync, syncfs};
 
-use crate::tools::contents;
+use crate::tools::{contents, entry};
 
 pub(crate) fn run(words: &[String]) {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -20,15 +20,12 @@ pub(crate) fn run(words: &[String]) {
     match *words.as_slice() {
         ["visible", directory, count] => converge(Path::new(directory), number(count), false),
         ["durable", directory, count] => converge(Path::new(directory), number(count), true),
-        ["check", directory, count, threads] => check(Path::new(directory), number(count), number(threads)),
+        ["check", directory, count] => check(Path::new(directory), number(count)),
         ["guard", directory, how] => guard(Path::new(directory), how),
+        ["relay", directory] => relay(Path::new(directory)),
         ["spawn", count, at_once] => spawn(number(count), number(at_once)),
         _ => panic!("no such floor: {words:?}"),
     }
-}
-
-fn entry(directory: &Path, number: usize) -> PathBuf {
-    directory.join(format!("f{number:06}"))
 }
 
 fn temporary(directory: &Path, number: usize) -> PathBuf {
@@ -58,25 +55,18 @@ fn converge(directory: &Path, count: usize, durable: bool) {
 }
 
 /// Opens, stats, reads and compares each file.
-fn check(directory: &Path, count: usize, threads: usize) {
-    thread::scope(|scope| {
-        for first in 0..threads {
-            scope.spawn(move || {
-                let mut buffer = [0; 128];
-                for n in (first..count).step_by(threads) {
-                    let mut file = File::open(entry(directory, n)).expect("it stands");
-                    let length = rustix::fs::fstat(&file).expect("a stat").st_size;
-                    let read = file.read(&mut buffer).expect("a read");
-                    let right = length == 100 && buffer[..read] == *contents(n).as_bytes();
-                    assert!(right, "file {n} is wrong");
-                }
-            });
-        }
-    });
+fn check(directory: &Path, count: usize) {
+    let mut buffer = [0; 128];
+    for n in 0..count {
+        let mut file = File::open(entry(directory, n)).expect("it exists");
+        let length = rustix::fs::fstat(&file).expect("a stat").st_size;
+        let read = file.read(&mut buffer).expect("a read");
+        assert!(length == 100 && buffer[..read] == *contents(n).as_bytes(), "file {n} is wrong");
+    }
 }
 
 /// Watches a directory and repairs its only file after every change. Prints the microseconds from each event to the end
-/// of its repair. `how` tells whether data is synced before or after the rename, or not at all.
+/// of its repair. `how` tells whether the file is synced after the rename.
 fn guard(directory: &Path, how: &str) {
     let inotify = init(CreateFlags::CLOEXEC).expect("an inotify instance");
     let flags = WatchFlags::DELETE | WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_FROM | WatchFlags::MOVED_TO;
@@ -95,17 +85,30 @@ fn guard(directory: &Path, how: &str) {
         }
         let mut file = File::create(&new).expect("a file");
         file.write_all(want.as_bytes()).expect("space");
-        if how == "before" {
-            file.sync_data().expect("a disk");
-        }
         fs::rename(&new, &path).expect("a rename");
-        if how == "after" {
+        if how == "durable" {
             file.sync_data().expect("a disk");
-        }
-        if how != "visible" {
             fsync(&handle).expect("a disk");
         }
         println!("{}", began.elapsed().as_micros());
+    }
+}
+
+/// Copies the file `source` to `one` and `two` whenever a rename replaces it.
+fn relay(directory: &Path) {
+    let inotify = init(CreateFlags::CLOEXEC).expect("an inotify instance");
+    add_watch(&inotify, directory, WatchFlags::MOVED_TO).expect("a watch");
+    println!("ready");
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut events = Reader::new(&inotify, &mut buffer);
+    loop {
+        if events.next().expect("events").file_name() == Some(c"source") {
+            let content = fs::read(directory.join("source")).expect("it exists");
+            for copy in ["one", "two"] {
+                fs::write(temporary(directory, 0), &content).expect("space");
+                fs::rename(temporary(directory, 0), directory.join(copy)).expect("a rename");
+            }
+        }
     }
 }
 

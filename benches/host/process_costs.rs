@@ -4,146 +4,120 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
-
-use tempfile::TempDir;
+use std::time::Duration;
 
 use crate::agent::BenchAgent;
+use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
+use crate::process::ThreadCounters;
 use crate::tools::{
-    BenchRun, Contender, NOT_DURABLE_LINE, converge_command, format_millis, graph, mgmt_command, program, quantile,
-    scratch, time_command,
+    BenchRun, Contender, FileSite, MgmtBinary, NOT_DURABLE_LINE, STEP_TIME_MAX, graph, in_turn, time_command,
 };
 
-/// This many files in their desired state, and an agent that manages them.
-fn start_agent_with_files(count: usize) -> (TempDir, BenchAgent) {
-    let scratch = scratch();
-    let (file, directory) = (scratch.path().join("graph.yaml"), scratch.path().join("d"));
-    fs::create_dir(&directory).expect("space");
-    fs::write(&file, graph(&directory, 0..count, NOT_DURABLE_LINE)).expect("space");
-    // Another process converges first, so that the agent only checks.
-    time_command(converge_command(&file));
-    let agent = BenchAgent::start(&file, Stdio::null());
-    std::thread::sleep(Duration::from_secs(1));
-    (scratch, agent)
-}
-
-pub(crate) fn start(bench: &mut BenchRun) {
-    let runs = bench.size_for(200, 30);
-    let scratch = scratch();
-    let file = scratch.path().join("graph.yaml");
-    fs::write(&file, graph(scratch.path(), 0..1, "")).expect("space");
-    time_command(converge_command(&file));
-    let nothing = || Box::new(|| time_command(Command::new("/bin/true")));
-    let contenders: Vec<Contender<'_>> =
-        vec![("", Box::new(|| time_command(mgmt_command(&["--version"])))), ("/bin/true", nothing())];
-    bench.compare_with_floors("start to end of --version", runs, contenders, "-");
-    let contenders: Vec<Contender<'_>> =
-        vec![("", Box::new(|| time_command(converge_command(&file)))), ("/bin/true", nothing())];
-    bench.compare_with_floors("start to end of run, one clean file", runs, contenders, "≤ 5 ms to the first check");
-}
-
-pub(crate) fn memory(bench: &mut BenchRun) {
-    let mib = |kib: u64| format!("{:.1} MiB", kib as f64 / 1024.0);
-    for count in [1, bench.size_for(5_000, 500)] {
-        let (scratch, agent) = start_agent_with_files(count);
-        let (rss, pss) = (agent.memory_field_kib("status", "VmRSS:"), agent.memory_field_kib("smaps_rollup", "Pss:"));
-        let target = if count == 1 { "≤ 12 MiB" } else { "-" };
-        bench.add_row_without_floor(
-            &format!("idle memory, {count} file{}", if count == 1 { "" } else { "s" }),
-            format!("RSS {}, Pss {}", mib(rss), mib(pss)),
-            "-".into(),
-            target,
-        );
-        drop(agent);
-        bench.keep_until_end(scratch);
-    }
-    let size = fs::metadata(program()).expect("the program").len();
-    bench.add_row_without_floor("binary (only that of `dist` is held to it)", mib(size / 1024), "-".into(), "≤ 12 MiB");
-}
-
-pub(crate) fn idle(bench: &mut BenchRun) {
-    let (count, seconds) = (bench.size_for(5_000, 500), bench.size_for(30, 5));
-    let (scratch, agent) = start_agent_with_files(count);
-    let (switches, cpu) = (agent.sleep_counts(), agent.cpu());
-    std::thread::sleep(Duration::from_secs(seconds));
-    let now = agent.sleep_counts();
-    // The kernel also reports changes of other programs in parent directories, which the agent has to check.
-    let [watching, other] = [0, 1].map(|n| now[n].saturating_sub(switches[n]));
-    let cpu = agent.cpu().saturating_sub(cpu);
-    bench.add_row_without_floor(
-        &format!("{seconds} s with {count} files and nothing to do"),
-        format!("{other} wake-ups, {watching} by changes of other programs"),
-        format_millis(cpu),
-        "no wake-up",
-    );
-    drop(agent);
-    bench.keep_until_end(scratch);
-}
-
-pub(crate) fn reloads(bench: &mut BenchRun) {
-    let count = bench.size_for(1_000, 100);
-    let scratch = scratch();
-    let (file, new) = (scratch.path().join("graph.yaml"), scratch.path().join("new.yaml"));
-    let directory = scratch.path().join("d");
-    fs::create_dir(&directory).expect("space");
-    // The two graphs overlap, so each reload keeps, adds and removes resources.
-    let graphs = [graph(&directory, 0..15, NOT_DURABLE_LINE), graph(&directory, 5..20, NOT_DURABLE_LINE)];
-    fs::write(&file, &graphs[0]).expect("space");
-    let mut agent = BenchAgent::start(&file, Stdio::piped());
-    let log = read_log(&mut agent);
-    let mut replace = |n: usize| {
-        fs::write(&new, &graphs[(n + 1) % 2]).expect("space");
-        let began = Instant::now();
-        fs::rename(&new, &file).expect("a rename");
-        let adopted = wait_for_line(&log, "graph replaced");
-        wait_for_line(&log, "converged after");
-        adopted.duration_since(began)
-    };
-    // Pools of memory and threads fill up at first, which does not count as growth.
-    let warm = count / 10;
-    for n in 0..warm {
-        replace(n);
-    }
-    let (before, rss, cpu) = (agent.resources(), agent.memory_field_kib("status", "VmRSS:"), agent.cpu());
-    let times: Vec<_> = (warm..warm + count).map(&mut replace).collect();
-    // Threads for blocking work end after a while.
-    std::thread::sleep(Duration::from_secs(1));
-    let (after, more, cpu) = (agent.resources(), agent.memory_field_kib("status", "VmRSS:"), agent.cpu() - cpu);
-    bench.add_row_without_floor(
-        &format!("{count} reloads: rename to adopted (settling: 50 ms)"),
-        format!("{} ({})", format_millis(quantile(&times, 0.5)), format_millis(quantile(&times, 0.0))),
-        format_millis(cpu / u32::try_from(count).expect("few")),
-        "-",
-    );
-    let (b, a) = (before, after);
-    bench.add_row_without_floor(
-        &format!("{count} reloads: growth"),
-        format!(
-            "descriptors {} to {}, watches {} to {}, threads {} to {}, RSS {rss} to {more} KiB",
-            b.descriptors, a.descriptors, b.watches, a.watches, b.threads, a.threads
-        ),
-        "-".into(),
-        "nothing",
-    );
-}
-
-/// The lines that the agent logs, with the time of each.
-fn read_log(agent: &mut BenchAgent) -> Receiver<(Instant, String)> {
-    let log = BufReader::new(agent.child.stderr.take().expect("a pipe"));
-    let (send, receive) = channel();
-    std::thread::spawn(move || {
-        // Sending fails at the end, when the receiver is gone.
-        log.lines().map_while(Result::ok).take_while(|line| send.send((Instant::now(), line.clone())).is_ok()).count()
+pub(crate) fn start(bench: &BenchRun) -> Vec<Figure> {
+    let sites = bench.for_each_binary(|binary| FileSite::converged(bench, binary, 1));
+    let (ours, name, floor) = bench.race(bench.size_for(300, 30), &["`/bin/true`"], |contender| match contender {
+        Contender::Binary(at) => time_command(bench.binaries[at].converge_command(&sites[at].graph)),
+        Contender::Floor(_) => time_command(Command::new("/bin/true")),
     });
-    receive
+    sites.iter().for_each(FileSite::verify);
+    let figure = Figure::new("start to exit, one clean file", FigureUnit::Millis, &ours);
+    vec![figure.beside(name, floor).target(FigureTarget::AtMost(3.0))]
 }
 
-/// Waits for a line with this text, and returns its time.
-fn wait_for_line(log: &Receiver<(Instant, String)>, words: &str) -> Instant {
-    loop {
-        let (at, line) = log.recv_timeout(Duration::from_secs(10)).expect("the agent logs the line");
-        if line.contains(words) {
-            return at;
+/// An idle agent of each binary. Another process has created its files, so it has only checked them.
+fn start_idle_agents(bench: &BenchRun, files: usize) -> Vec<BenchAgent<'_>> {
+    let start = |binary| BenchAgent::start(binary, &FileSite::converged(bench, binary, files).graph);
+    let agents = bench.binaries.iter().map(start).collect();
+    std::thread::sleep(Duration::from_millis(bench.size_for(2_000, 200)));
+    agents
+}
+
+pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
+    let files = bench.size_for(5_000, 1_000);
+    let [alone, with_files] = [1, files + 1]
+        .map(|files| start_idle_agents(bench, files).iter().map(|agent| agent.process.memory()).collect::<Vec<_>>());
+    let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
+        let base: Vec<_> = alone.iter().map(|memory| memory[at]).collect();
+        let added = with_files.iter().zip(&base).map(|(memory, base)| (memory[at] - base) * 1e3 / files as f64);
+        [("of an agent with one file", &base), ("for each 1000 files", &added.collect())]
+            .map(|(what, values)| Figure::new(format!("memory {what}, {part}"), FigureUnit::Mebibytes, values))
+    });
+    let ([base, added], [private_base, private_added]) = (resident, private);
+    let sizes = bench.for_each_binary(|binary| fs::metadata(&binary.0).expect("it exists").len() as f64 / 1_048_576.0);
+    vec![
+        base.target(FigureTarget::AtMost(8.0)),
+        private_base,
+        added.target(FigureTarget::AtMost(1.0)),
+        private_added,
+        Figure::new("size of the binary", FigureUnit::Mebibytes, &sizes),
+    ]
+}
+
+pub(crate) fn idle(bench: &BenchRun) -> Vec<Figure> {
+    let (files, seconds) = (bench.size_for(5_000, 200), bench.size_for(15, 1));
+    let agents = start_idle_agents(bench, files);
+    // The thread for watches also wakes when other programs change parent directories.
+    let read = |agent: &BenchAgent<'_>| ThreadCounters::read([&agent.process]).without("watches");
+    let before: Vec<_> = agents.iter().map(read).collect();
+    std::thread::sleep(Duration::from_secs(seconds));
+    let wake_ups: Vec<_> =
+        agents.iter().zip(&before).map(|(agent, before)| read(agent).since(before).wake_ups).collect();
+    let what = format!("wake-ups in {seconds} idle s, {files} files, no mesh");
+    vec![Figure::new(what, FigureUnit::Count, &wake_ups).target(FigureTarget::AtMost(0.0))]
+}
+
+pub(crate) fn growth_with_reloads(bench: &BenchRun) -> Vec<Figure> {
+    let few = bench.size_for(100, 4);
+    let mut agents: Vec<_> = bench.binaries.iter().map(|binary| ReloadedAgent::start(bench, binary)).collect();
+    // For each binary, after each tenth of the reloads: CPU for a reload of that tenth, memory, handles.
+    let tenths = in_turn(10, agents.len(), |at| {
+        let before = ThreadCounters::read([&agents[at].agent.process]);
+        (0..few).for_each(|_| agents[at].reload());
+        let process = &agents[at].agent.process;
+        let cpu = ThreadCounters::read([process]).since(&before).cpu_millis / few as f64;
+        [cpu, process.memory()[1], process.count_handles() as f64]
+    });
+    let parts = [
+        (format!("CPU for each of the last {few}"), FigureUnit::Millis),
+        ("memory, not shared".to_owned(), FigureUnit::Mebibytes),
+        ("descriptors, watches and threads".to_owned(), FigureUnit::Count),
+    ];
+    let figures = parts.into_iter().enumerate().map(|(part, (what, unit))| {
+        let after = |tenth: usize| tenths.iter().map(|values| values[tenth][part]).collect::<Vec<_>>();
+        Figure::new(format!("{} reloads, {what}", 10 * few), unit, &after(9))
+            .beside_each(&format!("{few} reloads"), &after(0))
+            .target(GROWTH_TARGET)
+    });
+    figures.collect()
+}
+
+/// An agent whose graph alternates between two versions.
+struct ReloadedAgent<'a> {
+    agent: BenchAgent<'a>,
+    site: FileSite,
+    log: Receiver<String>,
+    reloads: usize,
+}
+
+impl<'a> ReloadedAgent<'a> {
+    fn start(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
+        let site = FileSite::new(bench, 15, NOT_DURABLE_LINE);
+        let mut agent = BenchAgent::start_with(binary, &["run"], &site.graph, Stdio::piped());
+        let lines = BufReader::new(agent.process.0.stderr.take().expect("a pipe")).lines();
+        let (send, log) = channel();
+        // Sending fails at the end, when the receiver is gone.
+        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| send.send(line)));
+        Self { agent, site, log, reloads: 0 }
+    }
+
+    /// The two versions overlap, so each reload keeps, adds and removes resources.
+    fn reload(&mut self) {
+        self.reloads += 1;
+        let (first, new) = (5 * (self.reloads % 2), self.site.graph.with_file_name("new.yaml"));
+        fs::write(&new, graph(&self.site.directory, first..first + 15, NOT_DURABLE_LINE)).expect("space");
+        fs::rename(&new, &self.site.graph).expect("a rename");
+        for words in ["graph replaced", "converged after"] {
+            while !self.log.recv_timeout(STEP_TIME_MAX).expect("the agent logs the reload").contains(words) {}
         }
     }
 }

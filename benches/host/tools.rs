@@ -1,7 +1,9 @@
-//! Tools of the benches: sizes, measurements, and the table of results.
+//! Tools of the rows: the binaries, directories, graphs, and measurements in turn.
 
+use std::cell::Cell;
 use std::fmt::Write as _;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,165 +11,140 @@ use std::time::{Duration, Instant};
 use rustix::fs::{IFlags, ioctl_setflags};
 use tempfile::TempDir;
 
-/// A run of a bench, with its results.
+/// A step that takes longer has failed.
+pub(crate) const STEP_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// A run of the bench.
 pub(crate) struct BenchRun {
-    pub(crate) quick: bool,
-    rows: Vec<[String; 6]>,
-    /// Temporary directories, removed at the end.
-    kept: Vec<TempDir>,
+    quick: bool,
+    /// The measured binary, then the older one, if any.
+    pub(crate) binaries: Vec<MgmtBinary>,
+    root: TempDir,
+    directories: Cell<usize>,
 }
 
-/// The time of one process.
-#[derive(Clone, Copy)]
-pub(crate) struct ProcessTime {
-    pub(crate) wall: Duration,
-    pub(crate) cpu: Duration,
-}
-
-/// The times of several runs of one contender.
-pub(crate) struct ContenderTimes {
-    pub(crate) name: String,
-    walls: Vec<Duration>,
-    /// The mean. The kernel counts the CPU time of ended children in steps of 10 ms.
-    cpu: Duration,
-}
-
-/// A measured program or a floor, with its name.
-pub(crate) type Contender<'a> = (&'a str, Box<dyn FnMut() -> ProcessTime + 'a>);
+pub(crate) struct MgmtBinary(pub(crate) PathBuf);
 
 impl BenchRun {
-    pub(crate) fn new(quick: bool) -> Self {
-        Self { quick, rows: Vec::new(), kept: Vec::new() }
+    pub(crate) fn new(quick: bool, binaries: Vec<PathBuf>) -> Self {
+        let root = TempDir::new().expect("a temporary directory");
+        // ext4 then places the directories in it far apart. Other file systems do not have this flag, or need it.
+        drop(fs::File::open(root.path()).map(|it| ioctl_setflags(it, IFlags::TOPDIR)));
+        Self { quick, binaries: binaries.into_iter().map(MgmtBinary).collect(), root, directories: Cell::new(0) }
     }
 
     pub(crate) fn size_for<T>(&self, full: T, quick: T) -> T {
         if self.quick { quick } else { full }
     }
 
-    /// Keeps a directory until the end of the bench.
-    pub(crate) fn keep_until_end(&mut self, scratch: TempDir) {
-        self.kept.push(scratch);
+    /// A new directory, which is removed at the end of the bench.
+    ///
+    /// ext4 does not reuse an inode within five minutes of its deletion, and has to skip all of these when it looks for
+    /// a free one. Writes after the removal of many files would measure that search.
+    pub(crate) fn new_directory(&self) -> PathBuf {
+        self.directories.set(self.directories.get() + 1);
+        let directory = self.root.path().join(self.directories.get().to_string());
+        fs::create_dir(&directory).expect("space");
+        directory
     }
 
-    /// Adds a row without a floor.
-    pub(crate) fn add_row_without_floor(&mut self, what: &str, ours: String, cpu: String, target: &str) {
-        self.add_row([what.to_owned(), ours, cpu, "-".to_owned(), "-".to_owned(), target.to_owned()]);
+    /// A directory for few but large files, which is removed when dropped.
+    pub(crate) fn short_lived_directory(&self) -> TempDir {
+        TempDir::new_in(self.root.path()).expect("space")
     }
 
-    pub(crate) fn add_row(&mut self, row: [String; 6]) {
-        let [what, ours, cpu, floor, ratio, target] = &row;
-        println!("{what:<52} {ours:<32} cpu {cpu:<9} floor {floor:<36} {ratio:<7} held to: {target}");
-        self.rows.push(row);
+    /// One value for each binary.
+    pub(crate) fn for_each_binary<T>(&self, make: impl FnMut(&MgmtBinary) -> T) -> Vec<T> {
+        self.binaries.iter().map(make).collect()
     }
 
-    /// Runs the first contender and its floors in turn. The fastest floor counts.
-    pub(crate) fn compare_with_floors(
-        &mut self,
-        what: &str,
-        runs: usize,
-        contenders: Vec<Contender<'_>>,
-        target: &str,
-    ) {
-        let all = run_in_turn(runs, contenders);
-        let (ours, floors) = all.split_first().expect("ours is the first");
-        let floor = floors.iter().min_by_key(|floor| floor.median()).expect("at least one floor");
-        self.add_row([
-            what.to_owned(),
-            ours.to_string(),
-            ours.cpu(runs),
-            format!("{floor} {}, CPU {}", floor.name, floor.cpu(runs)).replace(" , ", ", "),
-            format!("{:.2}", ours.median().as_secs_f64() / floor.median().as_secs_f64()),
-            target.to_owned(),
-        ]);
+    /// Measures the binaries and their floors in turn; `run` gets the position of one of them. Returns the median of each
+    /// binary, and the fastest floor with its median.
+    pub(crate) fn race<'a>(
+        &self,
+        rounds: usize,
+        floors: &[&'a str],
+        mut run: impl FnMut(Contender) -> f64,
+    ) -> (Vec<f64>, &'a str, f64) {
+        let binaries = self.binaries.len();
+        let contender = |at: usize| at.checked_sub(binaries).map_or(Contender::Binary(at), Contender::Floor);
+        let mut ours = medians(&in_turn(rounds, binaries + floors.len(), |at| run(contender(at))));
+        let times = ours.split_off(binaries);
+        let (name, floor) = floors.iter().zip(times).min_by(|a, b| a.1.total_cmp(&b.1)).expect("a floor");
+        (ours, name, floor)
     }
 
-    pub(crate) fn print_table(&self, date: &str) {
-        println!(
-            "\n{date}{}{}; load at the end {}\n",
-            if date.is_empty() { "" } else { ", " },
-            describe_machine(),
-            load_average()
-        );
-        println!("| what | ours: median (best) | CPU | floor: median (best) | ratio | held to |");
-        println!("| --- | --- | --- | --- | --- | --- |");
-        for row in &self.rows {
-            println!("| {} |", row.join(" | "));
+    /// Measures each binary in two cases, 0 and 1, in turn. Returns the medians of each case, for each binary.
+    pub(crate) fn two_cases(&self, rounds: usize, mut run: impl FnMut(usize, usize) -> f64) -> [Vec<f64>; 2] {
+        let binaries = self.binaries.len();
+        let mut first = medians(&in_turn(rounds, 2 * binaries, |at| run(at % binaries, at / binaries)));
+        let second = first.split_off(binaries);
+        [first, second]
+    }
+}
+
+/// A position in the list of binaries or of floors.
+#[derive(Clone, Copy)]
+pub(crate) enum Contender {
+    Binary(usize),
+    Floor(usize),
+}
+
+impl MgmtBinary {
+    /// A command without input and output.
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(&self.0);
+        command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+    }
+
+    /// A command for the agent with this name and state directory.
+    pub(crate) fn command_for(&self, words: &[&str], host: &str, state: &Path) -> Command {
+        let mut command = self.command(words);
+        command.args(["--hostname", host, "--prefix"]).arg(state);
+        command
+    }
+
+    /// `mgmt run FILE` until it has converged, with its state next to the file.
+    pub(crate) fn converge_command(&self, graph: &Path) -> Command {
+        let words = ["run", "--converged-timeout=0", text_of(graph)];
+        self.command_for(&words, "bench", &graph.with_file_name("state"))
+    }
+}
+
+/// Runs each contender once in each round, and returns the results of each. The first place rotates, because a run
+/// leaves work and warm caches to the next one.
+pub(crate) fn in_turn<T>(rounds: usize, contenders: usize, mut run: impl FnMut(usize) -> T) -> Vec<Vec<T>> {
+    let mut results: Vec<Vec<T>> = (0..contenders).map(|_| Vec::new()).collect();
+    for round in 0..rounds {
+        for at in (round..round + contenders).map(|at| at % contenders) {
+            results[at].push(run(at));
         }
     }
+    results
 }
 
-impl ContenderTimes {
-    pub(crate) fn median(&self) -> Duration {
-        quantile(&self.walls, 0.5)
+pub(crate) fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_unstable_by(f64::total_cmp);
+    f64::midpoint(sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2])
+}
+
+pub(crate) fn medians(series: &[Vec<f64>]) -> Vec<f64> {
+    series.iter().map(|values| median(values)).collect()
+}
+
+pub(crate) fn millis_since(began: Instant) -> f64 {
+    began.elapsed().as_secs_f64() * 1e3
+}
+
+/// Asks again after each pause, until the condition holds.
+pub(crate) fn wait_until(what: &str, pause: Duration, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + STEP_TIME_MAX;
+    while !holds() {
+        assert!(Instant::now() < end, "timed out: {what}");
+        std::thread::sleep(pause);
     }
-
-    /// The mean CPU time, or "-" if it is too short for the steps of the kernel's count.
-    fn cpu(&self, runs: usize) -> String {
-        let told = self.cpu.as_millis() * runs as u128 >= 100;
-        if told { format_millis(self.cpu) } else { "-".to_owned() }
-    }
-}
-
-impl std::fmt::Display for ContenderTimes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", format_millis(self.median()), format_millis(quantile(&self.walls, 0.0)))
-    }
-}
-
-pub(crate) fn run_in_turn(runs: usize, mut contenders: Vec<Contender<'_>>) -> Vec<ContenderTimes> {
-    let mut all: Vec<ContenderTimes> = Vec::new();
-    for (name, _) in &contenders {
-        all.push(ContenderTimes { name: (*name).to_owned(), walls: Vec::new(), cpu: Duration::ZERO });
-    }
-    for _ in 0..runs {
-        for (series, (_, run)) in all.iter_mut().zip(&mut contenders) {
-            let cost = run();
-            series.walls.push(cost.wall);
-            series.cpu += cost.cpu;
-        }
-    }
-    for series in &mut all {
-        series.cpu /= u32::try_from(runs).expect("few runs");
-    }
-    all
-}
-
-/// The time below which this share of the times lies.
-pub(crate) fn quantile(times: &[Duration], part: f64) -> Duration {
-    let mut sorted = times.to_vec();
-    sorted.sort_unstable();
-    let last = sorted.len().saturating_sub(1);
-    sorted[(part * last as f64).round() as usize]
-}
-
-pub(crate) fn format_millis(time: Duration) -> String {
-    let ms = time.as_secs_f64() * 1e3;
-    match ms {
-        1000.0.. => format!("{:.3} s", ms / 1e3),
-        100.0.. => format!("{ms:.0} ms"),
-        10.0.. => format!("{ms:.1} ms"),
-        _ => format!("{ms:.2} ms"),
-    }
-}
-
-/// The program to measure.
-pub(crate) fn program() -> PathBuf {
-    std::env::var_os("MGMT_BIN").map_or_else(|| env!("CARGO_BIN_EXE_mgmt").into(), PathBuf::from)
-}
-
-/// A command of the program, without input and output.
-pub(crate) fn mgmt_command(words: &[&str]) -> Command {
-    let mut command = Command::new(program());
-    command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command
-}
-
-/// `mgmt run FILE` until it has converged, with its state next to the file.
-pub(crate) fn converge_command(graph: &Path) -> Command {
-    let state = graph.with_file_name("state");
-    let mut command = mgmt_command(&["run", "--converged-timeout=0", "--hostname=bench", "--prefix"]);
-    command.arg(state).arg(graph);
-    command
 }
 
 /// A command that runs this bench as a floor.
@@ -177,34 +154,73 @@ pub(crate) fn floor_command(words: &[&str]) -> Command {
     command
 }
 
-/// Runs a command, which must succeed, and returns its time.
-pub(crate) fn time_command(mut command: Command) -> ProcessTime {
-    let (before, began) = (children_cpu_time(), Instant::now());
+/// Runs a command, which must succeed, and returns its milliseconds.
+pub(crate) fn time_command(mut command: Command) -> f64 {
+    let began = Instant::now();
     let status = command.status().expect("it can be started");
-    let wall = began.elapsed();
+    let time = millis_since(began);
     assert!(status.success(), "{command:?}: {status}");
-    ProcessTime { wall, cpu: children_cpu_time().saturating_sub(before) }
+    time
 }
 
-/// The CPU time of all ended children and their descendants. `getrusage` returns the same, but needs unsafe code.
-fn children_cpu_time() -> Duration {
-    let stat = fs::read_to_string("/proc/self/stat").expect("/proc");
-    let fields: Vec<&str> = stat.rsplit(')').next().expect("a name").split_whitespace().collect();
-    let ticks: u64 = fields[13..15].iter().map(|ticks| ticks.parse::<u64>().expect("a number")).sum();
-    Duration::from_millis(ticks * 10)
+/// The JSON that a command prints; `None` if the command fails.
+pub(crate) fn json_output(mut command: Command) -> Option<serde_json::Value> {
+    let output = command.stdout(Stdio::piped()).output().expect("it can be started");
+    output.status.success().then(|| serde_json::from_slice(&output.stdout).expect("it prints JSON"))
 }
 
-/// A directory for one row, which is removed at the end of the bench.
-///
-/// ext4 does not reuse an inode within five minutes of its deletion, and has to skip all of these when it looks for a
-/// free one. Writes after the removal of many files would measure that search. So nothing is removed between runs, and
-/// directories in this one are placed far apart on the disk.
-pub(crate) fn scratch() -> TempDir {
-    let scratch = TempDir::new().expect("a directory for scratch");
-    let spread = fs::File::open(scratch.path()).map(|it| ioctl_setflags(it, IFlags::TOPDIR));
-    // Other file systems do not have this flag, and do not need it.
-    drop(spread);
-    scratch
+pub(crate) fn text_of(path: &Path) -> &str {
+    path.to_str().expect("a path in UTF-8")
+}
+
+/// Different addresses on loopback that are free at this moment.
+pub(crate) fn free_addresses(count: usize) -> Vec<String> {
+    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
+    listeners.iter().map(|listener| listener.local_addr().expect("it is bound").to_string()).collect()
+}
+
+/// A graph file that manages files in a new directory.
+pub(crate) struct FileSite {
+    pub(crate) graph: PathBuf,
+    pub(crate) directory: PathBuf,
+    count: usize,
+}
+
+impl FileSite {
+    /// Writes the graph, with more lines for each file. The files do not exist yet.
+    pub(crate) fn new(bench: &BenchRun, count: usize, more: &str) -> Self {
+        let site = Self { graph: bench.new_directory().join("graph.yaml"), directory: bench.new_directory(), count };
+        fs::write(&site.graph, graph(&site.directory, 0..count, more)).expect("space");
+        site
+    }
+
+    /// The same, after a run that has created the files.
+    pub(crate) fn converged(bench: &BenchRun, binary: &MgmtBinary, count: usize) -> Self {
+        let site = Self::new(bench, count, "");
+        time_command(binary.converge_command(&site.graph));
+        site.verify();
+        site
+    }
+
+    pub(crate) fn file(&self, number: usize) -> PathBuf {
+        entry(&self.directory, number)
+    }
+
+    pub(crate) fn count_wrong_files(&self) -> usize {
+        (0..self.count).filter(|n| !has_contents(&self.file(*n), &contents(*n))).count()
+    }
+
+    pub(crate) fn verify(&self) {
+        assert_eq!(self.count_wrong_files(), 0, "files in {} are wrong", self.directory.display());
+    }
+}
+
+pub(crate) fn has_contents(path: &Path, wanted: &str) -> bool {
+    fs::read(path).is_ok_and(|found| found == wanted.as_bytes())
+}
+
+pub(crate) fn entry(directory: &Path, number: usize) -> PathBuf {
+    directory.join(format!("f{number:06}"))
 }
 
 /// The contents of a file: 100 bytes, different for each number.
@@ -216,7 +232,7 @@ pub(crate) fn contents(number: usize) -> String {
 pub(crate) fn graph(directory: &Path, numbers: impl Iterator<Item = usize>, more: &str) -> String {
     let mut text = String::from("graph: bench\nresources:\n  file:\n");
     for n in numbers {
-        let path = directory.join(format!("f{n:06}"));
+        let path = entry(directory, n);
         let body = contents(n).replace('\n', "\\n");
         writeln!(text, "  - name: f{n:06}\n    path: {}\n    content: \"{body}\"\n    state: exists", path.display())
             .expect("memory");

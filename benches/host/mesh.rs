@@ -1,0 +1,213 @@
+//! A mesh of three beside an etcd of three: puts, watches, idle cost, memory, and the loss of the leader.
+
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use crate::cluster::{BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters};
+use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::tools::{BenchRun, in_turn, median, medians, millis_since, wait_until};
+
+const CLIENTS: usize = 64;
+/// The requests that one cluster gets before it is the next one's turn.
+const REQUESTS_IN_TURN: usize = 50;
+/// The election timeouts are random, so two times to take over may differ by this many milliseconds.
+const FAILOVER_RESOLUTION: f64 = 150.0;
+
+/// A value of 100 bytes.
+fn value(number: usize) -> String {
+    format!("{number:0100}")
+}
+
+/// The time without writes after which a mesh counts as quiet.
+fn quiet_seconds(bench: &BenchRun) -> u64 {
+    bench.size_for(60, 1)
+}
+
+/// The medians of one part of the results of each cluster.
+fn medians_of<const N: usize>(results: &[Vec<[f64; N]>], part: usize) -> Vec<f64> {
+    results.iter().map(|rounds| median(&rounds.iter().map(|round| round[part]).collect::<Vec<_>>())).collect()
+}
+
+pub(crate) fn one_client(bench: &BenchRun) -> Vec<Figure> {
+    let clusters = start_clusters(bench);
+    let mut figures = Vec::new();
+    for (member, place) in ["the leader", "a follower"].into_iter().enumerate() {
+        let mut clients: Vec<_> = clusters.iter().map(|cluster| SingleClient::connect(cluster, member)).collect();
+        let results = in_turn(bench.size_for(21, 3), clusters.len(), |at| {
+            [SingleClient::put, SingleClient::put_until_event, SingleClient::get]
+                .map(|request| median(&[(); REQUESTS_IN_TURN].map(|()| request(&mut clients[at]))))
+        });
+        let figure = |what, part| beside_etcd(bench, what, FigureUnit::Millis, &medians_of(&results, part));
+        figures.extend([
+            figure(format!("put at {place}"), 0).target(FigureTarget::RatioAtMost(0.6)),
+            figure(format!("put at {place}, until a watch on another member has it"), 1)
+                .target(FigureTarget::RatioAtMost(0.6)),
+            figure(format!("linearizable get at {place}"), 2),
+        ]);
+    }
+    clusters.iter().for_each(BenchCluster::assert_same_leader);
+    figures
+}
+
+/// A client that times one request at a time, and a watch on a follower.
+struct SingleClient {
+    connection: Box<dyn StoreConnection>,
+    watcher: Box<dyn StoreConnection>,
+    puts: usize,
+}
+
+impl SingleClient {
+    fn connect(cluster: &BenchCluster<'_>, member: usize) -> Self {
+        let mut watcher = cluster.connect(2);
+        // The read brings the member up to date, so that the watch reports no earlier put.
+        cluster.connect(member).put("watched", "first");
+        assert_eq!(watcher.get("watched"), "first");
+        watcher.watch("watched");
+        Self { connection: cluster.connect(member), watcher, puts: 0 }
+    }
+
+    fn put(&mut self) -> f64 {
+        self.puts += 1;
+        let (key, value, began) = (format!("plain/{}", self.puts), value(self.puts), Instant::now());
+        self.connection.put(&key, &value);
+        millis_since(began)
+    }
+
+    fn put_until_event(&mut self) -> f64 {
+        self.puts += 1;
+        let (value, began) = (value(self.puts), Instant::now());
+        self.connection.send_put("watched", &value);
+        let event = self.watcher.next_event();
+        let time = millis_since(began);
+        self.connection.finish_put();
+        assert_eq!(event, value);
+        time
+    }
+
+    fn get(&mut self) -> f64 {
+        let began = Instant::now();
+        let found = self.connection.get("watched");
+        let time = millis_since(began);
+        assert_eq!(found, value(self.puts));
+        time
+    }
+}
+
+/// Each client has its own connection and key, and waits for each answer. The clients are spread over the members.
+pub(crate) fn many_clients(bench: &BenchRun) -> Vec<Figure> {
+    let clusters = start_clusters(bench);
+    let period = Duration::from_millis(bench.size_for(2_000, 300));
+    let results = in_turn(bench.size_for(5, 1), clusters.len(), |at| {
+        let mut clients: Vec<_> = (0..CLIENTS).map(|n| (clusters[at].connect(n), format!("client/{n}"), 0)).collect();
+        clients.iter_mut().for_each(|(connection, key, _)| connection.put(key, "first"));
+        let (before, began) = (clusters[at].counters(), Instant::now());
+        scope(|scope| {
+            for (connection, key, puts) in &mut clients {
+                scope.spawn(move || {
+                    while *puts == 0 || began.elapsed() < period {
+                        *puts += 1;
+                        connection.put(key, &value(*puts));
+                    }
+                });
+            }
+        });
+        let (seconds, work) = (began.elapsed().as_secs_f64(), clusters[at].counters().since(&before));
+        clients.iter_mut().for_each(|(connection, key, puts)| assert_eq!(connection.get(key), value(*puts)));
+        let puts = clients.iter().map(|(_, _, puts)| puts).sum::<usize>() as f64;
+        [puts / seconds, work.cpu_millis / puts]
+    });
+    let cpu = format!("CPU of the three servers for a put, {CLIENTS} clients");
+    vec![
+        beside_etcd(bench, format!("puts, {CLIENTS} clients"), FigureUnit::PerSecond, &medians_of(&results, 0))
+            .target(FigureTarget::RatioAtLeast(3.0)),
+        beside_etcd(bench, cpu, FigureUnit::Millis, &medians_of(&results, 1)).target(FigureTarget::RatioAtMost(0.5)),
+    ]
+}
+
+fn write_to_all(clusters: &[BenchCluster<'_>]) {
+    clusters.iter().for_each(|cluster| cluster.connect(0).put("key", "value"));
+}
+
+/// All clusters are idle at the same time.
+pub(crate) fn idle(bench: &BenchRun) -> Vec<Figure> {
+    let clusters = start_clusters(bench);
+    let (rounds, period) = (bench.size_for(5, 1), Duration::from_millis(bench.size_for(2_000, 500)));
+    let mut results = [(); 2].map(|()| vec![Vec::new(); clusters.len()]);
+    let measure = |results: &mut [Vec<[f64; 2]>]| {
+        let before: Vec<_> = clusters.iter().map(|cluster| (cluster.counters(), Instant::now())).collect();
+        sleep(period);
+        for ((cluster, (before, began)), results) in clusters.iter().zip(before).zip(results) {
+            let (work, millis) = (cluster.counters().since(&before), millis_since(began));
+            results.push([work.cpu_millis * 100.0 / millis, work.wake_ups * 1e3 / millis / MEMBERS.len() as f64]);
+        }
+    };
+    for _ in 0..rounds {
+        write_to_all(&clusters);
+        sleep(period / 4);
+        measure(&mut results[0]);
+    }
+    sleep(Duration::from_secs(quiet_seconds(bench)));
+    (0..rounds).for_each(|_| measure(&mut results[1]));
+    clusters.iter().for_each(BenchCluster::assert_same_leader);
+
+    let cases = [("soon after a write".to_owned(), 1.0), (format!("after {} quiet s", quiet_seconds(bench)), 0.5)];
+    let figures = cases.iter().zip(&results).flat_map(|((when, target), results)| {
+        let (cpu, wake_ups) = (format!("idle CPU of all three, {when}"), format!("wake-ups a second and host, {when}"));
+        [
+            beside_etcd(bench, cpu, FigureUnit::PercentOfCore, &medians_of(results, 0))
+                .target(FigureTarget::AtMost(*target)),
+            beside_etcd(bench, wake_ups, FigureUnit::Count, &medians_of(results, 1)),
+        ]
+    });
+    figures.collect()
+}
+
+/// Each kill has its own cluster. Those for the quiet case share their quiet time.
+pub(crate) fn failover(bench: &BenchRun) -> Vec<Figure> {
+    let cases = [("soon after a write".to_owned(), 0), (format!("after {} quiet s", quiet_seconds(bench)), 1)];
+    let figures = cases.into_iter().take(bench.size_for(2, 1)).map(|(when, quiet)| {
+        let mut rounds: Vec<_> = (0..bench.size_for(5, 1)).map(|_| start_clusters(bench)).collect();
+        let mut times = vec![Vec::new(); rounds[0].len()];
+        let connect = |cluster: &mut BenchCluster<'_>| {
+            cluster.wait_for_leader();
+            let mut connection = cluster.connect(1);
+            connection.put("key", "before");
+            connection
+        };
+        let mut connections: Vec<_> = rounds.iter_mut().flatten().map(connect).collect();
+        sleep(Duration::from_secs(quiet * quiet_seconds(bench)));
+        let clusters = rounds.into_iter().flat_map(|round| round.into_iter().enumerate());
+        for ((at, cluster), connection) in clusters.zip(&mut connections) {
+            if quiet == 0 {
+                connection.put("key", "before");
+            }
+            times[at].push(time_failover(cluster, connection.as_mut()));
+        }
+        let what = format!("leader killed {when}, until the next put");
+        beside_etcd(bench, what, FigureUnit::Millis, &medians(&times))
+            .target(FigureTarget::AtMost(1_000.0))
+            .resolution(FAILOVER_RESOLUTION)
+    });
+    figures.collect()
+}
+
+fn time_failover(mut cluster: BenchCluster<'_>, follower: &mut dyn StoreConnection) -> f64 {
+    let began = Instant::now();
+    drop(cluster.members.remove(cluster.leader));
+    wait_until("a put succeeds", Duration::from_millis(5), || follower.try_put("key", "after"));
+    let time = millis_since(began);
+    assert_eq!(follower.get("key"), "after");
+    time
+}
+
+pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
+    let clusters = start_clusters(bench);
+    write_to_all(&clusters);
+    sleep(Duration::from_millis(bench.size_for(5_000, 200)));
+    let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
+        let largest = |cluster: &BenchCluster<'_>| cluster.members.iter().map(|it| it.memory()[at]).fold(0.0, f64::max);
+        let what = format!("memory of the largest of three idle members, {part}");
+        beside_etcd(bench, what, FigureUnit::Mebibytes, &clusters.iter().map(largest).collect::<Vec<_>>())
+    });
+    vec![resident.target(FigureTarget::AtMost(16.0)), private]
+}

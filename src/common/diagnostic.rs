@@ -45,6 +45,8 @@ pub struct GraphProblem {
     pub hint: Option<String>,
     /// Whether the affected key is ignored, which the text then says.
     pub ignored: bool,
+    /// Whether another resource manages the same path.
+    pub is_path_conflict: bool,
     /// Number of characters that the excerpt marks. 0: the word at the position.
     pub width: u16,
 }
@@ -63,6 +65,7 @@ impl GraphProblem {
             message: message.into(),
             hint: None,
             ignored: false,
+            is_path_conflict: false,
             width: 0,
         }
     }

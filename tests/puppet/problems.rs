@@ -38,6 +38,22 @@ fn wrong_catalogs_change_nothing() {
 }
 
 #[test]
+fn two_resources_for_one_path_are_an_error_that_names_both() {
+    for (type_name, title, parameters, words) in [
+        ("File", "other", json!({"path": "@/x", "content": "b"}), "File[other]: manages the same path as File["),
+        ("Concat_file", "parts", json!({"path": "@/x"}), "Concat_file[parts]: manages the same path as File["),
+        ("File", "@/link/x", json!({"content": "b"}), "/link/x is the same as "),
+    ] {
+        let mut catalog = TestCatalog::new();
+        catalog.add("File", "@/link", json!({"ensure": "link", "target": "@/"}));
+        catalog.add("File", "@/x", json!({"content": "a"})).add(type_name, title, parameters);
+        let output = catalog.mgmt("apply web1.json");
+        assert_has(&output.err, &[words, "/x]", "also at"]);
+        assert!(output.code == 65 && !output.err.contains("left to Puppet") && !catalog.has("x"), "{output:?}");
+    }
+}
+
+#[test]
 fn without_puppet_its_part_is_refused_by_name_and_the_rest_runs() {
     let mut catalog = TestCatalog::new();
     let deferred = json!({"__ptype": "Deferred", "name": "f", "arguments": []});

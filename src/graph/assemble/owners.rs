@@ -41,8 +41,16 @@ impl<'a> OwnerCheck<'a> {
         self.vertices.relations.iter().enumerate()
     }
 
-    /// Reports that `number` contradicts `first`. Exports of other hosts cause no errors, only warnings.
     fn report(&mut self, number: usize, first: usize, message: String) {
+        self.problems.push(self.problem(number, first, message));
+    }
+
+    fn report_path(&mut self, number: usize, first: usize, message: String) {
+        self.problems.push(GraphProblem { is_path_conflict: true, ..self.problem(number, first, message) });
+    }
+
+    /// The problem that `number` contradicts `first`. Exports of other hosts cause no errors, only warnings.
+    fn problem(&self, number: usize, first: usize, message: String) -> GraphProblem {
         let own_count = self.vertices.relations.len() - self.vertices.exchange.collected.len();
         let hint = format!("also at {}", self.problems.place(self.vertices.locations[first]));
         let subject = self.graph.vertices()[number].id.to_string();
@@ -51,7 +59,7 @@ impl<'a> OwnerCheck<'a> {
             true => GraphProblem::error(location, subject, message),
             false => GraphProblem::warning(location, subject, message),
         };
-        self.problems.push(problem.hint(hint));
+        problem.hint(hint)
     }
 
     /// Compares paths as written, exclusive names, and the states of shared things.
@@ -63,13 +71,17 @@ impl<'a> OwnerCheck<'a> {
             if let Some(path) = &relations.owns {
                 let first = *owners.entry(path.as_os_str().as_bytes()).or_insert(number);
                 if first != number {
-                    self.report_owned(number, first, &format!("its path {}", path.display()));
+                    self.report_path(
+                        number,
+                        first,
+                        self.describe_owner(first, &format!("its path {}", path.display())),
+                    );
                 }
             }
             if let Some(name) = &relations.exclusive_name {
                 let first = *exclusive_names.entry(name).or_insert(number);
                 if first != number {
-                    self.report_owned(number, first, name);
+                    self.report(number, first, self.describe_owner(first, name));
                 }
             }
             for KeptState { property, value } in &relations.keeps {
@@ -83,9 +95,8 @@ impl<'a> OwnerCheck<'a> {
         }
     }
 
-    fn report_owned(&mut self, number: usize, first: usize, claimed: &str) {
-        let message = format!("{claimed} already belongs to {}", self.graph.vertices()[first].id);
-        self.report(number, first, message);
+    fn describe_owner(&self, owner: usize, claimed: &str) -> String {
+        format!("{claimed} already belongs to {}", self.graph.vertices()[owner].id)
     }
 
     /// Compares paths by where they lead.
@@ -117,7 +128,7 @@ impl<'a> OwnerCheck<'a> {
                 let (id, first_path) = (&self.graph.vertices()[first].id, first_path.display());
                 let message =
                     format!("its path {} is the same as {first_path}, which already belongs to {id}", path.display());
-                self.report(number, first, message);
+                self.report_path(number, first, message);
             }
         }
     }

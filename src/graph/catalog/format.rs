@@ -98,6 +98,11 @@ fn has_resource_list(json: &[u8]) -> bool {
 }
 
 impl Catalog {
+    /// The resource with this number, as Puppet names it.
+    pub fn reference(&self, number: usize) -> String {
+        self.resources[number].reference()
+    }
+
     /// Reads a file as a catalog. Returns `None` if it is not meant as one.
     pub fn parse(bytes: &[u8]) -> Option<Result<Self, GraphProblem>> {
         let has_mark = matches!(bytes, [0xef | 0xfe | 0xff, ..]);

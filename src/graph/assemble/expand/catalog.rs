@@ -19,6 +19,8 @@ use crate::graph::known_exports::KnownExports;
 pub(super) struct OpenedCatalog {
     pub(super) catalog: Catalog,
     pub(super) refused: BTreeMap<usize, String>,
+    /// The refused resources whose path another resource manages, with that resource.
+    pub(super) conflicts: BTreeMap<usize, usize>,
 }
 
 impl AssembleOptions {
@@ -39,7 +41,14 @@ impl OpenedCatalog {
     ) -> Expansion {
         let translated = catalog::translate(&self.catalog, &options.site.catalog, &options.directory, &self.refused);
         let places = add_sources(&translated, problems);
-        for problem in &translated.problems {
+        for (resource, first) in &self.conflicts {
+            let message = format!("manages the same path as {}", self.catalog.reference(*first));
+            let hint = format!("also at {}", problems.place(places[*first]));
+            problems
+                .push(GraphProblem::error(places[*resource], self.catalog.reference(*resource), message).hint(hint));
+        }
+        let has_conflict = |resource: usize| self.conflicts.contains_key(&resource);
+        for problem in translated.problems.iter().filter(|problem| !problem.resource.is_some_and(has_conflict)) {
             let is_error = problem.severity == Severity::Error || (problem.is_refusal && options.site.is_review);
             let report = if is_error { GraphProblem::error } else { GraphProblem::warning };
             problems.push(report(
@@ -66,16 +75,22 @@ impl OpenedCatalog {
     }
 
     /// Notes the resources that have an error of one of our kinds. Returns whether there is a new one.
+    ///
+    /// Two resources for one path stay an error: Puppet and mgmt would undo each other's changes.
     pub(super) fn note_refused(&mut self, translated: &TranslatedCatalog, problems: &GraphProblems) -> bool {
         if problems.errors() == 0 {
             return false;
         }
         let own = translated.items.iter().filter(|item| item.id.kind.as_str() != "puppet");
-        let own: BTreeMap<_, _> = own.map(|item| (item.id.to_string(), item.resource)).collect();
+        let mut by_id: BTreeMap<String, Vec<&CatalogItem>> = BTreeMap::new();
+        own.for_each(|item| by_id.entry(item.id.to_string()).or_default().push(item));
         let before = self.refused.len();
-        for problem in problems.iter().filter(|problem| problem.severity == Severity::Error) {
-            if let Some(resource) = own.get(&problem.subject) {
-                self.refused.entry(*resource).or_insert_with(|| format!("{}: {}", problem.subject, problem.message));
+        for problem in problems.iter().filter(|it| it.severity == Severity::Error && !it.is_path_conflict) {
+            let Some([earlier @ .., item]) = by_id.get(&problem.subject).map(Vec::as_slice) else { continue };
+            self.refused.entry(item.resource).or_insert_with(|| format!("{}: {}", problem.subject, problem.message));
+            // The name of a file is its path.
+            if let Some(first) = earlier.first().filter(|_| item.id.kind.as_str() == "file") {
+                self.conflicts.insert(item.resource, first.resource);
             }
         }
         self.refused.len() > before

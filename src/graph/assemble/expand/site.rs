@@ -137,7 +137,8 @@ impl GraphSite {
             _ => return Ok(self.catalog.as_ref()),
         };
         let catalog = file.bytes.as_deref().ok().and_then(Catalog::parse).transpose()?;
-        self.catalog = catalog.map(|catalog| OpenedCatalog { catalog, refused: BTreeMap::new() });
+        self.catalog =
+            catalog.map(|catalog| OpenedCatalog { catalog, refused: BTreeMap::new(), conflicts: BTreeMap::new() });
         Ok(self.catalog.as_ref())
     }
 

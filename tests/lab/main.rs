@@ -45,6 +45,7 @@ mod killed_writes;
 mod leaving;
 mod linearizability;
 mod log_power_cuts;
+mod many_services;
 mod master_disks;
 mod masters;
 mod mesh_addresses;

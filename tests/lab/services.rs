@@ -472,37 +472,3 @@ fn a_stopped_service_runs_again_within_milliseconds() {
     assert!(ms(&repairs, 15) <= 1000.0, "{repairs:?}");
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
 }
-
-#[test]
-fn two_hundred_services_converge_and_recover() {
-    needs!(SYSTEMD_NEEDS);
-    let host = SystemdHost::boot();
-    let mut graph = "graph: g\nresources:\n  svc:\n".to_owned();
-    for number in 0..200 {
-        host.write(&format!("/etc/systemd/system/s{number}.service"), IDLE_UNIT);
-        graph += &format!("  - {{name: s{number}, state: running, startup: enabled}}\n");
-    }
-    host.write("/etc/mgmt/many.yaml", &graph);
-    let apply = || {
-        let ended = host.run_any(&["mgmt", "apply", "--tmp-prefix", "/etc/mgmt/many.yaml"]).expect_code(0);
-        let all = ended.out + &ended.err;
-        all.lines().last().unwrap_or_default().to_owned()
-    };
-    let (first, second) = (apply(), apply());
-    crate::tools::requirements::print_result(&format!("200 services: {first}; again: {second}"));
-    assert!(first.contains("200 changed") && second.contains("200 ok"), "{first}; {second}");
-    let agent = host.agent(&graph);
-    wait_for_log(&host, "converged");
-    let memory = host.shell("grep VmRSS /proc/$(cat /run/agent.pid)/status");
-    host.shell("systemctl stop 's[0-9]*.service'");
-    let all =
-        || host.shell("systemctl list-units --state=active --no-legend 's[0-9]*.service' | wc -l").trim() == "200";
-    let took = std::time::Instant::now();
-    wait::wait_until("all services run", all);
-    crate::tools::requirements::print_result(&format!(
-        "200 services: resident {}; all stopped at once: all run after {:?}",
-        memory.trim(),
-        took.elapsed()
-    ));
-    assert_eq!(agent.stop(), Some(0), "{}", host.log());
-}

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{Signal, SignalReceiver, StopSignal, Urgency, VertexTicket};
 use mgmt_resources::system::bus::{Bus, BusAddress};
-use mgmt_resources::system::systemd::{ActiveState, JobResult, JobType, LoadState, ServiceManager, UnitProperty};
+use mgmt_resources::system::systemd::{
+    ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, UnitProperty,
+};
 use mgmt_resources::system::watches::FileWatches;
 
 use crate::services::{HANGING_UNIT, IDLE_UNIT};
@@ -52,7 +54,7 @@ fn the_systemd_client_runs_jobs_and_reports_changes() {
         );
         assert_eq!(unit.fragment_path.as_deref(), Some(Path::new("/etc/systemd/system/sleeps.service")));
         assert_eq!(manager.read_unit("nothing.service").await.unwrap().load, LoadState::Missing);
-        assert!(manager.enable(&["sleeps.service"]).await.unwrap().links == 1);
+        assert!(manager.change_links("sleeps.service", LinkChange::Enable).await.unwrap());
         let (one, two) = tokio::join!(manager.reload(), manager.reload());
         one.and(two).unwrap();
         assert_eq!(manager.run_job(JobType::Start, "sleeps.service", &never).await, Ok(JobResult::Done));

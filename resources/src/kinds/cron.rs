@@ -28,7 +28,7 @@ use crate::kinds::unit_state::keep_unit_state;
 use crate::safety::restore_point::EarlierState;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
-use crate::system::systemd::{ActiveState, JobResult, JobType, LoadState, ServiceManager, SystemdUnit};
+use crate::system::systemd::{ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit};
 use crate::system::tools::{self, Tool};
 
 pub use build::INFO;
@@ -192,7 +192,7 @@ impl Cron {
             manager.reset_failed(&timer).await.ok();
         }
         if changes.disable {
-            manager.disable(&[&timer], false).await?;
+            manager.change_links(&timer, LinkChange::Disable).await?;
         }
         for (file, drift) in [(&self.timer, timer_file), (&self.service, service_file)] {
             if let Some(drift) = drift {
@@ -204,7 +204,7 @@ impl Cron {
         }
         let Some(job) = &self.job else { return Ok("removed") };
         if changes.enable {
-            manager.enable(&[&timer]).await?;
+            manager.change_links(&timer, LinkChange::Enable).await?;
         }
         if job.schedule == Schedule::Boot {
             return Ok("written for the next boot");

@@ -51,7 +51,7 @@ within five seconds after such a restart is enough.
 A socket, timer or path unit can start a stopped unit again. If one is active, its name is logged: stop it, too.
 
 If the unit's file on disk has changed, systemd first reloads its unit files. That alone does not restart a
-running unit.
+running unit. Services that are due together share one reload, also after they are enabled, disabled or masked.
 
 Starting or enabling a unit fails if its file is missing, unusable or masked, and works as soon as that is repaired. A
 masked unit that already runs satisfies `state: running`. Stopping and disabling such units is no error. An alias

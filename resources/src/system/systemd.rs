@@ -11,6 +11,7 @@ mod init_script;
 mod jobs;
 mod manager;
 mod registry;
+mod reloads;
 mod unit;
 
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use crate::system::bus::{Bus, BusAddress};
 use crate::system::machine::SystemInfo;
 use crate::system::watches::FileWatches;
 
+pub use calls::LinkChange;
 pub use init_script::InitScript;
 pub use jobs::JobType;
-pub use manager::{ServiceManager, UnitFileChanges, UnitProperty};
+pub use manager::{ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
 pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit};
 

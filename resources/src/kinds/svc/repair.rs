@@ -12,7 +12,7 @@ use crate::kinds::svc::decide::{RefreshAction, UnitDecision, UnitDrift};
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::kinds::svc::{Svc, describe_triggers};
 use crate::safety::restore_point::{EarlierState, PathChange};
-use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, SystemdUnit};
+use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, LinkChange, SystemdUnit};
 use crate::system::tools::Tool;
 
 /// How many of the last lines of a failed unit's journal the error shows.
@@ -93,29 +93,27 @@ impl Svc {
             self.manager().reload().await?;
             return Ok(Some(if drift.enable { "enabled" } else { "disabled" }));
         }
-        let (changes, summary) = match drift.disable {
-            None => (self.manager().enable(&[&unit.id]).await?, "enabled"),
-            Some(runtime) => (self.manager().disable(&[&unit.id], runtime).await?, "disabled"),
+        let (change, summary) = match drift.disable {
+            None => (LinkChange::Enable, "enabled"),
+            Some(false) => (LinkChange::Disable, "disabled"),
+            Some(true) => (LinkChange::DisableRuntime, "disabled"),
         };
-        if changes.links == 0 {
-            if drift.enable {
-                self.history.record_not_enabled(&unit);
-            }
-            return Ok(None);
+        let has_changed = self.manager().change_links_and_reload(&unit, change).await?;
+        if !has_changed && drift.enable {
+            self.history.record_not_enabled(&unit);
         }
-        // As `systemctl` does it, so that systemd notices the changed links.
-        self.manager().reload().await?;
-        Ok(Some(summary))
+        Ok(has_changed.then_some(summary))
     }
 
     async fn mask(&self) -> Result<(), Fault> {
-        let name = self.manager().read_unit(&self.unit).await?.id;
-        let link = self.files.mask_link(&name);
+        let unit = self.manager().read_unit(&self.unit).await?;
+        let name = &unit.id;
+        let link = self.files.mask_link(name);
         self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
-        self.manager().mask(&[&name]).await.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
-        self.manager().reload().await?;
+        let masked = self.manager().change_links_and_reload(&unit, LinkChange::Mask).await;
+        masked.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
         // The file of a transient unit has priority over the link.
-        match self.manager().read_unit(&name).await?.file_state.as_str() {
+        match self.manager().read_unit(name).await?.file_state.as_str() {
             "masked" => Ok(()),
             state => Err(Fault::new(format!("cannot mask {name}: it is still {state}"))),
         }

@@ -23,6 +23,19 @@ pub(super) const UNIT_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
 /// and other modules use the same connection.
 pub(super) const PENDING_CALLS_MAX: usize = 64;
 
+/// A change of the links that enable or mask a unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LinkChange {
+    /// Creates the links that the `[Install]` section names.
+    Enable,
+    /// Removes all links that enable the unit.
+    Disable,
+    /// Removes the links that enable the unit until the next boot.
+    DisableRuntime,
+    /// Creates a link to `/dev/null`, which stays across boots.
+    Mask,
+}
+
 /// A connection, and the permits that limit the calls on it.
 #[derive(Debug, Clone)]
 pub(super) struct ManagerCalls {
@@ -41,6 +54,32 @@ impl ManagerCalls {
     ) -> zbus::Result<Message> {
         let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         self.connection.call_method(Some(SYSTEMD_NAME), path, Some(interface), method, body).await
+    }
+
+    async fn call_manager(&self, method: &str, body: &(impl Serialize + DynamicType + Sync)) -> Result<Message, Fault> {
+        let reply = self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, method, body).await;
+        reply.map_err(|error| Fault::new(error_text(&error)))
+    }
+
+    pub(super) async fn reload(&self) -> Result<(), Fault> {
+        self.call_manager("Reload", &()).await.map(drop)
+    }
+
+    /// Returns whether a link was created or removed. After an error, some links may have changed.
+    pub(super) async fn change_links(&self, units: &[&str], change: LinkChange) -> Result<bool, Fault> {
+        type Links<'a> = Vec<(&'a str, &'a str, &'a str)>;
+        let reply = match change {
+            LinkChange::Enable => self.call_manager("EnableUnitFiles", &(units, false, false)).await,
+            LinkChange::Disable => self.call_manager("DisableUnitFiles", &(units, false)).await,
+            LinkChange::DisableRuntime => self.call_manager("DisableUnitFiles", &(units, true)).await,
+            LinkChange::Mask => self.call_manager("MaskUnitFiles", &(units, false, false)).await,
+        };
+        let body = reply?.body();
+        let links = match change {
+            LinkChange::Enable => body.deserialize::<(bool, Links<'_>)>().map(|(_, links)| links),
+            _ => body.deserialize::<Links<'_>>(),
+        };
+        Ok(!links.map_err(|error| unreadable_reply(&error))?.is_empty())
     }
 
     /// Reads the present state of a unit. systemd loads the unit if necessary.
@@ -64,7 +103,7 @@ impl ManagerCalls {
     }
 
     /// The enablement state, as in `systemctl is-enabled`; empty if the unit has no file.
-    async fn file_state(&self, name: &str) -> Result<String, Fault> {
+    pub(super) async fn file_state(&self, name: &str) -> Result<String, Fault> {
         match self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetUnitFileState", &(name,)).await {
             Ok(reply) => reply.body().deserialize::<String>().map_err(|error| unreadable_reply(&error)),
             Err(error) if is_no_file(&error) => Ok(String::new()),

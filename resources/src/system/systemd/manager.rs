@@ -1,11 +1,11 @@
 //! A systemd service manager, with the D-Bus calls to it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Semaphore, watch as latest};
+use tokio::sync::{Semaphore, watch as latest};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use zbus::export::serde::Serialize;
@@ -16,10 +16,11 @@ use mgmt_engine::resource::{Fault, Signal, StopSignal, Urgency};
 
 use crate::system::bus::{Bus, error_name, error_text};
 use crate::system::systemd::calls::{
-    MANAGER_INTERFACE, ManagerCalls, PENDING_CALLS_MAX, SYSTEMD_PATH, unreadable_reply,
+    LinkChange, MANAGER_INTERFACE, ManagerCalls, PENDING_CALLS_MAX, SYSTEMD_PATH, unreadable_reply,
 };
 use crate::system::systemd::follow::{BusState, SignalListener};
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
+use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
 use crate::system::systemd::unit::{self, JobResult, SystemdUnit};
 use crate::system::watches::FileWatches;
 
@@ -37,9 +38,7 @@ pub struct ServiceManager {
     bus_state: Arc<latest::Sender<BusState>>,
     was_connected: Arc<AtomicBool>,
     listener: OnceLock<ListenerTask>,
-    /// The number of requested reloads, and that number at the start of the last completed reload.
-    reloads_requested: AtomicU64,
-    reloads_done: Mutex<u64>,
+    reloads: Arc<ReloadQueue>,
     call_permits: Arc<Semaphore>,
 }
 
@@ -51,15 +50,6 @@ impl Drop for ListenerTask {
     fn drop(&mut self) {
         self.0.abort();
     }
-}
-
-/// The result of enabling or disabling units.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UnitFileChanges {
-    /// Whether the unit files have an install section. Without one, enabling does nothing.
-    pub carries_install_info: bool,
-    /// The number of links that were created or removed.
-    pub links: usize,
 }
 
 /// The value of a unit property. The type has to match the property: `systemctl show` lists the names, and
@@ -108,8 +98,7 @@ impl ServiceManager {
             bus_state: Arc::new(latest::Sender::new(BusState::Connecting)),
             was_connected: Arc::default(),
             listener: OnceLock::new(),
-            reloads_requested: AtomicU64::new(0),
-            reloads_done: Mutex::new(0),
+            reloads: Arc::default(),
             call_permits: Arc::new(Semaphore::new(PENDING_CALLS_MAX)),
         }
     }
@@ -167,6 +156,7 @@ impl ServiceManager {
     /// # Errors
     /// The unit name is invalid, or systemd cannot be reached.
     pub async fn read_unit(&self, unit: &str) -> Result<SystemdUnit, Fault> {
+        let _read = self.reloads.begin_read();
         let calls = self.calls().await?;
         let state = calls.read_unit(unit).await?;
         if self.registry.add_alias(unit, &state.id) {
@@ -228,64 +218,30 @@ impl ServiceManager {
         })
     }
 
-    /// Enables units according to the `[Install]` sections of their files.
+    /// Changes the links of a unit at once, without a reload. Returns whether a link was created or removed.
     ///
     /// # Errors
     /// systemd refuses the request, or cannot be reached.
-    pub async fn enable(&self, units: &[&str]) -> Result<UnitFileChanges, Fault> {
-        let reply = self.call("EnableUnitFiles", &(units, false, false)).await?;
-        type Reply<'a> = (bool, Vec<(&'a str, &'a str, &'a str)>);
-        let body = reply.body();
-        let (carries_install_info, links) =
-            body.deserialize::<Reply<'_>>().map_err(|error| unreadable_reply(&error))?;
-        Ok(UnitFileChanges { carries_install_info, links: links.len() })
+    pub async fn change_links(&self, unit: &str, change: LinkChange) -> Result<bool, Fault> {
+        self.calls().await?.change_links(&[unit], change).await
     }
 
-    /// Removes all links that enable units; with `runtime`, those that are lost at the next boot.
+    /// Changes the links of a unit, and then makes systemd reload all unit files if that has changed anything. Returns
+    /// whether it has. Callers that are due together share one call and one reload.
     ///
     /// # Errors
-    /// systemd refuses the request, or cannot be reached.
-    pub async fn disable(&self, units: &[&str], runtime: bool) -> Result<UnitFileChanges, Fault> {
-        self.remove_links("DisableUnitFiles", units, runtime).await
+    /// systemd refuses the change of this unit or the reload, or cannot be reached.
+    pub async fn change_links_and_reload(&self, unit: &SystemdUnit, change: LinkChange) -> Result<bool, Fault> {
+        let links = LinkRequest { unit: unit.id.clone(), file_state: unit.file_state.clone(), change };
+        self.reloads.request(self.calls().await?, Some(links)).await
     }
 
-    /// Masks units with links to `/dev/null`, which stay across boots.
-    ///
-    /// # Errors
-    /// systemd refuses the request, or cannot be reached.
-    pub async fn mask(&self, units: &[&str]) -> Result<(), Fault> {
-        self.call("MaskUnitFiles", &(units, false, false)).await.map(drop)
-    }
-
-    /// Removes the links to `/dev/null` that mask units.
-    ///
-    /// # Errors
-    /// systemd refuses the request, or cannot be reached.
-    pub async fn unmask(&self, units: &[&str], runtime: bool) -> Result<UnitFileChanges, Fault> {
-        self.remove_links("UnmaskUnitFiles", units, runtime).await
-    }
-
-    async fn remove_links(&self, method: &str, units: &[&str], runtime: bool) -> Result<UnitFileChanges, Fault> {
-        let reply = self.call(method, &(units, runtime)).await?;
-        let body = reply.body();
-        let links = body.deserialize::<Vec<(&str, &str, &str)>>().map_err(|error| unreadable_reply(&error))?;
-        Ok(UnitFileChanges { carries_install_info: true, links: links.len() })
-    }
-
-    /// Makes systemd reload all unit files. Callers that arrive during a reload share the next one.
+    /// Makes systemd reload all unit files. The reload begins after this call. Callers that are due together share it.
     ///
     /// # Errors
     /// systemd refuses the request, or cannot be reached.
     pub async fn reload(&self) -> Result<(), Fault> {
-        let own_request = self.reloads_requested.fetch_add(1, Ordering::SeqCst) + 1;
-        let mut completed = self.reloads_done.lock().await;
-        if *completed >= own_request {
-            return Ok(());
-        }
-        let requested = self.reloads_requested.load(Ordering::SeqCst);
-        self.call("Reload", &()).await?;
-        *completed = requested;
-        Ok(())
+        self.reloads.request(self.calls().await?, None).await.map(drop)
     }
 
     /// Clears the failed state of a unit and its count of starts.

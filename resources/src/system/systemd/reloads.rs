@@ -21,8 +21,8 @@ const GATHER_PAUSE: Duration = Duration::from_millis(2);
 /// A batch waits this long after the last request or read, for each request in it. So a single service hardly waits.
 const QUIET_FOR_EACH_REQUEST: Duration = Duration::from_millis(2);
 const QUIET_MAX: Duration = Duration::from_millis(100);
-/// A batch starts after this time, even if requests and reads keep coming.
-const GATHER_MAX: Duration = Duration::from_secs(5);
+/// A batch starts after this time, even if requests and reads keep coming. A busy host needs seconds for 200 reads.
+const GATHER_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) struct LinkRequest {

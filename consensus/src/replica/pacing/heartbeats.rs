@@ -36,6 +36,8 @@ impl HeartbeatPace {
 
 #[cfg(test)]
 mod tests {
+    use openraft::vote::RaftLeaderId as _;
+
     use super::*;
     use crate::types::CommittedLeaderId;
 

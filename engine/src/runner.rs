@@ -146,6 +146,7 @@ impl Engine {
                 graph: Arc::default(),
                 slots: Vec::new(),
                 started: 1,
+                is_worker_starting: true,
                 idle: 0,
                 wake_times: vec![None; count],
                 active: 0,

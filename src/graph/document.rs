@@ -9,13 +9,14 @@ mod build;
 mod read;
 mod simple;
 mod syntax_help;
+mod text;
 mod write;
 
 use std::iter::FusedIterator;
 
 pub use crate::common::diagnostic::SourceLocation;
-pub use build::{decode, parse, parse_in_full, read_text};
 pub use read::read;
+pub use text::{decode, parse, parse_in_full, read_text};
 pub(crate) use write::DocumentWriter;
 
 /// Largest file, in bytes.

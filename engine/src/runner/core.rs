@@ -36,6 +36,8 @@ pub(super) struct EngineCore {
     pub(super) slots: Vec<SlotData>,
     /// Number of workers that were started.
     pub(super) started: usize,
+    /// Whether the last of them has yet to look for work.
+    pub(super) is_worker_starting: bool,
     /// Number of sleeping workers.
     pub(super) idle: usize,
     /// When each worker wakes by itself; `None`: it is awake, or sleeps until it is notified.
@@ -236,9 +238,11 @@ impl EngineCore {
 
     /// The number of the worker to start, if none would be left to watch the time and the ready actions.
     pub(super) fn next_worker(&mut self) -> Option<usize> {
-        let is_needed = self.active >= self.started && self.started < self.wake_times.len();
-        self.started += usize::from(is_needed);
-        is_needed.then(|| self.started - 1)
+        if self.idle > 0 || self.is_worker_starting || self.started == self.wake_times.len() {
+            return None;
+        }
+        (self.started, self.is_worker_starting) = (self.started + 1, true);
+        Some(self.started - 1)
     }
 
     /// Whether all remaining work is running on a worker, or will be in a moment.

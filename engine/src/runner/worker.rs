@@ -40,6 +40,7 @@ impl EngineShared {
     /// The loop of one worker.
     fn run_worker(self: &Arc<Self>, number: usize) {
         let _runtime = self.runtime.enter();
+        self.lock().is_worker_starting = false;
         let mut jobs = Vec::new();
         let mut results: Vec<(VertexTicket, ActionResult)> = Vec::new();
         let mut count_max = BATCH_FIRST;
@@ -155,9 +156,9 @@ impl EngineShared {
         let Some(number) = core.next_worker() else { return };
         drop(core);
         if self.start_worker(number).is_err() {
-            // The present workers do all the work, and the next batch tries again. Only the last number can be reused.
+            // The present workers do all the work, and the next batch tries again.
             let mut core = self.lock();
-            core.started -= usize::from(core.started == number + 1);
+            (core.started, core.is_worker_starting) = (number, false);
         }
     }
 

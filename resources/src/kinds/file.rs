@@ -26,7 +26,6 @@ mod stale_temp;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod unnamed;
 mod write;
 
 use std::path::Path;

@@ -4,6 +4,8 @@
 //! At any moment, either the old or the new version is there, complete and with its final owner and mode. A temporary
 //! file that is not renamed is removed. This module must not know why a file is written.
 
+pub(super) mod unnamed;
+
 use std::fs::File;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};

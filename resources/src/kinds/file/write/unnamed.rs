@@ -16,7 +16,7 @@ use crate::system::paths::split_path;
 
 /// Returns the file and its length. `None` if it has to be done with a temporary name: the file system cannot do it this
 /// way, or an entry has appeared meanwhile. That way also reports what is wrong with the directory.
-pub(super) fn create_file(
+pub(in crate::kinds::file) fn create_file(
     entry: EntryRef<'_>,
     version: &NewFileVersion<'_>,
     stop: &StopSignal,

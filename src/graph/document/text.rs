@@ -1,0 +1,127 @@
+//! Decodes the bytes of a file, and passes its text to the quick reader or the full parser.
+
+use std::borrow::Cow;
+
+use saphyr_parser::{Marker, Parser, ScanError};
+
+use crate::common::diagnostic::{GraphProblem, SourceLocation};
+use crate::graph::document::build::{DocumentBuilder, too_deep};
+use crate::graph::document::{Document, GRAPH_FILE_BYTES_MAX, SYNTAX_CHARS_MAX, read, simple, syntax_help};
+
+/// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
+///
+/// # Errors
+/// It cannot be read, or it is no text.
+pub fn read_text(path: &std::path::Path) -> Result<String, GraphProblem> {
+    Ok(decode(&read::read(path)?)?.replace("\r\n", "\n"))
+}
+
+/// Parses a document.
+///
+/// # Errors
+/// The first problem that makes the bytes an invalid YAML document or exceeds a limit. Further problems are not
+/// reported, because positions after the first one are unreliable.
+pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
+    let text = &*checked_text(bytes)?;
+    let mut builder = DocumentBuilder::for_text(text);
+    match simple::read(text, &mut builder) {
+        Some(()) => Ok(builder.document),
+        None => parse_text(text),
+    }
+}
+
+/// Like [`parse`], but always with the full parser. Tests compare both.
+///
+/// # Errors
+/// As for [`parse`].
+pub fn parse_in_full(bytes: &[u8]) -> Result<Document, GraphProblem> {
+    parse_text(&checked_text(bytes)?)
+}
+
+fn checked_text(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
+    if bytes.len() > GRAPH_FILE_BYTES_MAX {
+        return Err(read::too_large());
+    }
+    let text = decode(bytes)?;
+    check_syntax_chars(text.as_bytes())?;
+    Ok(text)
+}
+
+fn parse_text(text: &str) -> Result<Document, GraphProblem> {
+    let mut builder = DocumentBuilder::for_text(text);
+    let mut parser = Parser::new_from_str(text);
+    while let Some(event) = parser.next_event() {
+        let (event, span) = event.map_err(|error| syntax_problem(text, &error))?;
+        builder.handle_event(event, location_of(&span.start))?;
+    }
+    if builder.document.entries.is_empty() {
+        return Err(
+            GraphProblem::error(None, "", "is empty").hint("a graph file needs at least `resources:`".to_owned())
+        );
+    }
+    Ok(builder.document)
+}
+
+/// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, as some editors on Windows save it.
+///
+/// # Errors
+/// It is in another encoding, or binary.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
+    let read_unit: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)).map(Cow::Borrowed),
+    };
+    let units = bytes[2..].chunks(2).map(|unit| read_unit([unit[0], unit.get(1).copied().unwrap_or_default()]));
+    let text: Result<String, _> = char::decode_utf16(units).collect();
+    match text {
+        Ok(text) if !text.contains('\0') => Ok(Cow::Owned(text)),
+        _ => Err(GraphProblem::error(None, "", "is neither UTF-8 nor UTF-16 text")),
+    }
+}
+
+fn utf8(bytes: &[u8]) -> Result<&str, GraphProblem> {
+    let (valid_length, message) = match std::str::from_utf8(bytes) {
+        Err(error) => (error.valid_up_to(), "is not UTF-8 text"),
+        Ok(text) => match text.find('\0') {
+            Some(index) => (index, "is binary, not text"),
+            None => return Ok(text),
+        },
+    };
+    let before = String::from_utf8_lossy(&bytes[..valid_length]);
+    let line = 1 + before.bytes().filter(|byte| *byte == b'\n').count() as u32;
+    let column = 1 + before.rsplit('\n').next().map_or(0, |last| last.chars().count()) as u32;
+    Err(GraphProblem::error(SourceLocation::new(line, column), "", message).hint("save the file as UTF-8".to_owned()))
+}
+
+/// Rejects files that would give far too many tokens. Inside brackets, each token needs at least one of these
+/// characters.
+fn check_syntax_chars(bytes: &[u8]) -> Result<(), GraphProblem> {
+    if bytes.len() <= SYNTAX_CHARS_MAX {
+        return Ok(());
+    }
+    let is_syntax_char =
+        |byte: &u8| matches!(byte, b',' | b'[' | b']' | b'{' | b'}' | b'"' | b'\'' | b'&' | b'*' | b'!' | b':' | b'?');
+    // Counted in pieces, so that a file with far too many is rejected early.
+    let mut count = 0;
+    if bytes.chunks(1 << 16).all(|chunk| {
+        count += chunk.iter().map(|byte| usize::from(is_syntax_char(byte))).sum::<usize>();
+        count <= SYNTAX_CHARS_MAX
+    }) {
+        return Ok(());
+    }
+    Err(GraphProblem::error(None, "", format!("has more than {SYNTAX_CHARS_MAX} brackets, commas, colons and quotes"))
+        .hint(read::LARGE_FILE_HINT.to_owned()))
+}
+
+fn location_of(mark: &Marker) -> SourceLocation {
+    SourceLocation::new(mark.line() as u32, mark.col() as u32 + 1)
+}
+
+fn syntax_problem(text: &str, error: &ScanError) -> GraphProblem {
+    let location = location_of(error.marker());
+    match error.info() {
+        "recursion limit exceeded" => too_deep(location),
+        info => syntax_help::explain(text, info, location),
+    }
+}

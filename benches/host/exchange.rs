@@ -140,7 +140,8 @@ pub(crate) fn change(bench: &BenchRun) -> Vec<Figure> {
     let (directory, mut changes) = (bench.new_directory(), 0);
     let _relay = BenchProcess::start_floor(floor_command(&["relay", text_of(&directory)]));
     sleep(IDLE_TIME);
-    let (ours, name, floor) = bench.race(bench.size_for(60, 5), &["one process"], |contender| match contender {
+    // With more than 20 changes, the exporter would take its own copy for contested, and delay the repair.
+    let (ours, name, floor) = bench.race(bench.size_for(17, 5), &["one process"], |contender| match contender {
         Contender::Binary(at) => meshes[at].time_change()[0],
         Contender::Floor(_) => {
             changes += 1;

@@ -13,7 +13,7 @@ use crate::graph::document::build::DocumentBuilder;
 /// YAML limits keys to 1,024 characters.
 const KEY_BYTES_MAX: usize = 1000;
 
-/// Passes the nodes of a text to the builder. `None`: the text needs the full parser, and the builder is of no use.
+/// Passes the nodes of a text to the builder. `None`: the text needs the full parser, and the builder is useless.
 pub(super) fn read(text: &str, builder: &mut DocumentBuilder) -> Option<()> {
     // A fold is compiled to vector instructions, `all` is not.
     let has_controls = text.bytes().fold(false, |found, byte| found | (byte != b'\n' && byte.is_ascii_control()));

@@ -22,6 +22,7 @@ const KILLED_SYSCALLS: &[(&str, usize)] = &[
     ("syncfs", 2),
     ("renameat", 2),
     ("rename", 2),
+    ("linkat", 2),
     ("close", 10),
     ("statx", 10),
     ("newfstatat", 6),
@@ -76,7 +77,9 @@ fn kill_everywhere(name: &str, old: Option<&str>) {
     requirements::print_result(&format!(
         "{name}: {kills} kills: {unchanged} times the old file, {changed} times the new one, {left} stray files removed"
     ));
-    assert!(kills >= 30 && unchanged > 0 && changed > 0 && left > 0, "the kills did not hit the write");
+    // A new file has no temporary name, if the file system allows that.
+    let hit_temporary_file = left > 0 || old.is_none();
+    assert!(kills >= 30 && unchanged > 0 && changed > 0 && hit_temporary_file, "the kills did not hit the write");
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) struct Figure {
     /// The value of the measured binary, then that of the older one, if any.
     values: Vec<f64>,
     reference_name: String,
-    /// The floor or peer of each value. Empty if there is none.
+    /// For each value, that of the floor or peer. Empty for a figure without one.
     references: Vec<f64>,
     target: Option<FigureTarget>,
     /// Two values that differ by no more than this count as equal.

@@ -14,8 +14,8 @@ use crate::system::lines::pattern::EditedLines;
 pub struct ResourceRelations {
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
     pub owns: Option<PathBuf>,
-    /// What it decides about that path. Another resource may reach the path through a symbolic link if both decide the
-    /// same. `None` if no other resource may.
+    /// The state that it wants at that path. Another resource may reach the path through a symbolic link if it wants
+    /// the same state. `None` if no other resource may.
     pub owned_state: Option<OwnedState>,
     /// The contents that it gives to that path.
     pub writes: Option<WrittenContents>,

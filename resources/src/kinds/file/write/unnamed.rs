@@ -1,4 +1,4 @@
-//! Creates a file where there is none: it is written without a name, and linked into its directory when it is complete.
+//! Creates a missing file. The file is written without a name, and linked into its directory when it is complete.
 //!
 //! That is as atomic as a rename. It changes the directory once instead of three times, and a crash leaves nothing behind.
 

@@ -19,8 +19,8 @@ use super::{WAIT_MAX, wait_within};
 /// The program under test: `MGMT_BIN`, or the one that was built with the tests.
 pub(crate) static MGMT: LazyLock<String> =
     LazyLock::new(|| std::env::var("MGMT_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_mgmt").to_owned()));
-/// The time limit of one command.
-const COMMAND_TIMEOUT_SECONDS: &str = "20";
+/// The time limit of one command. Longer than the limits of the program itself, so that a failure shows its message.
+const COMMAND_TIMEOUT_SECONDS: &str = "70";
 /// Lines of a log that are shown when something fails.
 const LOG_TAIL_LINES: usize = 30;
 

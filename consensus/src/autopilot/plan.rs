@@ -43,8 +43,12 @@ pub enum WaitReason {
 /// The next change, if there is one to make now.
 #[must_use]
 pub fn next_change(view: &ClusterView, policy: &MastersPolicy) -> Option<MembershipChange> {
-    check_ready(view, policy).ok()?;
     let choice = ChangePlanner::new(view, policy);
+    match check_ready(view, policy) {
+        Ok(()) => {}
+        Err(WaitReason::NewLeader(..) | WaitReason::RecentChange(..)) => return choice.replace_leaving_leader(),
+        Err(WaitReason::NoQuorum | WaitReason::InFlight(_)) => return None,
+    }
     if view.voter_sets.len() > 1 {
         return choice.complete_change();
     }
@@ -145,6 +149,12 @@ impl<'a> ChangePlanner<'a> {
             () => return None,
         };
         self.transfer(self.transfer_target(self.voters)?, why)
+    }
+
+    /// A leader that leaves does not wait before it transfers the leadership, because the next leader waits again.
+    fn replace_leaving_leader(&self) -> Option<MembershipChange> {
+        self.member(self.view.leader).filter(|me| me.profile.draining)?;
+        self.transfer(self.transfer_target(self.voters)?, format!("{} is leaving", self.view.name(self.view.leader)))
     }
 
     /// The best of these voters to lead. One that is not allowed to be a master may lead until it is replaced.

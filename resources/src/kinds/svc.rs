@@ -243,6 +243,10 @@ impl Svc {
 
     /// Reads the unit's present state, and updates which of its files are watched.
     async fn read_unit(&self) -> Result<SystemdUnit, Fault> {
+        // With the right watches in advance, the first read is enough.
+        if self.history.has_never_read() && self.manager().missing().is_none() {
+            self.history.watch_paths(self.files.expected_links())?;
+        }
         loop {
             let stamps = self.history.file_stamps(&self.files);
             let mut unit = self.manager().read_unit(&self.unit).await?;
@@ -310,6 +314,7 @@ impl Svc {
     /// desired state, another program has interfered. That counts as an event.
     async fn unmute_events(&self, mute: Option<(EventMute, UnitFileStamps)>, succeeded: bool) {
         let Some((mute, files_before)) = mute else { return };
+        mute.begin_last_read();
         let is_converged = match self.read_unit().await {
             Ok(unit) => matches!(self.decide(&unit), Ok(UnitDecision::Converged)),
             Err(_) => false,

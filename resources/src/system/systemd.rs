@@ -25,7 +25,7 @@ pub use init_script::InitScript;
 pub use jobs::JobType;
 pub use manager::{ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
-pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit};
+pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};
 
 /// The service managers of the system and of the user that mgmt runs as.
 #[derive(Debug)]

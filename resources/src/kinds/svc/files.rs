@@ -103,6 +103,12 @@ impl UnitFiles {
         paths
     }
 
+    /// The links that enable the unit, if systemd reads it from the first of its files that exists.
+    pub(super) fn expected_links(&self) -> BTreeSet<PathBuf> {
+        let file = self.unit_paths.iter().find(|path| path.exists());
+        file.into_iter().flat_map(|file| self.links(&read_unit_file(file))).collect()
+    }
+
     fn links(&self, text: &str) -> Vec<PathBuf> {
         let names = install_links(text);
         let links = self.link_dirs.iter().flat_map(|directory| {

@@ -156,6 +156,12 @@ impl UnitHistory {
         stamps
     }
 
+    /// Whether the resource is watched, and has not read the unit since.
+    pub(super) fn has_never_read(&self) -> bool {
+        let inner = self.lock();
+        inner.armed.is_some() && inner.seen_files.is_none()
+    }
+
     /// Records the state of all watched files before the unit was read.
     pub(super) fn record_seen_files(&self, stamps: UnitFileStamps) {
         self.lock().seen_files = Some(stamps);

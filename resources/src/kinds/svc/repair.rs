@@ -12,7 +12,7 @@ use crate::kinds::svc::decide::{RefreshAction, UnitDecision, UnitDrift};
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::kinds::svc::{Svc, describe_triggers};
 use crate::safety::restore_point::{EarlierState, PathChange};
-use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, LinkChange, SystemdUnit};
+use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
 use crate::system::tools::Tool;
 
 /// How many of the last lines of a failed unit's journal the error shows.
@@ -87,7 +87,7 @@ impl Svc {
         if !drift.enable && drift.disable.is_none() {
             return Ok(None);
         }
-        let unit = self.manager().read_unit(&self.unit).await?;
+        let unit = self.checked_unit().await?;
         if let Some(script) = InitScript::of(&unit) {
             script.set_enabled(drift.enable).await?;
             self.manager().reload().await?;
@@ -105,8 +105,16 @@ impl Svc {
         Ok(has_changed.then_some(summary))
     }
 
+    /// The unit as the last read has found it.
+    async fn checked_unit(&self) -> Result<SystemdUnit, Fault> {
+        match self.history.subscriber().and_then(|subscriber| self.manager().seen_unit(subscriber)) {
+            Some(unit) => Ok(unit),
+            None => self.manager().read_unit(&self.unit).await,
+        }
+    }
+
     async fn mask(&self) -> Result<(), Fault> {
-        let unit = self.manager().read_unit(&self.unit).await?;
+        let unit = self.checked_unit().await?;
         let name = &unit.id;
         let link = self.files.mask_link(name);
         self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
@@ -145,7 +153,7 @@ impl Svc {
             // systemd refuses a unit that has been started too often in a short time: the unit fails, and there was no
             // new run. This limit is meant for units that fail again and again. A unit that others have stopped, or
             // that failed before mgmt started, gets another attempt.
-            let unit = self.manager().read_unit(&self.unit).await?;
+            let unit = self.manager().read_activity(&self.unit).await?;
             if unit.active != ActiveState::Failed || unit.invocation_id != drift.invocation_id {
                 return started;
             }
@@ -160,7 +168,7 @@ impl Svc {
         if !started? {
             return Ok(false);
         }
-        let unit = self.manager().read_unit(&self.unit).await?;
+        let unit = self.manager().read_activity(&self.unit).await?;
         if unit.active == ActiveState::Inactive && unit.job.is_none() {
             // A signal has ended it without a failure: another program has stopped it again.
             if self.manager().type_property(&self.unit, "ExecMainCode").await?.as_deref() == Some(ENDED_BY_SIGNAL) {
@@ -192,7 +200,7 @@ impl Svc {
         if !self.host.single_run || !self.unit.ends_with(".service") {
             return Ok(());
         }
-        let before = self.manager().read_unit(&self.unit).await?;
+        let before = self.manager().read_activity(&self.unit).await?;
         if before.sub_state == "exited" {
             return Ok(());
         }
@@ -203,7 +211,7 @@ impl Svc {
             () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
             () = tokio::time::sleep(until_deadline.map_or(SECOND_LOOK_DELAY, |time| time.min(SECOND_LOOK_DELAY))) => {}
         }
-        let unit = self.manager().read_unit(&self.unit).await?;
+        let unit = self.manager().read_activity(&self.unit).await?;
         let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
         // With a job, another program is changing the unit.
         if unit.job.is_some() || (is_running && self.restart_count().await? == restarts) {
@@ -348,7 +356,7 @@ impl Svc {
             JobResult::Other(result) => result,
             JobResult::Unknown => "unknown".to_owned(),
         };
-        let unit = self.manager().read_unit(&self.unit).await?;
+        let unit = self.manager().read_activity(&self.unit).await?;
         let is_in_state = match job_type {
             JobType::Stop => matches!(unit.active, ActiveState::Inactive | ActiveState::Failed),
             JobType::Start | JobType::Restart => unit.active == ActiveState::Active,
@@ -361,7 +369,7 @@ impl Svc {
     }
 
     /// The fault for a failed job, with systemd's reason, the unit's result and the last lines of its journal.
-    async fn job_fault(&self, action: &str, result: &str, unit: &SystemdUnit) -> Fault {
+    async fn job_fault(&self, action: &str, result: &str, unit: &UnitActivity) -> Fault {
         let mut text = format!("its {action} job ended with '{result}'");
         if result == "assert"
             && let Ok(unmet) = self.manager().unmet_conditions(&self.unit).await
@@ -375,7 +383,7 @@ impl Svc {
     }
 
     /// Adds the unit's result and the last lines of its journal to a fault.
-    async fn explain(&self, mut text: String, unit: &SystemdUnit) -> Fault {
+    async fn explain(&self, mut text: String, unit: &UnitActivity) -> Fault {
         if let Some(unit_result) = self.unit_result().await
             && unit_result != "success"
             && !text.ends_with(&format!("'{unit_result}'"))
@@ -389,7 +397,7 @@ impl Svc {
     }
 
     /// The last lines of this run's journal, joined into one line; `None` if there are none.
-    async fn journal_tail(&self, unit: &SystemdUnit) -> Option<String> {
+    async fn journal_tail(&self, unit: &UnitActivity) -> Option<String> {
         if self.sensitive || unit.invocation_id.is_empty() {
             return None;
         }

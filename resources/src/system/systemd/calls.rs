@@ -11,7 +11,7 @@ use zbus::{Connection, Message};
 use mgmt_engine::resource::Fault;
 
 use crate::system::bus::{error_name, error_text};
-use crate::system::systemd::unit::{self, SystemdUnit};
+use crate::system::systemd::unit::{self, LoadState, SystemdUnit};
 
 /// The names of systemd on a bus.
 pub(super) const SYSTEMD_NAME: &str = "org.freedesktop.systemd1";
@@ -84,15 +84,25 @@ impl ManagerCalls {
 
     /// Reads the present state of a unit. systemd loads the unit if necessary.
     pub(super) async fn read_unit(&self, name: &str) -> Result<SystemdUnit, Fault> {
-        let (properties, file_state) = tokio::join!(self.unit_properties(name), self.file_state(name));
-        let (properties, file_state) = (properties?, file_state?);
-        let body = properties.body();
-        let properties = body.deserialize::<BTreeMap<String, Value<'_>>>().map_err(|error| unreadable_reply(&error))?;
-        let mut state = SystemdUnit::from_properties(name, &properties, file_state);
-        if state.id != name {
-            state.file_state = self.file_state(&state.id).await?;
+        let was_unloaded = self.is_unloaded(name).await;
+        let mut unit = self.remembered_unit(name).await?;
+        // A unit that was loaded only now has no outdated state. Disabled units cost the longest search for links.
+        if !(was_unloaded && unit.load == LoadState::Loaded && unit.file_state == "disabled") {
+            unit.file_state = self.file_state(&unit.id).await?;
         }
-        Ok(state)
+        Ok(unit)
+    }
+
+    async fn is_unloaded(&self, name: &str) -> bool {
+        let reply = self.try_call(SYSTEMD_PATH, MANAGER_INTERFACE, "GetUnit", &(name,)).await;
+        reply.is_err_and(|error| error_name(&error) == Some("org.freedesktop.systemd1.NoSuchUnit"))
+    }
+
+    /// Reads a unit, with the enablement state that systemd remembers.
+    pub(super) async fn remembered_unit(&self, name: &str) -> Result<SystemdUnit, Fault> {
+        let body = self.unit_properties(name).await?.body();
+        let properties = body.deserialize::<BTreeMap<String, Value<'_>>>().map_err(|error| unreadable_reply(&error))?;
+        Ok(SystemdUnit::from_properties(name, &properties))
     }
 
     /// All properties that units of every type have.

@@ -151,7 +151,7 @@ impl SignalListener {
 
     /// Reads all subscribed units, and raises the subscribers of those that have changed.
     async fn raise_changed_units(&self, calls: &ManagerCalls) {
-        let names = futures_util::stream::iter(self.registry.names());
+        let names = futures_util::stream::iter(self.registry.names_to_compare());
         let reads = names.map(async |name| (calls.read_unit(&name).await, name)).buffer_unordered(PENDING_CALLS_MAX);
         reads
             .for_each(async |(unit, name)| match unit {

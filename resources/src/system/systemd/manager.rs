@@ -21,7 +21,7 @@ use crate::system::systemd::calls::{
 use crate::system::systemd::follow::{BusState, SignalListener};
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
-use crate::system::systemd::unit::{self, JobResult, SystemdUnit};
+use crate::system::systemd::unit::{self, JobResult, SystemdUnit, UnitActivity};
 use crate::system::watches::FileWatches;
 
 /// How long a running operation waits for a lost connection to come back.
@@ -115,6 +115,12 @@ impl ServiceManager {
         self.registry.record_seen(subscriber, unit);
     }
 
+    /// The state that the subscriber has last seen.
+    #[must_use]
+    pub fn seen_unit(&self, subscriber: SubscriberId) -> Option<SystemdUnit> {
+        self.registry.seen_unit(subscriber)
+    }
+
     /// Records in which states the subscriber keeps a unit.
     ///
     /// # Errors
@@ -164,6 +170,14 @@ impl ServiceManager {
             return calls.read_unit(unit).await;
         }
         Ok(state)
+    }
+
+    /// Reads what a unit does at present.
+    ///
+    /// # Errors
+    /// The unit name is invalid, or systemd cannot be reached.
+    pub async fn read_activity(&self, unit: &str) -> Result<UnitActivity, Fault> {
+        self.calls().await?.remembered_unit(unit).await.map(UnitActivity::from)
     }
 
     /// Makes systemd remember a unit after it has ended, until [`release`](Self::release) or the end of the connection.

@@ -46,6 +46,8 @@ struct Subscription {
     kept: Option<(String, KeptUnitStates)>,
     /// How many operations of the subscriber on the unit are under way. It checks the unit afterwards.
     mute_count: usize,
+    /// Whether such an operation has yet to begin its last read of the unit.
+    will_read: bool,
     /// The last state that an event reported during such an operation.
     missed_state: Option<UnitStateDigest>,
 }
@@ -99,12 +101,21 @@ pub struct EventMute {
     subscriber: SubscriberId,
 }
 
+impl EventMute {
+    /// Announces the last read of the unit. Until then, nobody else reads the unit for this subscriber.
+    pub fn begin_last_read(&self) {
+        if let Some(subscription) = self.registry.lock().subscriptions.get_mut(&self.subscriber.0) {
+            subscription.will_read = false;
+        }
+    }
+}
+
 impl Drop for EventMute {
     fn drop(&mut self) {
         let unseen = {
             let mut inner = self.registry.lock();
             let Some(subscription) = inner.subscriptions.get_mut(&self.subscriber.0) else { return };
-            subscription.mute_count -= 1;
+            (subscription.mute_count, subscription.will_read) = (subscription.mute_count - 1, false);
             let missed_state = if subscription.mute_count == 0 { subscription.missed_state.take() } else { None };
             (missed_state.is_some() && missed_state != subscription.seen_state).then(|| subscription.signal.clone())
         };
@@ -155,6 +166,7 @@ impl UnitSubscriptions {
             seen_unit: None,
             kept: None,
             mute_count: 0,
+            will_read: false,
             missed_state: None,
         };
         inner.subscriptions.insert(number, subscription);
@@ -213,9 +225,13 @@ impl UnitSubscriptions {
         })
     }
 
-    /// The names of all subscribed units.
-    pub(super) fn names(&self) -> BTreeSet<String> {
-        self.lock().subscriptions.values().map(|subscription| subscription.name.clone()).collect()
+    pub(super) fn seen_unit(&self, subscriber: SubscriberId) -> Option<SystemdUnit> {
+        self.lock().subscriptions.get(&subscriber.0)?.seen_unit.clone()
+    }
+
+    /// The names of the subscribed units, except for those that their subscribers will read anyway.
+    pub(super) fn names_to_compare(&self) -> BTreeSet<String> {
+        self.lock().subscriptions.values().filter(|it| !it.will_read).map(|it| it.name.clone()).collect()
     }
 
     /// Raises the subscribers of `name` that have not seen this state of their unit. One that changes the unit itself
@@ -232,7 +248,7 @@ impl UnitSubscriptions {
     /// Suppresses events for a subscriber while it changes the unit itself.
     pub(super) fn mute(self: &Arc<Self>, subscriber: SubscriberId) -> EventMute {
         if let Some(subscription) = self.lock().subscriptions.get_mut(&subscriber.0) {
-            subscription.mute_count += 1;
+            (subscription.mute_count, subscription.will_read) = (subscription.mute_count + 1, true);
         }
         EventMute { registry: Arc::clone(self), subscriber }
     }
@@ -374,11 +390,7 @@ mod tests {
             let properties =
                 [("Id", "a.service"), ("ActiveState", "failed"), ("SubState", "failed"), ("LoadState", "loaded")];
             let properties = properties.map(|(key, value)| (key.to_owned(), value.into())).into();
-            SystemdUnit {
-                invocation_id: invocation.to_owned(),
-                job,
-                ..SystemdUnit::from_properties("a", &properties, String::new())
-            }
+            SystemdUnit { invocation_id: invocation.to_owned(), job, ..SystemdUnit::from_properties("a", &properties) }
         };
         let state = |invocation: &str, job| UnitStateDigest::of(&unit(invocation, job));
         let path = super::unit::unit_path("a.service");
@@ -406,7 +418,11 @@ mod tests {
         assert_eq!(count(), 1);
 
         // Reading the unit also shows what no event reports.
-        assert_eq!(registry.names(), BTreeSet::from(["a.service".to_owned()]));
+        let mute = registry.mute(guard.subscriber());
+        assert!(registry.names_to_compare().is_empty());
+        mute.begin_last_read();
+        assert_eq!(registry.names_to_compare(), BTreeSet::from(["a.service".to_owned()]));
+        drop(mute);
         registry.raise_unless_seen("a.service", &unit("3", None));
         assert_eq!(count(), 0);
         registry.raise_unless_seen("a.service", &SystemdUnit { file_state: "enabled".into(), ..unit("3", None) });

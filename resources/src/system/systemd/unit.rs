@@ -87,13 +87,30 @@ pub struct SystemdUnit {
     pub file_state: String,
 }
 
+/// What a unit does at present. It is cheaper to read than a [`SystemdUnit`], for which systemd searches its links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnitActivity {
+    /// As in [`SystemdUnit::active`].
+    pub active: ActiveState,
+    /// As in [`SystemdUnit::sub_state`].
+    pub sub_state: String,
+    /// As in [`SystemdUnit::invocation_id`].
+    pub invocation_id: String,
+    /// As in [`SystemdUnit::job`].
+    pub job: Option<u32>,
+}
+
+impl From<SystemdUnit> for UnitActivity {
+    fn from(SystemdUnit { active, sub_state, invocation_id, job, .. }: SystemdUnit) -> Self {
+        Self { active, sub_state, invocation_id, job }
+    }
+}
+
 impl SystemdUnit {
     /// Builds a unit from the properties of `org.freedesktop.systemd1.Unit`.
-    pub(super) fn from_properties(
-        requested_name: &str,
-        properties: &BTreeMap<String, Value<'_>>,
-        file_state: String,
-    ) -> Self {
+    ///
+    /// Its enablement state is the one that systemd has remembered since it was first asked, and may be outdated.
+    pub(super) fn from_properties(requested_name: &str, properties: &BTreeMap<String, Value<'_>>) -> Self {
         let text = |key: &str| match properties.get(key) {
             Some(Value::Str(text)) => text.as_str(),
             _ => "",
@@ -117,7 +134,7 @@ impl SystemdUnit {
             can_stop: flag("CanStop"),
             can_reload: flag("CanReload"),
             invocation_id: parse_hex(properties.get("InvocationID")),
-            file_state,
+            file_state: text("UnitFileState").to_owned(),
         }
     }
 
@@ -311,7 +328,7 @@ mod tests {
             ("LoadError".to_owned(), Value::from(("name", "Unit is bad."))),
             ("Job".to_owned(), Value::from((7_u32, "/x"))),
         ]);
-        let unit = SystemdUnit::from_properties("b.service", &properties, "enabled".to_owned());
+        let unit = SystemdUnit::from_properties("b.service", &properties);
         assert_eq!((unit.id.as_str(), unit.load, unit.active), ("a.service", LoadState::Loaded, ActiveState::Failed));
         assert_eq!((unit.needs_reload, unit.job, unit.invocation_id.as_str()), (true, Some(7), "01ab"));
         assert_eq!((unit.drop_in_paths.len(), unit.load_error.as_str()), (1, "Unit is bad"));
@@ -322,7 +339,7 @@ mod tests {
         assert!(unit.is_same_state(&unit) && !unit.is_same_state(&restarting));
         assert!(!unit.is_same_state(&SystemdUnit { file_state: "disabled".into(), ..unit.clone() }));
         properties.clear();
-        let unit = SystemdUnit::from_properties("b.service", &properties, String::new());
+        let unit = SystemdUnit::from_properties("b.service", &properties);
         assert_eq!((unit.id.as_str(), unit.load, unit.job), ("b.service", LoadState::Bad, None));
     }
 

@@ -46,6 +46,8 @@ struct FedHost<D: Disk> {
     /// Ends the wait of the present poll.
     wake: Arc<Notify>,
     has_ended: bool,
+    /// When it was last told to look for another feeder.
+    sent_away_ms: Option<u64>,
     questions: Vec<OpenQuestion>,
     /// The snapshot that it fetches, and when it last asked. The open file outlives its removal.
     transfer: Option<(SnapshotFile<D>, u64)>,
@@ -104,12 +106,14 @@ impl<D: Disk> FedHosts<D> {
             polled_ms: now_ms,
             wake: wake.clone(),
             has_ended: false,
+            sent_away_ms: None,
             questions: Vec::new(),
             transfer: None,
         };
         if let Some(before) = self.hosts.remove(&start) {
             before.wake.notify_one();
             (host.questions, host.transfer) = (before.questions, before.transfer);
+            host.sent_away_ms = before.sent_away_ms;
         } else {
             self.followers += 1;
             let others = || self.hosts.range(starts_of(start.0));
@@ -187,19 +191,23 @@ impl<D: Disk> FedHosts<D> {
         self.followers >= self.share(leads)
     }
 
-    /// Whether to send the host away that is answered now.
-    pub(crate) fn sends_away(&mut self, leads: bool, now_ms: u64) -> bool {
-        if self.followers <= self.share(leads) {
+    /// Whether to send the host away that is answered now. Hosts that are about to move count as gone: otherwise all of
+    /// a burst would move, and crowd the next feeder.
+    pub(crate) fn sends_away(&mut self, start: HostStart, leads: bool, now_ms: u64) -> bool {
+        let excess = self.followers.saturating_sub(self.share(leads));
+        if excess == 0 {
             self.next_move_ms = None;
             return false;
         }
-        let next_ms = self.next_move_ms.get_or_insert(now_ms + CROWDED_MS);
-        let is_due = *next_ms <= now_ms;
-        if is_due {
-            // Answers leave in bursts, so the moves of one hold may be saved up.
-            *next_ms = (*next_ms).max(now_ms.saturating_sub(hold_ms(self.orders.hosts))) + MOVE_PAUSE_MS;
+        let next_ms = *self.next_move_ms.get_or_insert(now_ms + CROWDED_MS);
+        let is_moving = |host: &&FedHost<D>| host.sent_away_ms.is_some_and(|sent_ms| now_ms < sent_ms + GRACE_MS);
+        if now_ms < next_ms || self.hosts.values().filter(is_moving).count() as u64 >= excess {
+            return false;
         }
-        is_due
+        // Answers leave in bursts, so the moves of one hold may be saved up.
+        self.next_move_ms = Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.orders.hosts))) + MOVE_PAUSE_MS);
+        self.hosts.entry(start).and_modify(|host| host.sent_away_ms = Some(now_ms));
+        true
     }
 
     /// Keeps a snapshot open for a host. `false`: too many others fetch one.
@@ -268,5 +276,31 @@ impl<D: Disk> FedHosts<D> {
         for asker in host.questions.extract_if(.., |open| open.question.number == number).flat_map(|open| open.askers) {
             let _asker_may_be_gone = asker.send(answer.clone());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::files::FsDisk;
+    use crate::wire::feed::PollPurpose;
+
+    #[test]
+    fn a_burst_of_answers_sends_away_only_the_hosts_that_are_too_many() {
+        let mut hosts = FedHosts::<FsDisk>::new();
+        hosts.orders = FeederOrders { hosts: 5, feeders: 1, ..FeederOrders::default() };
+        let starts = [1, 2, 3, 4, 5].map(|peer| (PeerId(peer), Incarnation(1)));
+        let poll = FeedPoll { position: None, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
+        let mut sent_away_at = |now_ms| {
+            let is_sent = |start: &&HostStart| {
+                hosts.record_poll(**start, poll, now_ms);
+                hosts.sends_away(**start, false, now_ms)
+            };
+            starts.iter().filter(is_sent).count()
+        };
+        assert_eq!(sent_away_at(0), 0, "the count of the leader may lag");
+        assert_eq!(sent_away_at(6_000), 1);
+        assert_eq!(sent_away_at(6_500), 0, "it is still looking");
+        assert_eq!(sent_away_at(7_500), 1, "it has found nothing");
     }
 }

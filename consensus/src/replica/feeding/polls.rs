@@ -89,7 +89,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             false => locked(&feeder.mark).as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
         };
         let mut hosts = locked(&feeder.hosts);
-        let has_too_many = if is_probe { hosts.is_full(leads) } else { hosts.sends_away(leads, self.now_ms()) };
+        let has_too_many = if is_probe { hosts.is_full(leads) } else { hosts.sends_away(start, leads, self.now_ms()) };
         FeedUpdate {
             before: poll.position,
             log,

@@ -11,8 +11,9 @@ use super::{SimObservation, Term};
 pub(crate) struct LeaderCompleteness {
     /// The indexes of all applied commands. Blank entries and memberships are never passed to the state machine.
     commands: BTreeSet<Index>,
-    /// For each host: its current life, the index at which that began, and the last applied index.
-    hosts: BTreeMap<usize, (u64, Index, Index)>,
+    /// For each life of each host: the index at which it began, and the last applied index. Lives overlap while a host
+    /// enters the group: its feed continues until the new replica has caught up.
+    lives: BTreeMap<(usize, u64), (Index, Index)>,
     /// The latest term whose leader was checked.
     judged: Term,
 }
@@ -22,9 +23,8 @@ impl LeaderCompleteness {
         match *sighting {
             SimObservation::Applied { host, life, index, .. } => self.applied(host, life, index),
             SimObservation::SnapshotRestored { host, life, index } => {
-                let before = self.hosts.insert(host, (life, index, index));
-                match before {
-                    Some((same, _, at)) if same == life && index < at => {
+                match self.lives.insert((host, life), (index, index)) {
+                    Some((_, at)) if index < at => {
                         violated("every command is applied", format!("host {host} fell from {at} to {index}"))
                     }
                     _ => Ok(()),
@@ -46,11 +46,8 @@ impl LeaderCompleteness {
     }
 
     fn applied(&mut self, host: usize, life: u64, index: Index) -> RuleResult {
-        let (begun, at) = match self.hosts.get(&host) {
-            Some((same, begun, at)) if *same == life => (*begun, *at),
-            _ => (0, 0),
-        };
-        self.hosts.insert(host, (life, begun, index));
+        let (begun, at) = self.lives.get(&(host, life)).copied().unwrap_or_default();
+        self.lives.insert((host, life), (begun, index));
         if index <= at {
             return violated("every command is applied", format!("host {host} applied {index} after {at}"));
         }
@@ -61,8 +58,8 @@ impl LeaderCompleteness {
             );
         }
         if self.commands.insert(index) {
-            let past = self.hosts.iter().find(|(_, (_, begun, at))| *begun < index && index < *at);
-            if let Some((other, (_, _, at))) = past {
+            let past = self.lives.iter().find(|(_, (begun, at))| *begun < index && index < *at);
+            if let Some(((other, _), (_, at))) = past {
                 return violated("every command is applied", format!("host {other} is at {at} without {index}"));
             }
         }
@@ -86,6 +83,15 @@ mod tests {
         assert_eq!(law.check(&SimObservation::Leads { id: 1, term: 3, last: Some(2) }), Ok(()), "checked at its start");
         assert_eq!(law.check(&SimObservation::Leads { id: 2, term: 4, last: Some(7) }), Ok(()));
         assert!(law.check(&SimObservation::Leads { id: 3, term: 5, last: Some(6) }).is_err());
+    }
+
+    #[test]
+    fn overlapping_lives_of_a_host_are_checked_apart() {
+        let mut law = LeaderCompleteness::default();
+        for (life, index) in [(1, 4), (1, 7), (2, 4), (1, 8), (2, 7), (1, 9)] {
+            assert_eq!(law.check(&applied(0, life, index)), Ok(()));
+        }
+        assert!(law.check(&applied(0, 2, 9)).is_err(), "it skips 8");
     }
 
     #[test]

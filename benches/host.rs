@@ -45,6 +45,8 @@ mod mesh;
 mod process;
 #[path = "host/process_costs.rs"]
 mod process_costs;
+#[path = "host/put_floor.rs"]
+mod put_floor;
 #[path = "host/service.rs"]
 mod service;
 #[path = "host/tools.rs"]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::put_floor::PutFloor;
 use crate::tools::{BenchRun, in_turn, median, medians, millis_since, wait_until};
 
 const CLIENTS: usize = 64;
@@ -30,13 +31,21 @@ fn medians_of<const N: usize>(results: &[Vec<[f64; N]>], part: usize) -> Vec<f64
 
 pub(crate) fn one_client(bench: &BenchRun) -> Vec<Figure> {
     let clusters = start_clusters(bench);
-    let mut figures = Vec::new();
+    let (mut figures, mut floor, mut floor_times) = (Vec::new(), PutFloor::start(&bench.new_directory()), Vec::new());
     for (member, place) in ["the leader", "a follower"].into_iter().enumerate() {
         let mut clients: Vec<_> = clusters.iter().map(|cluster| SingleClient::connect(cluster, member)).collect();
         let results = in_turn(bench.size_for(21, 3), clusters.len(), |at| {
+            if (member, at) == (0, 0) {
+                floor_times.push(median(&[(); REQUESTS_IN_TURN].map(|()| floor.put())));
+            }
             [SingleClient::put, SingleClient::put_until_event, SingleClient::get]
                 .map(|request| median(&[(); REQUESTS_IN_TURN].map(|()| request(&mut clients[at]))))
         });
+        if member == 0 {
+            let ours = &medians_of(&results, 0)[..bench.binaries.len()];
+            let figure = Figure::new("put at the leader, beside its floor", FigureUnit::Millis, ours);
+            figures.push(figure.beside("three threads, UDP and `fdatasync`", median(&floor_times)));
+        }
         let figure = |what, part| beside_etcd(bench, what, FigureUnit::Millis, &medians_of(&results, part));
         figures.extend([
             figure(format!("put at {place}"), 0).target(FigureTarget::RatioAtMost(0.6)),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -176,7 +176,8 @@ pub struct EventPage {
 #[derive(Debug)]
 pub struct EventHistory {
     history: Mutex<StoredEvents>,
-    followers: broadcast::Sender<EventRecord>,
+    /// Created for the first follower, because its buffer is large.
+    followers: OnceLock<broadcast::Sender<EventRecord>>,
     /// Total number of events, for waiting readers.
     latest: watch::Sender<u64>,
     /// Identifies this run of the program: its start time in microseconds since 1970.
@@ -204,7 +205,7 @@ impl EventHistory {
         let since_epoch = mgmt_engine::Clock::wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Self {
             history: Mutex::default(),
-            followers: broadcast::Sender::new(FOLLOWER_LAG_MAX),
+            followers: OnceLock::new(),
             latest: watch::Sender::new(0),
             run: u64::try_from(since_epoch.as_micros()).unwrap_or_default(),
         }
@@ -221,8 +222,8 @@ impl EventHistory {
             history.events.pop_front();
         }
         // Sent while the lock is held, so that a new follower sees each event once. Sending fails if the last has left.
-        if self.followers.receiver_count() > 0 {
-            drop(self.followers.send(event.clone()));
+        if let Some(followers) = self.followers.get().filter(|followers| followers.receiver_count() > 0) {
+            drop(followers.send(event.clone()));
         }
         history.events.push_back(event);
         history.total += 1;
@@ -233,7 +234,7 @@ impl EventHistory {
     pub fn follow(&self, last: usize) -> (Vec<EventRecord>, broadcast::Receiver<EventRecord>) {
         let history = self.lock_history();
         let past_events = history.events.iter().skip(history.events.len().saturating_sub(last)).cloned().collect();
-        (past_events, self.followers.subscribe())
+        (past_events, self.followers.get_or_init(|| broadcast::Sender::new(FOLLOWER_LAG_MAX)).subscribe())
     }
 
     /// The events after a position, or the last `last` events, as many as fit on a page.

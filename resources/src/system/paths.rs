@@ -103,8 +103,28 @@ pub fn unescape(field: &[u8]) -> Vec<u8> {
 
 /// Whether a path is below the root directory and [`normalize_path`] would leave it as it is.
 pub fn is_normalized(path: &Path) -> bool {
-    let mut parts = path.as_os_str().as_encoded_bytes().split(|byte| *byte == b'/');
-    path.has_root() && parts.next().is_some() && parts.all(|part| !matches!(part, b"" | b"." | b".."))
+    let bytes = path.as_os_str().as_encoded_bytes();
+    // Without a branch for each byte, the compiler compares many at once. Few paths have such a pair.
+    let pairs = bytes.iter().zip(bytes.get(1..).unwrap_or_default());
+    let is_doubtful = pairs.fold(false, |found, (a, b)| found | ((*a == b'/') & ((*b == b'/') | (*b == b'.'))));
+    let is_name = |part: &[u8]| !matches!(part, b"" | b"." | b"..");
+    bytes.starts_with(b"/")
+        && !bytes.ends_with(b"/")
+        && (!is_doubtful || bytes[1..].split(|byte| *byte == b'/').all(is_name))
+}
+
+/// Whether `path` is `directory` or below it: [`Path::starts_with`], but several times faster for normalised paths.
+pub fn is_within(path: &Path, directory: &Path) -> bool {
+    if !is_normalized(path) || !is_normalized(directory) {
+        return path.starts_with(directory);
+    }
+    let rest = path.as_os_str().as_encoded_bytes().strip_prefix(directory.as_os_str().as_encoded_bytes());
+    matches!(rest, Some([] | [b'/', ..]))
+}
+
+/// Whether the paths are equal or one contains the other.
+pub fn overlap(one: &Path, other: &Path) -> bool {
+    is_within(one, other) || is_within(other, one)
 }
 
 /// The directory and the name of a normalised path, several times faster than [`Path::parent`]. The root directory is its
@@ -148,6 +168,11 @@ mod tests {
             // The dot keeps the shortcut from being taken.
             let normal = normalize_path(Path::new(&format!("/./{text}")));
             assert_eq!(normalize_path(Path::new(&text)).as_os_str(), normal.as_os_str());
+            assert_eq!(is_normalized(Path::new(&text)), text != "/" && normal.as_os_str() == text.as_str(), "{text}");
+            for other in ["/", "/a", "/b", "/a/b", "/aa", "/b/", "a"].map(Path::new) {
+                assert_eq!(is_within(Path::new(&text), other), Path::new(&text).starts_with(other), "{text}");
+                assert_eq!(is_within(other, Path::new(&text)), other.starts_with(&text), "{text}");
+            }
             assert_eq!(
                 split_path(&normal),
                 (normal.parent().unwrap_or(&normal), normal.file_name().unwrap_or_default())

@@ -6,20 +6,23 @@
 mod trust;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use foldhash::{HashSet, HashSetExt as _};
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{KeptState, ParamValue, Params};
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::system::paths::{is_within, normalize_path, overlap};
 
 use crate::common::diagnostic::Printable;
 use crate::graph::assemble::builder::VertexBuilder;
 use crate::graph::assemble::collect::CollectItem;
 use crate::graph::assemble::meta;
-use crate::graph::assemble::model::{BuiltDeclaration, DeclaredResource, ParameterOrigin, VertexTable};
+use crate::graph::assemble::model::{
+    BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin, VertexTable,
+};
 use crate::graph::export_record;
 use crate::graph::exports::{CollectedResource, ExportedResource, SkippedExport};
 
@@ -36,8 +39,9 @@ const COLLECTED_MAX: usize = 100_000;
 pub(super) struct ExportCollector<'a, 'd> {
     builder: &'a VertexBuilder<'a>,
     items: &'a [CollectItem],
-    /// The owner of each path, for messages. Sorted, so that paths below a path can be found.
-    owners: BTreeMap<PathBuf, String>,
+    /// The owner of each path, for messages. Sorted, so that paths below a path can be found; as bytes, because
+    /// splitting the paths would dominate the cost.
+    owners: BTreeMap<OsString, Id>,
     /// The owner of each exclusive name, for parts of the host that are not paths.
     exclusive_names: BTreeMap<String, String>,
     /// The value and the first owner of each kept state.
@@ -69,7 +73,7 @@ struct SkipReason(String, Option<PathBuf>);
 
 impl<'a> ExportCollector<'a, '_> {
     pub(super) fn new(
-        own_declarations: &[BuiltDeclaration<'_>],
+        own_declarations: &BuiltDeclarations<'_>,
         builder: &'a VertexBuilder<'a>,
         vertices: &'a VertexTable,
     ) -> Self {
@@ -79,13 +83,13 @@ impl<'a> ExportCollector<'a, '_> {
             ids = own_declarations.iter().map(|(declared, _)| declared.id.clone()).collect();
             let path_owners = own_declarations
                 .iter()
-                .filter_map(|(declared, built)| Some((built.relations.owns.clone()?, declared.id.to_string())));
+                .filter_map(|(declared, built)| Some((built.relations.owns.clone()?.into(), declared.id.clone())));
             owners = path_owners.collect();
             let name_owners = own_declarations.iter().filter_map(|(declared, built)| {
                 Some((built.relations.exclusive_name.clone()?, declared.id.to_string()))
             });
             exclusive_names = name_owners.collect();
-            for (declared, built) in own_declarations {
+            for (declared, built) in own_declarations.iter() {
                 for KeptState { property, value } in &built.relations.keeps {
                     kept_states.entry(property.clone()).or_insert_with(|| (*value, declared.id.to_string()));
                 }
@@ -125,6 +129,10 @@ impl<'a> ExportCollector<'a, '_> {
             own_exports.iter().map(|export| (export.id.clone(), ExportSource::OwnFile(export))).collect();
         own_exports.sort_by(|a, b| a.0.cmp(&b.0));
         hosts.insert(own_host, own_exports);
+        // Most exports are collected once.
+        let count = hosts.values().map(Vec::len).sum::<usize>().min(COLLECTED_MAX);
+        self.resources.reserve(count);
+        self.ids.reserve(count);
         for (host, candidates) in hosts {
             for (id, source) in candidates {
                 self.collect_for_items(&ExportCandidate { host, id: &id, source });
@@ -246,19 +254,18 @@ impl<'a> ExportCollector<'a, '_> {
     /// Registers the owner of a path, unless the path is already taken.
     fn claim_path(&mut self, id: &Id, path: Option<&Path>) -> Result<(), SkipReason> {
         let Some(path) = path else { return Ok(()) };
-        if let Some(owner) = self.owners.get(path) {
+        if let Some(owner) = self.owners.get(path.as_os_str()) {
             return Err(SkipReason(format!("its path {} already belongs to {owner}", path.display()), None));
         }
         // The file would be where another resource needs a directory.
-        let mut below = self.owners.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded));
-        if let Some((_, owner)) = below.next().filter(|(other, _)| other.starts_with(path)) {
+        let mut below = self.owners.range(path.join("").into_os_string()..);
+        if let Some((_, owner)) = below.next().filter(|(other, _)| is_within(Path::new(other), path)) {
             return Err(SkipReason(format!("its path {} has to be a directory for {owner}", path.display()), None));
         }
-        let overlaps = |protected: &PathBuf| path.starts_with(protected) || protected.starts_with(path);
-        if self.builder.host.protected_paths.iter().any(overlaps) {
+        if self.builder.host.protected_paths.iter().any(|protected| overlap(path, protected)) {
             return Err(SkipReason(format!("its path {} is used by mgmt itself", path.display()), None));
         }
-        self.owners.insert(path.to_owned(), id.to_string());
+        self.owners.insert(path.into(), id.clone());
         Ok(())
     }
 }

@@ -218,3 +218,26 @@ pub(super) struct VertexTable {
 
 /// A declared resource with its built form.
 pub(super) type BuiltDeclaration<'d> = (DeclaredResource<'d>, BuiltResource);
+
+/// Declared resources with their built forms. Both are large, so they stay in two lists, which are not copied.
+pub(super) struct BuiltDeclarations<'d> {
+    pub(super) declared: Vec<DeclaredResource<'d>>,
+    /// In the same order.
+    pub(super) built: Vec<BuiltResource>,
+}
+
+impl<'d> BuiltDeclarations<'d> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&DeclaredResource<'d>, &BuiltResource)> {
+        self.declared.iter().zip(&self.built)
+    }
+
+    pub(super) fn extend(&mut self, more: impl IntoIterator<Item = BuiltDeclaration<'d>>) {
+        let more = more.into_iter();
+        self.declared.reserve(more.size_hint().0);
+        self.built.reserve(more.size_hint().0);
+        for (declared, built) in more {
+            self.declared.push(declared);
+            self.built.push(built);
+        }
+    }
+}

@@ -26,7 +26,7 @@ use crate::graph::assemble::collect_exports::ExportCollector;
 use crate::graph::assemble::convert;
 use crate::graph::assemble::meta::SemaphoreCounts;
 use crate::graph::assemble::model::{
-    BuiltDeclaration, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
+    BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
 };
 use crate::graph::assemble::resources::{ResourceReader, defaults};
 use crate::graph::document::{YamlNode, YamlValue};
@@ -57,16 +57,16 @@ impl VertexBuilder<'_> {
         collector.collect_all(&vertices.exchange.exports);
         let ExportCollector { resources: collected_resources, collected, skipped, unpurged_paths, .. } = collector;
         vertices.exchange.skipped = skipped;
-        let own_count = declarations.len();
+        let own_count = declarations.built.len();
         declarations.extend(collected_resources);
-        for (collected, _) in &mut declarations[own_count..] {
+        for collected in &mut declarations.declared[own_count..] {
             collected.meta.noop |= vertices.gaps.noop_sources.contains(&collected.location.source);
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
-        graph.reserve(declarations.len());
-        vertices.relations.reserve_exact(declarations.len());
-        for (DeclaredResource { id, location, mut meta, note, windows, .. }, built) in declarations {
+        graph.reserve(declarations.built.len());
+        let add_vertex = |(built, declared): (BuiltResource, DeclaredResource<'_>)| {
+            let DeclaredResource { id, location, mut meta, note, windows, .. } = declared;
             meta.origin = problems.origin(location).map(Into::into);
             let resource = windowed::within(windows, built.resource, &mut meta);
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
@@ -74,8 +74,11 @@ impl VertexBuilder<'_> {
             let result = graph.add(Vertex { id, resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
-            vertices.relations.push(built.relations);
-        }
+            built.relations
+        };
+        // This reuses the memory of the first list.
+        let relations = declarations.built.into_iter().zip(declarations.declared).map(add_vertex).collect();
+        vertices.relations = relations;
         for (number, collected) in (own_count..).zip(&collected) {
             let exported_id = Id { kind: collected.id.kind.clone(), name: collected.name.as_str().into() };
             vertices.collected.entry(exported_id).or_default().push(number);
@@ -88,51 +91,60 @@ impl VertexBuilder<'_> {
     /// Builds the resources that the file declares.
     fn build_declared<'d>(
         &self,
-        declared: Vec<DeclaredResource<'d>>,
+        mut all: Vec<DeclaredResource<'d>>,
         vertices: &mut VertexTable,
         problems: &mut GraphProblems,
-    ) -> Vec<BuiltDeclaration<'d>> {
+    ) -> BuiltDeclarations<'d> {
         let mut semaphores = SemaphoreCounts::new(self.options);
-        let mut declarations: Vec<BuiltDeclaration<'d>> = Vec::with_capacity(declared.len());
-        let mut numbers: HashMap<Id, usize> = HashMap::with_capacity(declared.len());
+        // The resources that get a vertex move to the front of `all`, in the order of this list.
+        let mut kept: Vec<BuiltResource> = Vec::with_capacity(all.len());
+        let mut numbers: HashMap<Id, usize> = HashMap::with_capacity(all.len());
         let mut owners: HashMap<OsString, usize> = HashMap::new();
-        let merges_equal = declared.iter().any(|declared| declared.format == GraphFormat::Second);
-        for mut declared in declared {
-            let entry = announcements::MeshEntry::of(&declared);
-            let Some(mut built) = self.build_or_wait(&mut declared, problems) else {
-                vertices.missing.insert(declared.id, MissingVertex::Invalid);
+        let merges_equal = all.iter().any(|declared| declared.format == GraphFormat::Second);
+        for position in 0..all.len() {
+            let (earlier, rest) = all.split_at_mut(position);
+            let declared = &mut rest[0];
+            let entry = announcements::MeshEntry::of(declared);
+            let built = self.build_or_wait(declared, problems);
+            declared.params = Params::default();
+            let Some(mut built) = built else {
+                vertices.missing.insert(declared.id.clone(), MissingVertex::Invalid);
                 continue;
             };
             if !declared.applies_here {
                 vertices.for_other_hosts += 1;
                 vertices.edges_elsewhere.append(&mut declared.edges);
-                vertices.missing.insert(declared.id, MissingVertex::OtherHost);
+                vertices.missing.insert(declared.id.clone(), MissingVertex::OtherHost);
                 continue;
             }
             if let Some(entry) = entry {
-                entry.record(&declared, &mut built, &mut vertices.exchange);
+                entry.record(declared, &mut built, &mut vertices.exchange);
             }
             vertices.edges.append(&mut declared.edges);
             for (semaphore, location) in &declared.semaphores {
                 semaphores.check(semaphore, *location, &declared.id, problems);
             }
+            let kept_at = |number: usize| (&earlier[number], &kept[number]);
             if let Some(number) = numbers.get(&declared.id) {
-                let (first, first_built) = &declarations[*number];
-                if !may_be_equal((first, first_built), (&declared, &built)) {
-                    problems.push(duplicate_problem(&declared, &problems.place(first.location)));
+                if !may_be_equal(kept_at(*number), (declared, &built)) {
+                    problems.push(duplicate_problem(declared, &problems.place(earlier[*number].location)));
                 }
-            } else if let Some(number) = find_equal(&declared, &built, &owners, &declarations) {
-                vertices.other_names.insert(declared.id, number);
+            } else if let Some(number) = same_owner(declared, &built, &owners).filter(|number| {
+                earlier[*number].id.kind == declared.id.kind && may_be_equal(kept_at(*number), (declared, &built))
+            }) {
+                vertices.other_names.insert(declared.id.clone(), number);
             } else {
-                let number = declarations.len();
+                let number = kept.len();
                 numbers.insert(declared.id.clone(), number);
                 owned_names(&built).filter(|_| merges_equal).for_each(|name| {
                     owners.entry(name.to_owned()).or_insert(number);
                 });
-                declarations.push((declared, built));
+                kept.push(built);
+                all.swap(number, position);
             }
         }
-        declarations
+        all.truncate(kept.len());
+        BuiltDeclarations { declared: all, built: kept }
     }
 
     /// Checks the exports of the file by building them as if they were for this host. Returns a failing resource for
@@ -144,14 +156,14 @@ impl VertexBuilder<'_> {
         problems: &mut GraphProblems,
     ) -> Vec<BuiltDeclaration<'d>> {
         let exports = &mut vertices.exchange.exports;
+        let mut numbers: HashMap<Id, usize> = HashMap::with_capacity(exported.len());
         let mut rejected_exports: Vec<BuiltDeclaration<'d>> = Vec::new();
         for mut declared in exported {
             let params = declared.params.clone();
             let error = export_error(&declared);
             let built = self.build_and_report(&mut declared, problems);
-            let subject = declared.id.to_string();
             if let Some(message) = &error {
-                problems.push(GraphProblem::error(declared.location, &subject, message.clone()));
+                problems.push(GraphProblem::error(declared.location, declared.id.to_string(), message.clone()));
             }
             let Some(built) = built.filter(|_| error.is_none() && !declared.note.is_incomplete) else {
                 vertices.gaps.may_share_more = true;
@@ -160,7 +172,7 @@ impl VertexBuilder<'_> {
             };
             if !declared.edges.is_empty() {
                 let message = "edges of an export are dropped: write them where it is collected";
-                problems.push(GraphProblem::warning(declared.location, &subject, message));
+                problems.push(GraphProblem::warning(declared.location, declared.id.to_string(), message));
             }
             if !declared.applies_here {
                 vertices.for_other_hosts += 1;
@@ -185,7 +197,7 @@ impl VertexBuilder<'_> {
                 sensitive: declared.meta.sensitive,
                 location: declared.location,
             };
-            match exports.iter().find(|other: &&ExportedResource| other.id == export.id) {
+            match exports.get(*numbers.entry(export.id.clone()).or_insert(exports.len())) {
                 Some(first) if !first.is_equal_to(&export) => {
                     problems.push(duplicate_problem(&declared, &problems.place(first.location)))
                 }
@@ -200,7 +212,7 @@ impl VertexBuilder<'_> {
     /// `unpurged_paths` are paths of exports that cannot be collected now; they are left alone too.
     fn rebuild_directories(
         &self,
-        declarations: &mut [BuiltDeclaration<'_>],
+        declarations: &mut BuiltDeclarations<'_>,
         unpurged_paths: BTreeSet<PathBuf>,
         vertices: &mut VertexTable,
         problems: &GraphProblems,
@@ -214,7 +226,8 @@ impl VertexBuilder<'_> {
         let purged = declarations.iter().filter_map(|(_, built)| built.relations.purges.clone());
         graph_paths.waiting_purges = purged.filter(|directory| self.purge_must_wait(directory, vertices)).collect();
         let graph_paths = Arc::new(graph_paths);
-        for (declared, built) in declarations.iter_mut().filter(|(_, built)| built.relations.manages_members) {
+        let all = declarations.declared.iter_mut().zip(&mut declarations.built);
+        for (declared, built) in all.filter(|(_, built)| built.relations.manages_members) {
             declared.params = self.reread_params(declared);
             // Problems were reported the first time.
             drop(defaults::set_defaults(declared));
@@ -349,19 +362,13 @@ fn owned_names(built: &BuiltResource) -> impl Iterator<Item = &OsStr> {
     built.relations.owns.iter().map(|path| path.as_os_str()).chain(exclusive_name)
 }
 
-/// The earlier resource for the same path or unit, if it differs only in its name. The second format merges them.
-fn find_equal(
+/// The earlier resource for the same path or unit. The second format merges them if they differ only in their names.
+fn same_owner(
     declared: &DeclaredResource<'_>,
     built: &BuiltResource,
     owners: &HashMap<OsString, usize>,
-    declarations: &[BuiltDeclaration<'_>],
 ) -> Option<usize> {
-    if declared.format != GraphFormat::Second {
-        return None;
-    }
-    let number = owned_names(built).find_map(|name| owners.get(name).copied())?;
-    let (first, first_built) = &declarations[number];
-    (first.id.kind == declared.id.kind && may_be_equal((first, first_built), (declared, built))).then_some(number)
+    owned_names(built).filter(|_| declared.format == GraphFormat::Second).find_map(|name| owners.get(name).copied())
 }
 
 /// Whether two resources are equal. One that waits for a value is compared when that is there.

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::kinds::file::{protected, stale_temp};
-use crate::system::paths::normalize_path;
+use crate::kinds::file::stale_temp;
+use crate::system::paths::{is_within, normalize_path, overlap};
 
 /// The longest name that common file systems accept.
 const NAME_BYTES_MAX: usize = 255;
@@ -23,7 +23,7 @@ pub(super) fn confined_path_problem(text: &str, confining_dir: &Path, protected:
     if parts.contains(&"..") {
         return Some(format!("{text} contains \"..\", but must stay below {root}: write it without"));
     }
-    if !text.starts_with('/') || path == confining_dir || !path.starts_with(confining_dir) {
+    if !text.starts_with('/') || !is_within(&path, confining_dir) || is_within(confining_dir, &path) {
         return Some(format!("{text} is outside of {root}, where it has to stay"));
     }
     if parts.last() == Some(&"") || parts.contains(&".") {
@@ -35,7 +35,7 @@ pub(super) fn confined_path_problem(text: &str, confining_dir: &Path, protected:
     if parts.iter().any(|part| stale_temp::is_temporary(part.as_ref())) {
         return Some(format!("{text} has a name that mgmt uses for its temporary files"));
     }
-    let protected = protected.iter().find(|protected| protected::overlaps(&path, protected))?;
+    let protected = protected.iter().find(|protected| overlap(&path, protected))?;
     Some(format!("{text} would affect {}, which mgmt needs", protected.display()))
 }
 

@@ -27,11 +27,6 @@ pub(super) enum PathRelation<'a> {
     InProtected(&'a Path),
 }
 
-/// Whether the paths are equal or one contains the other.
-pub(super) fn overlaps(path: &Path, protected: &Path) -> bool {
-    path.starts_with(protected) || protected.starts_with(path)
-}
-
 impl ProtectedPaths {
     pub(super) fn new(protected: &[PathBuf]) -> Self {
         let mut paths = protected.to_vec();

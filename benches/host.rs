@@ -2,12 +2,12 @@
 //!
 //! | `cargo bench --bench host -- …` | effect |
 //! | --- | --- |
-//! | nothing | all rows at full size, in about ten minutes |
+//! | nothing | all rows at full size, in about 15 minutes |
 //! | `quick` | small sizes, in about one minute; the targets are meant for the full sizes |
 //! | `drift files` | only these rows |
 //! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |
 //!
-//! `MGMT_BIN` names another binary to measure, such as a released one. `TMPDIR` selects the file system.
+//! `MGMT_BIN` names another binary to measure, such as the shipped one. `TMPDIR` selects the file system.
 //!
 //! A floor makes the fewest system calls with the same result. It is a process like the program: this bench starts
 //! itself with `floor …`. The peer of the mesh is etcd, if it is in `PATH`. All contenders run in turn, because other

@@ -8,6 +8,9 @@ use std::process::Stdio;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::tools::{BenchRandom, BenchRun, Contender, floor_command, in_turn, medians, time_command};
 
+/// The numbers of processes that a floor runs at the same time. The fastest counts.
+const AT_ONCE: [&str; 3] = ["2", "8", "64"];
+
 pub(crate) fn layers(bench: &BenchRun) -> Vec<Figure> {
     let (width, layers) = (bench.size_for(100, 20), 10);
     let count = width * layers;
@@ -19,13 +22,20 @@ pub(crate) fn layers(bench: &BenchRun) -> Vec<Figure> {
         let log = String::from_utf8_lossy(&output.stderr).replace(',', "");
         assert!(log.contains(&format!(" {count} changes 0 failures")), "{log}");
     }
-    let floors = ["bare spawn, 2 at once", "bare spawn, 8 at once", "bare spawn, 64 at once"];
-    let (ours, name, floor) = bench.race(bench.size_for(9, 3), &floors, |contender| match contender {
-        Contender::Binary(at) => time_command(bench.binaries[at].converge_command(&graphs[at])),
-        Contender::Floor(at) => time_command(floor_command(&["spawn", &count.to_string(), ["2", "8", "64"][at]])),
-    });
-    let figure = Figure::new(format!("{count} × `true` in {layers} random layers"), FigureUnit::Millis, &ours);
-    vec![figure.beside(name, floor).target(FigureTarget::RatioAtMost(1.2))]
+    let race = |verb, what: &str, floor: &str| {
+        let floors = AT_ONCE.map(|at_once| format!("{floor}, {at_once} at once"));
+        let run = |contender| match contender {
+            Contender::Binary(at) => time_command(bench.binaries[at].converge_command(&graphs[at])),
+            Contender::Floor(at) => time_command(floor_command(&[verb, &count.to_string(), AT_ONCE[at]])),
+        };
+        let (ours, name, floor) = bench.race(bench.size_for(9, 3), &floors.each_ref().map(String::as_str), run);
+        Figure::new(what, FigureUnit::Millis, &ours).beside(name, floor)
+    };
+    let what = format!("{count} × `true` in {layers} random layers");
+    vec![
+        race("spawn", &what, "bare spawn").target(FigureTarget::RatioAtMost(1.2)),
+        race("capture", &format!("{what}, beside a floor that reads the output"), "two pipes and a process group"),
+    ]
 }
 
 pub(crate) fn chain(bench: &BenchRun) -> Vec<Figure> {

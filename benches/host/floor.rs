@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::mem::MaybeUninit;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
@@ -23,7 +24,10 @@ pub(crate) fn run(words: &[String]) {
         ["check", directory, count] => check(Path::new(directory), number(count)),
         ["guard", directory, how] => guard(Path::new(directory), how),
         ["relay", directory] => relay(Path::new(directory)),
-        ["spawn", count, at_once] => spawn(number(count), number(at_once)),
+        ["spawn", count, at_once] => spawn(number(count), number(at_once), Command::status),
+        ["capture", count, at_once] => spawn(number(count), number(at_once), |command| {
+            command.process_group(0).stdin(Stdio::null()).output().map(|output| output.status)
+        }),
         _ => panic!("no such floor: {words:?}"),
     }
 }
@@ -117,14 +121,14 @@ fn os(name: &std::ffi::CStr) -> &std::ffi::OsStr {
 }
 
 /// Runs `/bin/true` many times, with this many processes at the same time.
-fn spawn(count: usize, at_once: usize) {
+fn spawn(count: usize, at_once: usize, run: fn(&mut Command) -> std::io::Result<ExitStatus>) {
     let left = AtomicUsize::new(count);
     thread::scope(|scope| {
         for _ in 0..at_once {
             scope.spawn(|| {
                 let take = |left: usize| left.checked_sub(1);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-                    assert!(Command::new("/bin/true").status().expect("a process").success());
+                    assert!(run(&mut Command::new("/bin/true")).expect("a process").success());
                 }
             });
         }

@@ -241,7 +241,8 @@ impl GraphProblems {
 
     /// A position as `FILE:LINE`.
     pub fn file_and_line(&self, location: SourceLocation) -> String {
-        format!("{}:{}", self.file_of(Some(location)), location.line)
+        // Each resource has such a text, and this way it is allocated once.
+        [self.file_of(Some(location)), ":", &location.line.to_string()].concat()
     }
 
     /// A problem in one line.

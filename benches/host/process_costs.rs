@@ -56,6 +56,8 @@ pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
 pub(crate) fn idle(bench: &BenchRun) -> Vec<Figure> {
     let (files, seconds) = (bench.size_for(5_000, 200), bench.size_for(15, 1));
     let agents = start_idle_agents(bench, files);
+    // The start has late effects: the history is synced after 5 seconds, and spare threads end after 10.
+    std::thread::sleep(Duration::from_secs(bench.size_for(10, 0)));
     // The thread for watches also wakes when other programs change parent directories.
     let read = |agent: &BenchAgent<'_>| ThreadCounters::read([&agent.process]).without("watches");
     let before: Vec<_> = agents.iter().map(read).collect();

@@ -195,7 +195,9 @@ impl FileCheck<'_> {
         if !self.desired.create {
             return Ok(CheckResult::Converged);
         }
-        self.check_parent()?;
+        if self.forecast != PathForecast::Present || !self.parent_dir.is_writable_directory(self.desired) {
+            self.check_parent()?;
+        }
         let length = self.contents_length()?;
         attributes::check_chown(self.path(), self.ids, None)?;
         self.drifted(vec![FileDifference::Missing], FileRepair::Write { remove_first: false, length }, None)

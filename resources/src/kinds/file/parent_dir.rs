@@ -96,6 +96,15 @@ impl ParentDir {
         }
     }
 
+    /// Whether the parent is a directory in which entries can be created. That takes one system call.
+    pub(super) fn is_writable_directory(&self, desired: &FileSpec) -> bool {
+        match self {
+            // With a slash at the end, only a directory is found.
+            Self::ByName => check_writable(CWD, &desired.parent().join("")).is_ok(),
+            Self::Open(_) | Self::Missing(_) => self.check_writable(desired).is_ok(),
+        }
+    }
+
     /// Fails if no entries can be created in the parent directory.
     pub(super) fn check_writable(&self, desired: &FileSpec) -> Result<(), Fault> {
         match self {

@@ -102,7 +102,7 @@ pub struct EventMute {
 }
 
 impl EventMute {
-    /// Announces the last read of the unit. Until then, nobody else reads the unit for this subscriber.
+    /// Announces the last read of the unit. Until then, comparisons of all units leave this subscriber out.
     pub fn begin_last_read(&self) {
         if let Some(subscription) = self.registry.lock().subscriptions.get_mut(&self.subscriber.0) {
             subscription.will_read = false;

@@ -103,14 +103,8 @@ pub fn unescape(field: &[u8]) -> Vec<u8> {
 
 /// Whether a path is below the root directory and [`normalize_path`] would leave it as it is.
 pub fn is_normalized(path: &Path) -> bool {
-    let bytes = path.as_os_str().as_encoded_bytes();
-    // Without a branch for each byte, the compiler compares many at once. Few paths have such a pair.
-    let pairs = bytes.iter().zip(bytes.get(1..).unwrap_or_default());
-    let is_doubtful = pairs.fold(false, |found, (a, b)| found | ((*a == b'/') & ((*b == b'/') | (*b == b'.'))));
-    let is_name = |part: &[u8]| !matches!(part, b"" | b"." | b"..");
-    bytes.starts_with(b"/")
-        && !bytes.ends_with(b"/")
-        && (!is_doubtful || bytes[1..].split(|byte| *byte == b'/').all(is_name))
+    let mut parts = path.as_os_str().as_encoded_bytes().split(|byte| *byte == b'/');
+    path.has_root() && parts.next().is_some() && parts.all(|part| !matches!(part, b"" | b"." | b".."))
 }
 
 /// Whether `path` is `directory` or below it: [`Path::starts_with`], but several times faster for normalised paths.

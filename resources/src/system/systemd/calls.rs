@@ -86,8 +86,10 @@ impl ManagerCalls {
     pub(super) async fn read_unit(&self, name: &str) -> Result<SystemdUnit, Fault> {
         let was_unloaded = self.is_unloaded(name).await;
         let mut unit = self.remembered_unit(name).await?;
-        // A unit that was loaded only now has no outdated state. Disabled units cost the longest search for links.
-        if !(was_unloaded && unit.load == LoadState::Loaded && unit.file_state == "disabled") {
+        // A unit that was loaded only now has no outdated state. Behind an alias, it may have been loaded for long.
+        let is_fresh = was_unloaded && unit.id == name;
+        // Disabled units cost the longest search for links.
+        if !(is_fresh && unit.load == LoadState::Loaded && unit.file_state == "disabled") {
             unit.file_state = self.file_state(&unit.id).await?;
         }
         Ok(unit)

@@ -44,27 +44,26 @@ fn hosts_in_every_role_can_leave_and_the_last_needs_yes() {
     b.prefix = field.scratch.path("elsewhere");
     field.peers.start(b.clone());
     field.peers.wait_for_members(WAIT_MAX, "a and b", |members| members.is_healthy() && members.hosts() == ["a", "b"]);
-    for host in ["c", "d"] {
+    // Among several candidates the leader takes those with the faster disk. So `d` starts only when three are masters.
+    for (host, learners) in [("c", 0), ("d", 1)] {
         let recipe = field.local(host);
         field.peers.start(recipe);
+        field.peers.wait_until_formed(3, learners);
     }
-    field.peers.wait_until_formed(3, 1);
-    let learner = field.peers.members().learners()[0].to_owned();
-    let stay: Vec<_> = ["a", "b", "c", "d"].into_iter().filter(|host| *host != learner).collect();
-    assert!(stay.starts_with(&["a", "b"]), "{learner} is the learner, but must have joined later");
-    check_leaving(&mut field, &learner, &stay, &[]);
+    assert_eq!(field.peers.members().learners(), ["d"]);
+    check_leaving(&mut field, "d", &["a", "b", "c"], &[]);
     // The founder leaves while it is the leader.
     if field.leader() != "a" {
         expect_success(&founder.run_command(["cluster", "transfer", "a"]));
         field.peers.wait_for_members(WAIT_MAX, "a leads", |members| members.leader.as_deref() == Some("a"));
     }
-    check_leaving(&mut field, "a", &stay[1..], &[]);
+    check_leaving(&mut field, "a", &["b", "c"], &[]);
     // The only admin may not leave, because nobody could administer the other host.
     let refused = b.run_command(["cluster", "leave"]);
     assert_eq!(refused.code, 77, "{refused:?}");
     assert!(refused.err.contains("b is the only admin"), "{refused:?}");
     // One of two hosts leaves, and then the last one.
-    check_leaving(&mut field, stay[2], &["b"], &[]);
+    check_leaving(&mut field, "c", &["b"], &[]);
     let refused = b.run_command(["cluster", "leave"]);
     assert_eq!(refused.code, 64, "{refused:?}");
     assert!(refused.err.contains(&last("b")), "{refused:?}");

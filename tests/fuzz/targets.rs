@@ -6,6 +6,7 @@
 
 pub mod archives;
 pub mod credentials;
+pub mod crontabs;
 pub mod deploys;
 pub mod exchange;
 pub mod expressions;
@@ -52,6 +53,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "expression", check: expressions::expression, read: expressions::read_expression },
     Target { name: "archive", check: archives::archive, read: archives::read_archive },
     Target { name: "ini", check: ini_files::ini, read: ini_files::read_ini },
+    Target { name: "crontab", check: crontabs::crontab, read: crontabs::read_crontab },
     Target { name: "yaml", check: yaml::yaml, read: yaml::read_yaml },
     Target { name: "deploy", check: deploys::deploy, read: deploys::read_deploy },
 ];

@@ -8,6 +8,7 @@ mod clock_change;
 mod command;
 mod crontab;
 mod crontab_entry;
+pub mod examine;
 mod schedule;
 mod units;
 

@@ -36,12 +36,14 @@ impl CrontabEntry {
         require(are_variables, "crontab_env", "has to be a list of lines of the form NAME=value");
         let schedule = params.text("schedule").unwrap_or_default();
         let message = "has to be five fields or a word such as @daily, because it is written into a crontab";
-        require(is_schedule(schedule.trim_ascii()), "schedule", message);
         // A YAML block text ends with a line end.
         let cmd = cmd.strip_suffix('\n').unwrap_or(cmd);
+        let job = format!("{} {cmd}", schedule.trim_ascii());
+        // If the job looked like a variable, the next job in the crontab would count as a part of this entry.
+        require(is_schedule(schedule.trim_ascii()) && !is_variable(&job), "schedule", message);
         require(!cmd.trim_ascii().is_empty(), "cmd", "is required");
         require(is_one_line(cmd), "cmd", "has to be one line, because it is written into a crontab");
-        lines.push(format!("{} {cmd}", schedule.trim_ascii()));
+        lines.push(job);
         Self { marker, lines: Some(lines) }
     }
 
@@ -93,7 +95,7 @@ fn is_variable(line: &str) -> bool {
 
 fn is_schedule(text: &str) -> bool {
     let count = if text.starts_with('@') { 1 } else { 5 };
-    text.split_ascii_whitespace().count() == count && is_one_line(text) && !is_comment(text) && !is_variable(text)
+    text.split_ascii_whitespace().count() == count && is_one_line(text) && !is_comment(text)
 }
 
 fn is_one_line(text: &str) -> bool {

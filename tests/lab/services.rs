@@ -262,6 +262,20 @@ fn a_service_that_systemd_keeps_restarting_fails_until_a_refresh_mends_it() {
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
 }
 
+/// systemd does not notice links that change without it.
+#[test]
+fn a_new_alias_of_a_running_service_stands_for_it() {
+    needs!(SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    host.write("/etc/systemd/system/behind.service", IDLE_UNIT);
+    host.write("/srv/graph.yaml", "resources: {svc: [{name: alias, state: stopped, startup: disabled}]}");
+    host.sh("systemctl start behind; test $(systemctl show -P UnitFileState behind) = disabled
+        cd /etc/systemd/system; mkdir -p multi-user.target.wants
+        ln -s behind.service alias.service; ln -s $PWD/behind.service multi-user.target.wants");
+    host.sh("mgmt run --converged-timeout=0 /srv/graph.yaml");
+    assert_eq!(LabService(&host, "behind").state(), ("inactive".to_owned(), "disabled".to_owned()));
+}
+
 #[test]
 fn a_service_that_cannot_start_is_reported_and_not_retried_forever() {
     needs!(SYSTEMD_NEEDS);

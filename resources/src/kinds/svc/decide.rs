@@ -7,8 +7,9 @@ use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect};
 
 use crate::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
-/// The end of systemd's error message if the unit's name is still in use by a unit that is not unloaded yet (`EBUSY`).
-const BUSY_ERROR: &str = "Device or resource busy";
+/// The ends of systemd's errors for a name that it can load only after a reload: that of a running unit whose file was
+/// missing for a while (`EBUSY`), and a new alias of a loaded unit (`EEXIST`).
+const OUTDATED_NAME_ERRORS: [&str; 2] = ["Device or resource busy", "File exists"];
 
 /// Whether the unit has to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,9 +147,8 @@ impl resource::Drift for UnitDrift {
 
 /// Compares a unit with its desired state.
 pub(super) fn decide(desired: &DesiredUnitState, unit: &SystemdUnit) -> Result<UnitDecision, UnreachableState> {
-    // If a running unit's file was missing for a while and is back, the name stays busy until systemd reloads its
-    // files.
-    if unit.needs_reload || (unit.load == LoadState::Bad && unit.load_error.ends_with(BUSY_ERROR)) {
+    let is_outdated_name = || OUTDATED_NAME_ERRORS.iter().any(|end| unit.load_error.ends_with(end));
+    if unit.needs_reload || (unit.load == LoadState::Bad && is_outdated_name()) {
         return Ok(UnitDecision::Drifted(UnitDrift { reload: true, ..UnitDrift::default() }));
     }
     let mut drift = UnitDrift {

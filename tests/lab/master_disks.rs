@@ -68,23 +68,18 @@ fn a_full_disk_stops_no_mesh() {
     drop(std::mem::take(&mut field.peers));
 }
 
+/// Runs a host under strace. With `-D` the agent is the child, and not strace, so it ends with the test.
+fn with_injection(recipe: HostRecipe, inject: &str) -> HostRecipe {
+    recipe.with_launcher(&["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", inject])
+}
+
 #[test]
 fn a_slow_disk_delays_no_write_and_loses_leadership() {
     needs!(&[Requirement::Root, Requirement::Strace]);
     let mut field = TestMesh::machine();
     // Each sync takes as long as on the slowest disk of a permitted leader.
     let inject = "inject=fdatasync:delay_exit=700000:when=60+";
-    let slow = field.local("p1").with_launcher(&[
-        "strace",
-        "-f",
-        "-qq",
-        "-o",
-        "/dev/null",
-        "-e",
-        "trace=fdatasync",
-        "-e",
-        inject,
-    ]);
+    let slow = with_injection(field.local("p1"), inject);
     field.peers.start(slow);
     field.peers.wait_until_formed(1, 0);
     for host in ["p2", "p3"] {
@@ -132,17 +127,7 @@ fn a_failed_sync_ends_the_membership_and_the_host_gets_a_new_id() {
     }
     // After the first 59 syncs, every sync fails.
     let inject = "inject=fdatasync:error=EIO:when=60+";
-    let third = field.local("p3").with_launcher(&[
-        "strace",
-        "-f",
-        "-qq",
-        "-o",
-        "/dev/null",
-        "-e",
-        "trace=fdatasync",
-        "-e",
-        inject,
-    ]);
+    let third = with_injection(field.local("p3"), inject);
     field.peers.start(third);
     field.peers.wait_until_formed(3, 0);
     field.allow_test_keys();

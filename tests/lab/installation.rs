@@ -51,6 +51,25 @@ fn packages_are_reproducible_and_pass_lintian() {
         .expect_text("data.tar.xz");
 }
 
+/// The shipped binary takes too long to build, so this links a small program in the same way.
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn listed_functions_are_linked_in_their_order_and_an_outdated_list_is_reported() {
+    needs!(&[Requirement::Program("python3"), Requirement::Program("nm")]);
+    let lines = r#"cp "$0/.packaging/function-order" . && mkdir deps
+        echo 'fn a() {} fn b() { a() } fn c() { b() } fn main() { c() }' >small.rs
+        for name in c a removed; do
+            python3 -c "import zlib; print('# $name\n%08x' % zlib.crc32(b'small::$name'))"
+        done >function-order.txt
+        rustc small.rs -o deps/small -C linker=./function-order -C symbol-mangling-version=v0 -W linker-messages 2>&1
+        nm --demangle --numeric-sort deps/small | grep -o 'small::[abc]$' | xargs"#;
+    let scratch = tempfile::tempdir().unwrap();
+    RunOutput::run(Command::new("sh").args(["-ec", lines, env!("CARGO_MANIFEST_DIR")]).current_dir(&scratch))
+        .expect_code(0)
+        .expect_text("is outdated: only 2 of its 3 functions exist")
+        .expect_text("small::c small::a small::b");
+}
+
 #[test]
 fn the_deb_heals_a_file_as_the_readme_tells_and_is_removed_and_purged() {
     needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS);

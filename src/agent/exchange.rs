@@ -1,210 +1,124 @@
-//! The agent's side of the exchange: passes on what the graph exports and collects, and logs what was collected.
+//! The exchange of resources with other hosts: publishes the exports of this host, tracks those of other hosts, and
+//! caches them on disk for times without a mesh.
+//!
+//! It runs beside the engine, on the runtime of the mesh. It never ends a run, and the graph never waits for the mesh
+//! to start: the cached exports are used until newer ones are known. This module must not know what a resource is.
 
-use std::collections::BTreeSet;
+mod announcements;
+mod cache;
+pub mod cache_file;
+pub mod embed_sources;
+pub mod report;
+pub mod semaphores;
+pub mod state;
+mod sync;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mgmt_resources::HostServices;
-use mgmt_store::{HostExports, HostName};
+use tokio::task::JoinHandle;
 
-use crate::agent::file_watches::FileSetWatch;
-use crate::agent::loading::GraphCause;
-use crate::agent::settings::{GraphSource, RunSettings};
-use crate::common::diagnostic::Escaped;
-use crate::common::diagnostic::GraphProblems;
-use crate::common::plural::counted;
-use crate::exchange::Announcements;
-use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
-use crate::graph::assemble::{CollectFilter, ExportedResource, GraphExchange, KnownExports};
+use crate::mesh::control::handle::MeshHandle;
+use crate::mesh::node::Node;
+use crate::mesh::state::Mesh;
 
-/// Number of invalid exports that are logged individually.
-const LOGGED_ERRORS_MAX: usize = 20;
+use cache_file::ExportCacheFile;
+use state::VersionedExports;
 
-/// The state of the exchange in the agent.
-pub(super) struct AgentExchange {
-    /// What the graph exports and collects, and what is known of other hosts' exports.
-    pub(super) state: ExchangeState,
-    pub(super) report: Arc<ExchangeReport>,
-    /// The connection between the state and the mesh; `None` without a mesh.
-    pub(super) mesh_exchange: Option<Exchange>,
-    /// The last version of the state's status that the agent has handled.
-    pub(super) handled_status: u64,
-    /// The exports that the graph reflects, and the part of them that it depends on; `None` after an error.
-    pub(super) collected_from: Option<(Arc<KnownExports>, CollectFilter)>,
-    /// While everything is paused, the published exports stay as they are.
-    pub(super) is_paused: bool,
-    source_watch: FileSetWatch,
-    /// Collected resources that the new graph lacks, with their hosts.
-    withdrawn: Vec<(mgmt_engine::Id, String)>,
-    log_limit: ExchangeLogLimit,
-    problems: BTreeSet<String>,
+pub use cache::{ExportCache, persist_changes};
+pub use report::ExchangeReport;
+pub use state::{Announcements, ExchangeState, PublishState};
+pub use sync::ExchangeSync;
+
+/// Time to collect further changes before the cache is written.
+const CACHE_WRITE_DELAY: Duration = Duration::from_millis(100);
+/// It is longer by this for each export, so that endless changes of a large cache take under a hundredth of a core.
+const CACHE_WRITE_DELAY_PER_EXPORT: Duration = Duration::from_millis(1);
+
+/// The running exchange.
+#[derive(Debug)]
+pub struct Exchange {
+    state: ExchangeState,
+    cache: Arc<DiskCache>,
+    sync_task: JoinHandle<()>,
+    cache_task: JoinHandle<()>,
 }
 
-impl AgentExchange {
-    pub(super) fn new(state: ExchangeState, report: Arc<ExchangeReport>) -> Self {
-        Self {
-            state,
-            report,
-            mesh_exchange: None,
-            handled_status: 0,
-            collected_from: None,
-            is_paused: false,
-            withdrawn: Vec::new(),
-            source_watch: FileSetWatch::default(),
-            log_limit: ExchangeLogLimit::default(),
-            problems: BTreeSet::new(),
-        }
+/// The cache in the state directory.
+#[derive(Debug)]
+struct DiskCache {
+    file: ExportCacheFile,
+    /// The number of exports that were last written.
+    exports: AtomicU32,
+}
+
+impl Exchange {
+    /// Starts the exchange between this state and the mesh.
+    #[must_use]
+    pub fn start(mesh: &Mesh, mesh_handle: MeshHandle, state: ExchangeState, cache_file: ExportCacheFile) -> Self {
+        let cache = Arc::new(DiskCache { file: cache_file, exports: AtomicU32::new(0) });
+        let sync_task = mesh.runtime().spawn(run_exchange(mesh_handle, state.clone(), Arc::clone(&cache)));
+        let (task_state, task_cache) = (state.clone(), Arc::clone(&cache));
+        let cache_task = mesh.runtime().spawn(async move { persist_changes(task_state, &*task_cache).await });
+        Self { state, cache, sync_task, cache_task }
     }
 
-    /// Passes what the current graph exports and collects to the exchange. Returns whether it has changed.
-    pub(super) fn update_requests(&mut self, settings: &RunSettings, host: &HostServices) -> bool {
-        if self.mesh_exchange.is_none() {
-            return false;
+    /// Stops the exchange and writes the cache a last time.
+    pub async fn stop(self) {
+        self.sync_task.abort();
+        self.cache_task.abort();
+        if let Some(exports) = self.state.followed_exports() {
+            self.cache.persist(exports).await;
         }
-        let graph_exchange = self.report.graph_exchange();
-        let exports = if self.is_paused || settings.options.noop || settings.source == GraphSource::Empty {
-            self.source_watch.set_paths(host, [].into());
-            Ok(None)
-        } else {
-            // The watch starts before the files are read, so that a change during the read causes another one.
-            self.source_watch.set_paths(host, embed_sources::export_sources(&graph_exchange.exports).collect());
-            tokio::task::block_in_place(|| encode_exports(&settings.hostname, &graph_exchange.exports))
+    }
+}
+
+/// Serves one membership of this host after the other, until the future is dropped.
+async fn run_exchange(mesh_handle: MeshHandle, state: ExchangeState, cache: Arc<DiskCache>) {
+    let mut previous: Option<Arc<Node>> = None;
+    loop {
+        let node = mesh_handle.wait_for_any_member(previous.as_ref()).await;
+        let sync = ExchangeSync {
+            state: state.clone(),
+            cache: Arc::clone(&cache),
+            client: node.client.clone(),
+            store: Arc::clone(&node.store),
+            mesh: node.host.cluster,
+            host: node.host.name.clone(),
         };
-        let announcements = graph_exchange
-            .announcements
-            .as_ref()
-            .map(|maps| Announcements { maps: maps.keys().cloned().collect(), is_partial: graph_exchange.is_partial });
-        self.state.set_requests(exports, graph_exchange.collected_kinds.clone(), announcements)
-    }
-
-    /// Stores what a new graph exports and collects, and logs which exports were skipped or collected only in part.
-    pub(super) fn report_graph(&mut self, graph_exchange: GraphExchange, cause: GraphCause) {
-        let (before, now) = (self.report.graph_exchange(), tokio::time::Instant::now());
-        for (id, reason) in graph_exchange.waiting.iter().filter(|(id, reason)| before.waiting.get(id) != Some(reason))
-        {
-            if self.log_limit.allow(now) {
-                tracing::info!("{}", Escaped(&format!("{id}: waits for {reason}")));
-            }
+        tokio::select! {
+            biased;
+            () = mesh_handle.wait_for_end_of(&node) => {}
+            () = sync.publish() => {}
+            () = sync.follow_exports() => {}
         }
-        let changes = self.report.set_graph(graph_exchange);
-        if cause == GraphCause::InputsChanged {
-            self.withdrawn = changes.removed;
-        }
-        for skipped in &changes.skipped {
-            if self.log_limit.allow(now) {
-                let text = format!("skipping {} of {}: {}", skipped.id, skipped.host, skipped.reason);
-                tracing::warn!("collect at {}: {}", skipped.item_location, Escaped(&text));
-            }
-        }
-        for partial in &changes.partial {
-            if self.log_limit.allow(now) {
-                let text = format!("{}: collected only in part: {}", partial.id, partial.dropped_parameters.join(", "));
-                tracing::warn!("{}", Escaped(&text));
-            }
-        }
-    }
-
-    /// Call it when the engine has the graph: only then does it leave their files alone.
-    pub(super) fn log_withdrawn(&mut self) {
-        for (id, host) in std::mem::take(&mut self.withdrawn) {
-            if self.log_limit.allow(tokio::time::Instant::now()) {
-                let id = id.to_string();
-                tracing::info!(
-                    "{}: {host} no longer exports it: no longer managed here, but its files stay",
-                    Escaped(&id)
-                );
-            }
-        }
-    }
-
-    /// Logs those problems of a graph that the graph before did not have. Other hosts may cause them.
-    pub(super) fn log_new_problems(&mut self, problems: &GraphProblems) {
-        let before = self.set_problems(problems);
-        for line in self.problems.difference(&before) {
-            if self.log_limit.allow(tokio::time::Instant::now()) {
-                tracing::warn!("{line}");
-            }
-        }
-    }
-
-    /// Notes problems as logged, and returns the earlier ones.
-    pub(super) fn set_problems(&mut self, problems: &GraphProblems) -> BTreeSet<String> {
-        std::mem::replace(
-            &mut self.problems,
-            problems.shown().iter().map(|problem| problems.headline(problem)).collect(),
-        )
-    }
-
-    /// Waits until the status of the exchange changes. Cancel safe.
-    pub(super) async fn changed(&self) {
-        self.state.changed(self.handled_status).await;
-    }
-
-    /// Waits until a changed source file is complete.
-    pub(super) async fn sources_settled(&self) {
-        self.source_watch.settled().await;
-    }
-
-    /// Waits until the source file of an export changes. Cancel safe.
-    pub(super) async fn source_changed(&self) {
-        self.source_watch.changed().await;
+        state.set_offline();
+        previous = Some(node);
     }
 }
 
-/// Encodes the exports with the contents of their source files, and logs all errors.
-///
-/// # Errors
-/// The first error. No exports can be published until it is fixed.
-fn encode_exports(hostname: &str, exports: &[ExportedResource]) -> Result<Option<HostExports>, String> {
-    let Ok(host) = HostName::parse(hostname) else { return Ok(None) };
-    let errors = match embed_sources::encode_exports(&host, exports) {
-        Ok(exports) => return Ok(Some(exports)),
-        Err(errors) => errors,
-    };
-    for error in errors.iter().take(LOGGED_ERRORS_MAX) {
-        tracing::error!("{}; no exports are published until this is fixed", Escaped(error));
-    }
-    let more = errors.len().saturating_sub(LOGGED_ERRORS_MAX);
-    if more > 0 {
-        tracing::error!("and {} more cannot be published", counted(more as u64, "export"));
-    }
-    Err(errors.into_iter().next().expect("a failure has at least one error"))
-}
-
-/// Limits log lines about exports of other hosts, so that those hosts cannot fill the log.
-#[derive(Debug, Default)]
-struct ExchangeLogLimit {
-    period_start: Option<tokio::time::Instant>,
-    lines: usize,
-}
-
-impl ExchangeLogLimit {
-    const LINES_PER_PERIOD: usize = 100;
-    const PERIOD: Duration = Duration::from_secs(60);
-
-    /// Whether one more line may be logged. Logs a note before the first line that is dropped.
-    fn allow(&mut self, now: tokio::time::Instant) -> bool {
-        if self.period_start.is_none_or(|start| now >= start + Self::PERIOD) {
-            *self = Self { period_start: Some(now), lines: 0 };
+impl ExportCache for DiskCache {
+    fn mark_outdated(&self, version: u64) {
+        if let Err(error) = self.file.mark_outdated(version) {
+            tracing::warn!("cannot mark the cached exports as outdated: {error}");
         }
-        self.lines += 1;
-        if self.lines == Self::LINES_PER_PERIOD + 1 {
-            tracing::warn!("hiding further messages about other hosts' exports for a minute; see `mgmt exports`");
-        }
-        self.lines <= Self::LINES_PER_PERIOD
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    async fn wait_for_more(&self) {
+        tokio::time::sleep(CACHE_WRITE_DELAY + CACHE_WRITE_DELAY_PER_EXPORT * self.exports.load(Ordering::Relaxed))
+            .await;
+    }
 
-    #[test]
-    fn other_hosts_cannot_fill_the_log() {
-        let (mut limit, start) = (ExchangeLogLimit::default(), tokio::time::Instant::now());
-        let mut allowed_at = |now| (0..1_000).filter(|_| limit.allow(now)).count();
-        assert_eq!(allowed_at(start), 100);
-        assert_eq!(allowed_at(start + Duration::from_secs(59)), 0);
-        assert_eq!(allowed_at(start + Duration::from_secs(60)), 100);
+    async fn persist(&self, exports: VersionedExports) {
+        let file = self.file.clone();
+        self.exports.store(exports.known.view.entries().count().try_into().unwrap_or(u32::MAX), Ordering::Relaxed);
+        // The runtime of the mesh has one thread, which must not block on the disk.
+        let result = tokio::task::spawn_blocking(move || file.persist(exports.version, &exports.known)).await;
+        if let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) {
+            tracing::warn!(
+                "cannot cache the exports of other hosts: {error}; a restart without the mesh would not know them"
+            );
+        }
     }
 }

@@ -184,6 +184,11 @@ impl Engine {
         self.shared.cluster_semaphores.get_or_init(|| source);
     }
 
+    /// See [`Schedule::set_flapping_quiet_time`].
+    pub fn set_flapping_quiet_time(&self, time: Duration) {
+        self.shared.lock().schedule.set_flapping_quiet_time(time);
+    }
+
     /// Replaces the graph on behalf of a user. Equal vertices are left alone, but checked again if they have failed.
     /// `stored_refreshes` were pending when an earlier run of mgmt ended.
     pub fn replace(&self, graph: Graph, stored_refreshes: &BTreeSet<Id>) -> GraphDiff {

@@ -160,6 +160,7 @@ enum Alarm {
 #[derive(Debug)]
 pub struct Schedule {
     options: ScheduleOptions,
+    flapping_quiet_time: Duration,
     /// The vertices by slot, including removed ones whose last action still runs.
     vertices: Vec<ScheduledVertex>,
     /// The dependencies.
@@ -204,6 +205,7 @@ impl Schedule {
     pub fn new(options: ScheduleOptions) -> Self {
         Self {
             options,
+            flapping_quiet_time: backoff::FLAPPING_QUIET_TIME,
             vertices: Vec::new(),
             successors: Successors::default(),
             order: MereOrder::default(),
@@ -231,6 +233,11 @@ impl Schedule {
             generation_count: 0,
             draining: false,
         }
+    }
+
+    /// Sets another time than [`backoff::FLAPPING_QUIET_TIME`], for tests.
+    pub const fn set_flapping_quiet_time(&mut self, time: Duration) {
+        self.flapping_quiet_time = time;
     }
 
     /// Handles an event.

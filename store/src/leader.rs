@@ -15,7 +15,7 @@ use crate::command::{Command, CommandBody, Origin, StoreRequest};
 use crate::model::event::LeaseId;
 use crate::model::host::HostName;
 use crate::model::outcome::{Clash, CommandError, CommandOutcome, Denied, PeerRole};
-use crate::state::feature_level::FeatureLevelTracker;
+use crate::state::feature_level::{FeatureLevelTracker, LEVEL_STABLE_MS};
 use crate::state::keyspace::command_context::Keyspace;
 use crate::state::machine::StoreHandle;
 
@@ -39,6 +39,7 @@ pub struct LeaderService {
     command_clock: Mutex<CommandClock>,
     /// The peer id of this member, once the service runs.
     own_peer: OnceLock<PeerId>,
+    level_stable_ms: u64,
 }
 
 /// The last time that was given to a command, and the moment when that happened.
@@ -69,7 +70,14 @@ impl LeaderService {
             lease_tracker: Mutex::default(),
             command_clock: Mutex::default(),
             own_peer: OnceLock::new(),
+            level_stable_ms: LEVEL_STABLE_MS,
         }
+    }
+
+    /// The same service for tests, with another time than [`LEVEL_STABLE_MS`].
+    #[must_use]
+    pub fn with_level_stable_ms(self, level_stable_ms: u64) -> Self {
+        Self { level_stable_ms, ..self }
     }
 
     /// The time for the next command.
@@ -150,7 +158,8 @@ impl LeaderService {
         rising: &mut FeatureLevelTracker,
     ) {
         let now_ms = replica.now_ms();
-        let Some(level) = self.shared.read(|keyspace| rising.level_to_raise(now_ms, keyspace)) else { return };
+        let level = self.shared.read(|keyspace| rising.level_to_raise(now_ms, self.level_stable_ms, keyspace));
+        let Some(level) = level else { return };
         match replica
             .propose(StoreRequest::unnumbered(CommandBody::FeatureLevel { level }).encode(), PROPOSE_TIMEOUT)
             .await

@@ -1,5 +1,7 @@
 //! The thresholds for choosing masters, each with its reason.
 
+use std::num::NonZeroU32;
+
 /// Thresholds. The program uses [`MastersPolicy::LAN`]; simulations may use shorter times.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MastersPolicy {
@@ -86,6 +88,22 @@ impl MastersPolicy {
     pub const MASTERS_ALLOWED: [usize; 4] = [1, 3, 5, 7];
     /// The default number of masters.
     pub const MASTERS_DEFAULT: usize = 5;
+
+    /// The same policy for tests, with shorter waits before a change of masters. What counts as alive, caught up or
+    /// slow stays, and so do the times that are as short as those.
+    #[must_use]
+    pub fn with_waits_divided_by(self, divisor: NonZeroU32) -> Self {
+        let divided = |ms: u64| ms / u64::from(divisor.get());
+        Self {
+            check_interval_ms: divided(self.check_interval_ms),
+            stable_ms: divided(self.stable_ms),
+            pause_ms: divided(self.pause_ms),
+            failed_ms: divided(self.failed_ms),
+            removal_pause_ms: divided(self.removal_pause_ms),
+            transfer_pause_ms: divided(self.transfer_pause_ms),
+            ..self
+        }
+    }
 
     /// With this many masters: how long a member must be alive, and the leader must have led, before a change.
     #[must_use]

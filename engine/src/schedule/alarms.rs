@@ -25,6 +25,7 @@ impl Schedule {
 
     fn handle_alarm(&mut self, ticket: VertexTicket, alarm: Alarm, now: Moment) {
         let slot = ticket.slot;
+        let quiet = self.flapping_quiet_time;
         let vertex = &mut self.vertices[slot as usize];
         match alarm {
             Alarm::Delay => {
@@ -43,7 +44,7 @@ impl Schedule {
                     self.raise(ticket, Cause::Poll, now);
                 }
             }
-            Alarm::Settle => match vertex.flap_detector.as_mut().and_then(|detector| detector.try_settle(now)) {
+            Alarm::Settle => match vertex.flap_detector.as_mut().and_then(|detector| detector.try_settle(now, quiet)) {
                 Some(Ok(())) => {
                     let is_delayed = matches!(vertex.phase, Phase::Delayed(_));
                     self.push_reports(slot, vec![ReportKind::Settled], now);

@@ -121,12 +121,12 @@ impl FlapDetector {
         RepairDecision::RepairContested
     }
 
-    /// Ends the contested state after enough quiet; an error is the moment to call this again. `None`: it is not
+    /// Ends the contested state after `quiet_time`; an error is the moment to call this again. `None`: it is not
     /// contested.
-    pub fn try_settle(&mut self, now: Moment) -> Option<Result<(), Moment>> {
+    pub fn try_settle(&mut self, now: Moment, quiet_time: Duration) -> Option<Result<(), Moment>> {
         self.backoff.as_ref()?;
-        if now.since(self.last_change) < FLAPPING_QUIET_TIME {
-            return Some(Err(self.last_change.after(FLAPPING_QUIET_TIME)));
+        if now.since(self.last_change) < quiet_time {
+            return Some(Err(self.last_change.after(quiet_time)));
         }
         self.backoff = None;
         Some(Ok(()))
@@ -241,9 +241,12 @@ mod tests {
         }
         assert!(detector.is_contested());
         detector.record_change(Moment::from_millis(50_000));
-        assert_eq!(detector.try_settle(Moment::from_millis(60_021)), Some(Err(Moment::from_millis(110_000))));
-        assert_eq!(detector.try_settle(Moment::from_millis(110_000)), Some(Ok(())));
-        assert_eq!(detector.try_settle(Moment::from_millis(110_000)), None);
+        assert_eq!(
+            detector.try_settle(Moment::from_millis(60_021), FLAPPING_QUIET_TIME),
+            Some(Err(Moment::from_millis(110_000)))
+        );
+        assert_eq!(detector.try_settle(Moment::from_millis(110_000), FLAPPING_QUIET_TIME), Some(Ok(())));
+        assert_eq!(detector.try_settle(Moment::from_millis(110_000), FLAPPING_QUIET_TIME), None);
         assert_eq!(detector.decide_repair(Moment::from_millis(110_001)), RepairDecision::Repair);
     }
 

@@ -7,7 +7,6 @@ use crate::clock::Moment;
 use crate::report::CheckOutcome;
 use crate::report::ReportKind;
 use crate::resource::{Applied, Cause, Fault, PackageOverlap, VertexTicket};
-use crate::schedule::backoff::FLAPPING_QUIET_TIME;
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp, LastCheck, Phase, ScheduledVertex};
@@ -293,7 +292,8 @@ impl Schedule {
     fn carry_out_next_step(&mut self, slot: u32, next: FollowUp, reports: Vec<ReportKind>, now: Moment) {
         self.running -= 1;
         if reports.contains(&ReportKind::Contested) {
-            let (settle_at, generation) = (now.after(FLAPPING_QUIET_TIME), self.vertices[slot as usize].generation);
+            let settle_at = now.after(self.flapping_quiet_time);
+            let generation = self.vertices[slot as usize].generation;
             self.alarms.push(Reverse((settle_at, slot, generation, Alarm::Settle)));
         }
         self.push_reports(slot, reports, now);

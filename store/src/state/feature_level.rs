@@ -17,9 +17,9 @@ pub struct FeatureLevelTracker {
 }
 
 impl FeatureLevelTracker {
-    /// The level to raise to now, if every member in the registry has supported it for long enough.
+    /// The level to raise to now, if every member in the registry has supported it for `stable_ms`.
     #[must_use]
-    pub fn level_to_raise(&mut self, now_ms: u64, state: &Keyspace) -> Option<u32> {
+    pub fn level_to_raise(&mut self, now_ms: u64, stable_ms: u64, state: &Keyspace) -> Option<u32> {
         let Some(level) = common_level(state).filter(|level| *level > state.feature_level()) else {
             self.candidate = None;
             return None;
@@ -29,7 +29,7 @@ impl FeatureLevelTracker {
             _ => now_ms,
         };
         self.candidate = Some((level, since_ms));
-        (now_ms.saturating_sub(since_ms) >= LEVEL_STABLE_MS).then_some(level)
+        (now_ms.saturating_sub(since_ms) >= stable_ms).then_some(level)
     }
 }
 
@@ -90,21 +90,29 @@ mod tests {
     fn the_level_rises_after_all_members_have_supported_it_for_ten_seconds() {
         let mut mesh = TestMesh(Keyspace::default(), 0);
         let mut tracker = FeatureLevelTracker::default();
-        assert_eq!(tracker.level_to_raise(0, &mesh.0), None, "there are no members");
+        assert_eq!(tracker.level_to_raise(0, LEVEL_STABLE_MS, &mesh.0), None, "there are no members");
         mesh.admit("a", 1, 3);
         mesh.admit("b", 2, 1);
-        assert_eq!(tracker.level_to_raise(100_000, &mesh.0), None, "b supports nothing above the present level");
+        assert_eq!(
+            tracker.level_to_raise(100_000, LEVEL_STABLE_MS, &mesh.0),
+            None,
+            "b supports nothing above the present level"
+        );
         mesh.upgrade("b", 2);
-        assert_eq!(tracker.level_to_raise(200_000, &mesh.0), None);
-        assert_eq!(tracker.level_to_raise(205_000, &mesh.0), None);
+        assert_eq!(tracker.level_to_raise(200_000, LEVEL_STABLE_MS, &mesh.0), None);
+        assert_eq!(tracker.level_to_raise(205_000, LEVEL_STABLE_MS, &mesh.0), None);
         mesh.upgrade("b", 1);
-        assert_eq!(tracker.level_to_raise(207_000, &mesh.0), None, "rolled back");
+        assert_eq!(tracker.level_to_raise(207_000, LEVEL_STABLE_MS, &mesh.0), None, "rolled back");
         mesh.upgrade("b", 3);
-        assert_eq!(tracker.level_to_raise(208_000, &mesh.0), None);
-        assert_eq!(tracker.level_to_raise(217_999, &mesh.0), None);
-        assert_eq!(tracker.level_to_raise(218_000, &mesh.0), Some(3), "the lowest of all maximum levels");
+        assert_eq!(tracker.level_to_raise(208_000, LEVEL_STABLE_MS, &mesh.0), None);
+        assert_eq!(tracker.level_to_raise(217_999, LEVEL_STABLE_MS, &mesh.0), None);
+        assert_eq!(
+            tracker.level_to_raise(218_000, LEVEL_STABLE_MS, &mesh.0),
+            Some(3),
+            "the lowest of all maximum levels"
+        );
         mesh.apply(CommandBody::FeatureLevel { level: 3 });
-        assert_eq!(tracker.level_to_raise(300_000, &mesh.0), None);
+        assert_eq!(tracker.level_to_raise(300_000, LEVEL_STABLE_MS, &mesh.0), None);
         assert_eq!(mesh.0.feature_level(), 3);
     }
 }

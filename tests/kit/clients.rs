@@ -6,10 +6,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::host_process::HostRecipe;
-use super::kv_pipe::{KvPipeAnswer, KvPipeClient};
-use super::linearizability::{KeyOperation, Nanos, RegisterAction, Value};
-use super::{pause_for, wait_within};
+use crate::host_process::HostRecipe;
+use crate::kv_pipe::{KvPipeAnswer, KvPipeClient};
+use crate::linearizability::{KeyOperation, Nanos, RegisterAction, Value};
+use crate::random::Random;
+use crate::wait::{pause_for, wait_within};
 
 /// Keys that are in use at the same time.
 const KEYS_AT_ONCE: usize = 4;
@@ -22,31 +23,31 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How many clients run how many operations.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClientLoad {
-    pub(crate) clients: u32,
-    pub(crate) operations: usize,
+pub struct ClientLoad {
+    pub clients: u32,
+    pub operations: usize,
     /// Operations on one key. The checker needs more time for longer histories of a key.
-    pub(crate) per_key: usize,
+    pub per_key: usize,
     /// The pause between two operations of a client.
-    pub(crate) pause: Duration,
+    pub pause: Duration,
 }
 
 impl ClientLoad {
     /// Sixteen clients with this many operations, unless `MGMT_OPS` sets another number.
-    pub(crate) fn with_operations(operations: usize) -> Self {
+    pub fn with_operations(operations: usize) -> Self {
         let asked = std::env::var("MGMT_OPS").ok().and_then(|text| text.parse().ok());
         let pause = Duration::ZERO;
         Self { clients: 16, operations: asked.unwrap_or(operations), per_key: 300, pause }
     }
 
     /// Four slow clients, which run until the test stops them.
-    pub(crate) const fn light() -> Self {
+    pub const fn light() -> Self {
         Self { clients: 4, operations: usize::MAX, per_key: 300, pause: Duration::from_millis(5) }
     }
 }
 
 /// The progress of a load, for the code that injects faults.
-pub(crate) struct LoadProgress {
+pub struct LoadProgress {
     start: Instant,
     asked: AtomicUsize,
     /// When the last change was acknowledged.
@@ -57,33 +58,33 @@ pub(crate) struct LoadProgress {
 
 impl LoadProgress {
     /// Whether operations are left.
-    pub(crate) fn has_more(&self) -> bool {
+    pub fn has_more(&self) -> bool {
         !self.stop.load(Ordering::Relaxed) && self.asked.load(Ordering::Relaxed) < self.operations
     }
 
     /// The share of operations that have started, in thousandths.
-    pub(crate) fn permille(&self) -> usize {
+    pub fn permille(&self) -> usize {
         self.asked.load(Ordering::Relaxed).min(self.operations) * 1_000 / self.operations.max(1)
     }
 
     /// Waits until this share of operations has started. Returns `false` after 5 minutes.
-    pub(crate) fn wait_for_permille(&self, permille: usize) -> bool {
+    pub fn wait_for_permille(&self, permille: usize) -> bool {
         wait_within(Duration::from_secs(300), || self.permille() >= permille).is_some()
     }
 
     /// Waits for the next acknowledged change, or until no operations are left, and returns the waiting time. The
     /// change may have been requested before this call.
-    pub(crate) fn wait_for_change(&self, most: Duration) -> Option<Duration> {
+    pub fn wait_for_change(&self, most: Duration) -> Option<Duration> {
         let start = Instant::now();
         wait_within(most, || *self.last_change.lock().unwrap() > start || !self.has_more())
     }
 
     /// Clients start no more operations.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
@@ -93,14 +94,14 @@ impl LoadProgress {
 }
 
 /// The result of a load.
-pub(crate) struct LoadResult {
-    pub(crate) history: Vec<KeyOperation>,
-    pub(crate) elapsed: Duration,
+pub struct LoadResult {
+    pub history: Vec<KeyOperation>,
+    pub elapsed: Duration,
 }
 
 impl LoadResult {
-    /// The time from `at` to the first answer to a change that was requested after `at`, as [`Progress`] counts time.
-    pub(crate) fn gap_after(&self, at: Duration) -> Option<Duration> {
+    /// The time from `at` to the first answer to a change that was requested after `at`, as [`LoadProgress`] counts time.
+    pub fn gap_after(&self, at: Duration) -> Option<Duration> {
         let at = u64::try_from(at.as_nanos()).expect("tests end within centuries");
         let changes =
             self.history.iter().filter(|one| one.invoked >= at && !matches!(one.act, RegisterAction::Read(_)));
@@ -108,7 +109,7 @@ impl LoadResult {
     }
 
     /// The longest time between two answered changes within a period.
-    pub(crate) fn longest_gap(&self, from: Duration, to: Duration) -> Duration {
+    pub fn longest_gap(&self, from: Duration, to: Duration) -> Duration {
         let nanos = |at: Duration| u64::try_from(at.as_nanos()).expect("tests end within centuries");
         let (from, to) = (nanos(from), nanos(to));
         let changes = self.history.iter().filter(|one| !matches!(one.act, RegisterAction::Read(_)));
@@ -118,13 +119,13 @@ impl LoadResult {
         Duration::from_nanos(answered.windows(2).map(|two| two[1] - two[0]).max().unwrap_or(0))
     }
 
-    pub(crate) fn unknown_count(&self) -> usize {
+    pub fn unknown_count(&self) -> usize {
         self.history.iter().filter(|one| one.returned.is_none()).count()
     }
 }
 
 /// Runs a load against these hosts while `trouble` injects faults. Reads each key once more at the end.
-pub(crate) fn run(peers: &[HostRecipe], load: ClientLoad, trouble: impl FnOnce(&LoadProgress)) -> LoadResult {
+pub fn run(peers: &[HostRecipe], load: ClientLoad, trouble: impl FnOnce(&LoadProgress)) -> LoadResult {
     let now = Instant::now();
     let progress = LoadProgress {
         start: now,
@@ -180,34 +181,29 @@ struct Client<'a> {
     progress: &'a LoadProgress,
     seen: BTreeMap<u32, Value>,
     written: u64,
-    dice: u64,
+    random: Random,
     done: Vec<KeyOperation>,
 }
 
 impl<'a> Client<'a> {
     fn new(number: u32, peers: &'a [HostRecipe], load: ClientLoad, progress: &'a LoadProgress) -> Self {
         let at = number as usize % peers.len();
-        let dice = u64::from(number) * 7_919 + 1;
+        let random = Random::new(number.into()).fork();
         let (seen, done) = (BTreeMap::new(), Vec::new());
-        Self { number, peers, at, pipe: None, stayed: 0, load, progress, seen, written: 0, dice, done }
-    }
-
-    fn random_below(&mut self, most: u64) -> u64 {
-        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.dice >> 33) % most
+        Self { number, peers, at, pipe: None, stayed: 0, load, progress, seen, written: 0, random, done }
     }
 
     fn work(&mut self) {
         while self.progress.has_more() {
             let number = self.progress.asked.fetch_add(1, Ordering::Relaxed);
             let group = number / (self.load.per_key * KEYS_AT_ONCE);
-            let among = usize::try_from(self.random_below(KEYS_AT_ONCE as u64)).expect("few");
+            let among = self.random.below(KEYS_AT_ONCE);
             let key = u32::try_from(group * KEYS_AT_ONCE + among).expect("not so many keys");
             if !self.load.pause.is_zero() {
                 pause_for(self.load.pause);
             }
             let was = self.seen.get(&key).copied();
-            match self.random_below(10) {
+            match self.random.below(10_u8) {
                 0..5 => {
                     self.read(key);
                 }

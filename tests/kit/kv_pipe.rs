@@ -1,18 +1,19 @@
 //! A client of `mgmt kv pipe`, the line protocol of the store, with time limits.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
-use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::process::TestProcess;
+
 /// The longest wait for an answer. After that the outcome is unknown, and the connection is not used again.
-pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
+pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum KvPipeAnswer {
+pub enum KvPipeAnswer {
     /// Done, with the text of the answer.
     Ok(String),
     /// The key does not exist.
@@ -40,8 +41,8 @@ impl KvPipeAnswer {
 }
 
 /// One connection. Answers may come in any order, but this client sends one request at a time.
-pub(crate) struct KvPipeClient {
-    child: Child,
+pub struct KvPipeClient {
+    _process: TestProcess,
     to: UnixStream,
     from: BufReader<UnixStream>,
     number: u64,
@@ -50,27 +51,27 @@ pub(crate) struct KvPipeClient {
 }
 
 impl KvPipeClient {
-    /// Starts a command that reads requests and writes answers. Returns `None` if it cannot be started.
-    pub(crate) fn open(mut command: Command) -> Option<Self> {
+    /// Starts a command that reads requests and writes answers. Returns `None` if there is no socket for it.
+    pub fn open(mut command: Command) -> Option<Self> {
         let (ours, theirs) = UnixStream::pair().ok()?;
         let also = theirs.try_clone().ok()?;
         command.stdin(Stdio::from(OwnedFd::from(theirs))).stdout(Stdio::from(OwnedFd::from(also)));
-        let child = command.stderr(Stdio::null()).spawn().ok()?;
+        let process = TestProcess::spawn(command.stderr(Stdio::null()));
         // Now only the child holds the other end, so ours breaks when the child ends.
         drop(command);
         ours.set_read_timeout(Some(ANSWER_TIME_MAX)).ok()?;
         ours.set_write_timeout(Some(ANSWER_TIME_MAX)).ok()?;
         let from = BufReader::new(ours.try_clone().ok()?);
-        Some(Self { child, to: ours, from, number: 0, line: String::new(), broken: false })
+        Some(Self { _process: process, to: ours, from, number: 0, line: String::new(), broken: false })
     }
 
     /// Whether the connection has failed.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub fn is_broken(&self) -> bool {
         self.broken
     }
 
     /// Sends a request and waits for its answer.
-    pub(crate) fn request(&mut self, request: &str) -> KvPipeAnswer {
+    pub fn request(&mut self, request: &str) -> KvPipeAnswer {
         let answer = if self.broken { None } else { self.try_request(request) };
         self.broken |= answer.is_none();
         answer.unwrap_or_else(|| KvPipeAnswer::Unknown("the connection is gone".to_owned()))
@@ -105,13 +106,5 @@ impl KvPipeClient {
                 Err(_) => return None,
             }
         }
-    }
-}
-
-impl Drop for KvPipeClient {
-    fn drop(&mut self) {
-        let _gone = self.to.shutdown(Shutdown::Both);
-        let _gone = self.child.kill();
-        let _gone = self.child.wait();
     }
 }

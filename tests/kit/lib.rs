@@ -1,39 +1,31 @@
-//! Tools for tests with real hosts: processes that form a mesh, clients, and a checker for their histories.
+//! The tools that all tests and benches share. No process that they start outlives its owner.
 //!
-//! Test programs share them by `mod mesh;`, or by `#[path]` from other folders. No process outlives its test.
+//! This crate knows the program only from the outside, and depends on none of its crates.
 
-#![allow(dead_code, reason = "each test program uses its part")]
-#![allow(unused_imports, reason = "each test program uses its part")]
+#![allow(missing_docs, reason = "only tests use this crate, and a comment that repeats a name does not help them")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(clippy::disallowed_methods, reason = "real processes use the real clock")]
 
-pub(crate) mod clients;
-pub(crate) mod host_process;
-pub(crate) mod kv_pipe;
-pub(crate) mod linearizability;
-pub(crate) mod site_operator;
+pub mod clients;
+pub mod directory;
+pub mod host_process;
+pub mod kv_pipe;
+pub mod linearizability;
+pub mod proc_folder;
+pub mod process;
+pub mod random;
+pub mod site_operator;
+pub mod wait;
 
-use std::time::{Duration, Instant};
+pub use mgmt_testkit_needs::needs;
 
-/// The longest wait for anything that takes a second on an idle machine.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The pause between two checks. Other processes send no notification, and each check starts a program.
-const POLL_PAUSE: Duration = Duration::from_millis(25);
-
-/// Waits until `condition` holds and returns the waiting time, or `None` after `most`.
-pub(crate) fn wait_within(most: Duration, mut condition: impl FnMut() -> bool) -> Option<Duration> {
-    let start = Instant::now();
-    loop {
-        if condition() {
-            return Some(start.elapsed());
-        }
-        if start.elapsed() >= most {
-            return None;
-        }
-        std::thread::sleep(POLL_PAUSE);
-    }
+/// Whether `MGMT_SLOW=1` asks for the long form of the tests.
+pub fn is_slow_run() -> bool {
+    std::env::var_os("MGMT_SLOW").is_some_and(|value| value == "1")
 }
 
-/// Lets time pass where there is no condition to wait for, for example while something must not happen.
-pub(crate) fn pause_for(time: Duration) {
-    std::thread::sleep(time);
+/// A path below the root of the repository.
+pub fn repository_path(path: &str) -> std::path::PathBuf {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is tests/kit").join(path)
 }

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Nanoseconds since the start of a test.
-pub(crate) type Nanos = u64;
+pub type Nanos = u64;
 /// The value of a key. Each write of a history has a unique one.
-pub(crate) type Value = u64;
+pub type Value = u64;
 
 /// The most states to search for one key. A correct history needs about one for each operation.
 const STATES_MAX: usize = 3_000_000;
@@ -19,7 +19,7 @@ const SHOWN_OPERATIONS: usize = 24;
 
 /// An operation on a key, with its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RegisterAction {
+pub enum RegisterAction {
     /// The value that was read. A read without an answer has no effect, so it is not recorded.
     Read(Option<Value>),
     /// Sets the key.
@@ -30,26 +30,26 @@ pub(crate) enum RegisterAction {
 
 /// One operation of one client, from its first attempt to its final answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct KeyOperation {
-    pub(crate) client: u32,
-    pub(crate) key: u32,
-    pub(crate) invoked: Nanos,
+pub struct KeyOperation {
+    pub client: u32,
+    pub key: u32,
+    pub invoked: Nanos,
     /// The time of the answer. Without an answer, the operation took effect once at any later time, or never.
-    pub(crate) returned: Option<Nanos>,
-    pub(crate) act: RegisterAction,
+    pub returned: Option<Nanos>,
+    pub act: RegisterAction,
 }
 
 /// The size of a history that was checked, and of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct HistoryStatistics {
-    pub(crate) operations: usize,
-    pub(crate) unknown: usize,
-    pub(crate) keys: usize,
-    pub(crate) states: usize,
+pub struct HistoryStatistics {
+    pub operations: usize,
+    pub unknown: usize,
+    pub keys: usize,
+    pub states: usize,
 }
 
 /// Checks a history, whose operations may be in any order. The error shows where the search stopped.
-pub(crate) fn check_linearizable(history: &[KeyOperation]) -> Result<HistoryStatistics, String> {
+pub fn check_linearizable(history: &[KeyOperation]) -> Result<HistoryStatistics, String> {
     let mut keys: BTreeMap<u32, Vec<KeyOperation>> = BTreeMap::new();
     for operation in history {
         keys.entry(operation.key).or_default().push(*operation);

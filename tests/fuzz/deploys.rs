@@ -2,11 +2,11 @@
 
 use std::path::{Component, Path};
 
-use mgmt::deploy::files::bundle::BundleList;
-use mgmt::deploy::signed::manifest::DeployManifest;
-use mgmt::deploy::signed::selector::HostSelector;
-use mgmt::deploy::signed::site::ObeyedSite;
-use mgmt::deploy::signed::text::{OperatorKey, Signed};
+use mgmt_agent::deploy::files::bundle::BundleList;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::deploy::signed::text::{OperatorKey, Signed};
 
 /// A text that is accepted can be written and read again, and no path of a list leaves its directory.
 pub fn deploy(bytes: &[u8]) {
@@ -23,7 +23,7 @@ pub fn deploy(bytes: &[u8]) {
     for path in BundleList::parse(bytes).iter().flat_map(|list| list.entries.keys()) {
         assert!(Path::new(path).components().all(|part| matches!(part, Component::Normal(_))), "{path:?}");
     }
-    let signed = mgmt::deploy::signed::text::SignedText { text: text.into_owned(), signatures: Vec::new() };
+    let signed = mgmt_agent::deploy::signed::text::SignedText { text: text.into_owned(), signatures: Vec::new() };
     if let Ok(manifest) = Signed::<DeployManifest>::try_from(signed) {
         assert!(manifest.policy.soak() < manifest.policy.limit());
     }

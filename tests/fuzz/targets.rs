@@ -1,6 +1,6 @@
 //! Fuzz targets: one function for each decoder, which also checks its result. It returns or panics.
 //!
-//! The same functions run under libFuzzer (the package in this folder) and in `tests/fuzz_corpora.rs`, where ordinary
+//! The same functions run under libFuzzer (the package in this folder) and in `tests/program/fuzz_corpora.rs`, where ordinary
 //! tests replay the corpora. Random bytes hardly ever have a correct checksum, so each function reads its input twice:
 //! unchanged, and with corrected checksums.
 

@@ -1,6 +1,6 @@
 //! YAML, which a quick reader and the full parser must understand alike.
 
-use mgmt::graph::document::{parse, parse_in_full};
+use mgmt_site::document::{parse, parse_in_full};
 
 /// Compares the tree, the positions and the problem of both.
 pub fn yaml(bytes: &[u8]) {

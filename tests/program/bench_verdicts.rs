@@ -1,6 +1,6 @@
 //! The verdicts of `cargo bench --bench host`: targets, and the comparison of two binaries.
 
-#[path = "../benches/host/figure.rs"]
+#[path = "../../benches/host/figure.rs"]
 #[allow(dead_code, reason = "the rows of the bench use the rest")]
 mod figure;
 

@@ -1,15 +1,14 @@
 //! Output and exit codes of the commands, tested with the real program.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{ProgramOutput, run_to_end, MGMT};
 use rustix::process::Signal;
 use serde_json::Value;
-use support::{ProgramDirectory, ProgramOutput, run_to_end, wait_for};
 
 const GOOD: &str = "graph: good\nresources:\n  file:\n  - {name: a, path: a, content: x, state: exists}\n";
 const FAILS: &str = "graph: fails\nresources:\n  file:\n  - {name: b, path: none/b, content: x, state: exists}\n";
@@ -124,7 +123,7 @@ fn unwritable_output_exits_with_74_and_a_closed_pipe_does_not() {
     let bench = bench(&[("g.yaml", &format!("graph: g\nresources:\n  file:\n{many}"))]);
     let shell = |script: &str| {
         let mut shell = Command::new("sh");
-        shell.args(["-c", script, "sh", env!("CARGO_BIN_EXE_mgmt")]).current_dir(&bench.root);
+        shell.args(["-c", script, "sh", MGMT.as_str()]).current_dir(&bench.root);
         shell.env("STATE_DIRECTORY", bench.path("state"));
         run_to_end(shell)
     };
@@ -223,7 +222,7 @@ fn data_goes_to_stdout_and_the_log_to_stderr() {
     }
     for (no_color, escapes) in [("", true), ("1", false)] {
         let mut command = Command::new("script");
-        let line = format!("{} run --converged-timeout=0 warns.yaml", env!("CARGO_BIN_EXE_mgmt"));
+        let line = format!("{} run --converged-timeout=0 warns.yaml", MGMT.as_str());
         command.args(["-qec", &line, "/dev/null"]).current_dir(&bench.root).stdin(std::process::Stdio::null());
         command.env("STATE_DIRECTORY", bench.path("state")).env("NO_COLOR", no_color).env("TERM", "xterm");
         let output = run_to_end(command).out;
@@ -335,7 +334,7 @@ fn signals_stop_reload_and_cancel() {
     reload.wait_for_log("graph replaced: 1 kept", 1);
     assert_eq!(reload.stop(), 0);
     let mut slow = bench.agent(["run", "slow.yaml"]);
-    wait_for("the command runs", || bench.path("started").exists());
+    wait_until("the command runs", || bench.path("started").exists());
     slow.signal(Signal::INT);
     slow.wait_for_log("letting running resources finish", 1);
     slow.signal(Signal::INT);
@@ -510,7 +509,7 @@ fn failures_have_their_priority_in_the_journal() {
     ] {
         let mut shell = Command::new("sh");
         let script = format!("JOURNAL_STREAM=$(stat -Lc %d:%i /dev/stderr) \"$0\" {command}");
-        shell.args(["-c", &script, env!("CARGO_BIN_EXE_mgmt")]).current_dir(&bench.root);
+        shell.args(["-c", &script, MGMT.as_str()]).current_dir(&bench.root);
         shell.env("STATE_DIRECTORY", bench.path("state"));
         let ended = run_to_end(shell);
         let line = ended.err.lines().find(|line| line.contains(says));

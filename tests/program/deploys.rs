@@ -1,10 +1,6 @@
 //! Deploys and questions to many hosts: with real agents on this machine, and the decisions alone on a stepped clock.
 //! The lab has the stories that need systemd or a network.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-#[path = "../mesh_support/mod.rs"]
-mod mesh_support;
 
 mod bad_input;
 mod forgeries;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use mgmt::graph::assemble::{self, AssembleOptions, KnownExports};
-use mgmt::kinds::KINDS;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
 

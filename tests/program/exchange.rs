@@ -1,15 +1,12 @@
 //! Exports and collects between three hosts on one machine, with the shipped example.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod mesh_support;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use mesh_support::host_process::{HostProcesses, HostRecipe};
-use mesh_support::{WAIT_MAX, pause_for, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within, pause_for};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use rustix::process::Signal;
 use tokio::time::Instant;
 

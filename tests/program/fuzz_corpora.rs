@@ -3,8 +3,6 @@
 //!
 //! With `UPDATE_EXPECT=1` the seeds are written into the corpora, as first inputs for libFuzzer.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read as _, Write as _};
@@ -13,9 +11,9 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-#[path = "fuzz/seeds.rs"]
+#[path = "../fuzz/seeds.rs"]
 mod seeds;
-#[path = "fuzz/targets.rs"]
+#[path = "../fuzz/targets.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "libFuzzer uses the rest")]
 mod targets;
 

@@ -1,14 +1,13 @@
 //! Invalid graph files, and refreshes that outlive the program, tested with the real program.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod support;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{TestProcess};
 use rustix::process::Signal;
-use support::{ProgramAgent, ProgramDirectory, wait_for};
 use tokio::time::Instant;
 
 /// The most that invalid files may add to the peak memory of an agent, in KiB.
@@ -118,7 +117,7 @@ fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
 }
 
 /// The peak memory of a process, in KiB.
-fn peak_memory_kib(agent: &ProgramAgent) -> u64 {
+fn peak_memory_kib(agent: &TestProcess) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
@@ -148,10 +147,10 @@ fn a_running_agent_rejects_invalid_graphs_with_little_memory() {
     let grown = peak_memory_kib(&agent) - before;
     assert!(grown <= MEMORY_KIB_MAX, "invalid files added {grown} KiB");
     bench.write("a", "drift");
-    wait_for("the first graph repairs drift", || bench.read("a") == "x");
+    wait_until("the first graph repairs drift", || bench.read("a") == "x");
     bench.write("next", good.replace("content: x", "content: y"));
     swap("next");
-    wait_for("a valid graph is loaded again", || bench.read("a") == "y");
+    wait_until("a valid graph is loaded again", || bench.read("a") == "y");
     assert_eq!(agent.stop(), 0);
 }
 
@@ -178,7 +177,7 @@ fn a_resource_with_a_misspelled_key_fails_and_all_others_are_applied() {
     }
     bench.write("g.yaml", graph("mode"));
     let agent = bench.agent(["run", "g.yaml"]);
-    wait_for("the corrected graph is applied", || bench.read("later") == "x");
+    wait_until("the corrected graph is applied", || bench.read("later") == "x");
     bench.write("g.yaml", graph("mod"));
     agent.wait_for_log("file[secret]: failed", 1);
     assert_eq!(agent.stop(), 1);
@@ -212,7 +211,7 @@ fn an_interrupted_refresh_runs_again_after_a_kill() {
     let bench = ProgramDirectory::new();
     write_notifying_graph(&bench, "echo started >> out; test -e allowed || exec sleep 20", true);
     let mut agent = bench.agent(["run", "g.yaml"]);
-    wait_for("the refresh runs", || bench.read("out") == "started\n");
+    wait_until("the refresh runs", || bench.read("out") == "started\n");
     agent.signal(Signal::KILL);
     agent.wait_for_exit();
     bench.write("allowed", "");
@@ -228,7 +227,7 @@ fn a_regular_run_counts_as_the_refresh() {
     agent.wait_for_log("converged after", 1);
     assert_eq!(bench.read("out"), "ran\n");
     bench.write("conf", "drift");
-    wait_for("a repair triggers the refresh", || bench.read("out") == "ran\nran\n");
+    wait_until("a repair triggers the refresh", || bench.read("out") == "ran\nran\n");
     assert_eq!(agent.stop(), 0);
     assert_eq!(bench.read("out"), "ran\nran\n");
     let ended = bench.mgmt(["run", "--converged-timeout=0", "g.yaml"]);

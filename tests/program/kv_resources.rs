@@ -1,14 +1,12 @@
 //! The `kv` resource: two members and a joining host write, raise, map and repair keys.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod mesh_support;
 
 use std::fs;
 use std::path::Path;
 
-use mesh_support::host_process::{HostProcess, HostProcesses, HostRecipe};
-use mesh_support::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::host_process::{HostProcess, HostProcesses, HostRecipe};
+
 
 /// A host whose graph has these keys.
 fn peer(root: &Path, host: &str, keys: &str) -> HostRecipe {

@@ -2,8 +2,6 @@
 //!
 //! `UPDATE_EXPECT=1 cargo test --test manual` writes the generated parts again.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -17,7 +15,7 @@ use mgmt::cli::help::explain::kind::type_text;
 use mgmt::cli::help::explain::topics::{self, KeyDoc};
 use mgmt::cli::help::explain::{collect, edges, format};
 use mgmt::cli::print;
-use mgmt::kinds::KINDS;
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 

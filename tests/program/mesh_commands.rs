@@ -1,21 +1,20 @@
 //! Commands for the mesh, tested with the real program: output, exit codes and the pipe protocol. A single host runs on
 //! loopback.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod support;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{TestProcess, ProgramOutput, run_to_end, MGMT};
 use expect_test::{Expect, expect};
 use serde_json::Value;
-use support::{ProgramAgent, ProgramDirectory, ProgramOutput, wait_for};
 
 /// The agent of a host that has founded a mesh alone.
 struct FoundedMesh {
     bench: ProgramDirectory,
-    agent: ProgramAgent,
+    agent: TestProcess,
 }
 
 impl FoundedMesh {
@@ -23,7 +22,7 @@ impl FoundedMesh {
         let bench = ProgramDirectory::new();
         let agent = bench.agent(["run", "--hostname", "a", "empty"]);
         let founder = Self { bench, agent };
-        wait_for("it is a member with a quorum", || {
+        wait_until("it is a member with a quorum", || {
             let status = founder.run("status --json");
             status.code == 0 && json(&status)["mesh"]["quorum"] == true
         });
@@ -161,7 +160,7 @@ fn keys_are_written_read_and_deleted() {
     founder.bench.write("long", &long);
     let mut put = founder.bench.command(["kv", "put", "long", "-"]);
     put.stdin(std::fs::File::open(founder.bench.path("long")).unwrap());
-    let ended = support::run_to_end(put);
+    let ended = run_to_end(put);
     assert_eq!(ended.code, 64, "{ended:?}");
     assert!(ended.err.contains("too large"), "{ended:?}");
     assert_eq!(founder.agent.stop(), 0);
@@ -249,7 +248,7 @@ fn a_lock_is_held_by_one_command_at_a_time() {
     let founder = FoundedMesh::new();
     let first = founder.run("lock backup -- sh -c exit");
     assert_eq!(first.code, 0, "{first:?}");
-    let program = env!("CARGO_BIN_EXE_mgmt");
+    let program = MGMT.as_str();
     let inner = format!("echo $MGMT_FENCE; {program} lock backup -- true; echo $?; exit 7");
     let held = founder.bench.mgmt(["lock", "backup", "--", "sh", "-c", &inner]);
     assert_eq!(held.code, 7, "{held:?}");
@@ -265,11 +264,11 @@ fn a_lock_is_held_by_one_command_at_a_time() {
     // The locks of an agent end with it, and commands that run under them are terminated.
     let mut command = founder.bench.command(["lock", "x", "--", "sh", "-c", "touch held; exec sleep 1234.5"]);
     let mut child = command.stderr(Stdio::null()).spawn().unwrap();
-    wait_for("the lock is held", || founder.bench.path("held").exists());
+    wait_until("the lock is held", || founder.bench.path("held").exists());
     assert_eq!(founder.run("lock x -- true").code, 75);
     drop(founder.agent);
     let mut ended = None;
-    wait_for("the command is ended", || {
+    wait_until("the command is ended", || {
         ended = child.try_wait().unwrap();
         ended.is_some()
     });
@@ -364,7 +363,7 @@ fn commands_report_a_missing_agent_or_mesh() {
     }
     bench.write("g.yaml", "graph: g\nresources:\n  noop:\n  - {name: n}\n");
     let agent = bench.agent(["run", "--hostname", "a", "g.yaml"]);
-    wait_for("it answers", || bench.mgmt(["status"]).code == 0);
+    wait_until("it answers", || bench.mgmt(["status"]).code == 0);
     for line in ["members", "kv get a", "kv put a b", "kv watch", "kv list", "kv pipe", "token list", "lock a -- true"]
     {
         let ended = bench.mgmt(line.split_whitespace());
@@ -384,7 +383,7 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
     assert_eq!(run("cluster init --hostname a").code, 73, "it is a member already");
     assert_eq!(run("doctor --hostname a").code, 1, "no agent runs");
     let agent = bench.agent(["run", "--hostname", "a", "empty"]);
-    wait_for("it leads", || run("kv put --hostname a x y").code == 0);
+    wait_until("it leads", || run("kv put --hostname a x y").code == 0);
     let healthy = run("doctor --hostname a");
     assert_eq!(healthy.code, 0, "{healthy:?}");
     let (seed, token) = (founded["addresses"][0].as_str().unwrap(), founded["token"].as_str().unwrap());
@@ -399,7 +398,7 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
     assert_eq!(joined.code, 0, "{joined:?}");
     assert_eq!(run(&format!("join --hostname c --seeds {seed} nonsense")).code, 64);
     let short = json(&run("token create --hostname a --ttl 1 --json"));
-    wait_for("it has expired", || run("token list --hostname a").out.contains("expired"));
+    wait_until("it has expired", || run("token list --hostname a").out.contains("expired"));
     let ended = run(&format!("doctor --hostname b {seed} --token {}", short["token"].as_str().unwrap()));
     assert!(ended.code == 1 && ended.out.contains("has expired"), "{ended:?}");
     let file = bench.path("save");
@@ -417,6 +416,6 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
     assert_eq!(run("cluster init --hostname d").code, 0);
     assert_eq!(run(&restore).code, 0);
     let agent = bench.agent(["run", "--hostname", "d", "empty"]);
-    wait_for("the key is back", || run("kv get --hostname d x").out == "y");
+    wait_until("the key is back", || run("kv get --hostname d x").out == "y");
     assert_eq!(agent.stop(), 0);
 }

@@ -1,15 +1,11 @@
 //! Ordinary runs on one machine form a mesh: started together, one after another, and again after all were killed.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod mesh_support;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mesh_support::WAIT_MAX;
-use mesh_support::host_process::{HostProcesses, HostRecipe};
-use mesh_support::wait_within;
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use rustix::process::Signal;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];

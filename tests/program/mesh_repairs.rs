@@ -1,19 +1,17 @@
 //! What an operator does after a loss, with real processes on loopback. Each host has a prefix of its own.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod mesh_support;
 
 use std::fs;
 
-use mgmt::common::time::unix_ms;
-use mgmt::mesh::credentials::member_credentials::{MemberCredentials, load_ca};
-use mgmt::mesh::state_dir::MeshStateDir;
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::process::{ProgramOutput};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_base::time::unix_ms;
+use mgmt_mesh::credentials::member_credentials::{MemberCredentials, load_ca};
+use mgmt_mesh::state_dir::MeshStateDir;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use mesh_support::host_process::{HostCommandOutput, HostProcesses, HostRecipe};
-use mesh_support::{WAIT_MAX, wait_within};
 
 struct RepairSite {
     hosts: HostProcesses,
@@ -49,7 +47,7 @@ impl RepairSite {
         self.wait("the agent runs", |site| site.host(name).status().is_some());
     }
 
-    fn run(&self, name: &str, line: &str) -> HostCommandOutput {
+    fn run(&self, name: &str, line: &str) -> ProgramOutput {
         self.host(name).run_command(line.split_whitespace())
     }
 

@@ -1,8 +1,5 @@
 //! Hosts report their status to each other: with all hosts up, with one down, and without a quorum.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod mesh_support;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mesh_support::WAIT_MAX;
-use mesh_support::host_process::{HostProcesses, HostRecipe, MGMT};
-use mesh_support::wait_within;
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::process::{MGMT};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];

@@ -1,10 +1,10 @@
 //! Graphs that could be applied in another way than they are meant, tested with the real program.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{ProgramOutput};
 
-mod support;
 
-use support::{ProgramDirectory, ProgramOutput, wait_for};
 
 fn run(directory: &ProgramDirectory, line: &str, graph: &str) -> ProgramOutput {
     directory.write("g.yaml", graph);
@@ -67,5 +67,5 @@ fn a_new_member_of_a_watched_directory_is_an_event() {
     let agent = directory.agent(["run", "g.yaml"]);
     agent.wait_for_log("converged", 1);
     directory.write("in/b", "");
-    wait_for("the command has run again", || directory.read("list") == "a\nb\n");
+    wait_until("the command has run again", || directory.read("list") == "a\nb\n");
 }

@@ -4,14 +4,8 @@
 //! A failure prints the graph, the host, and the command that replays it. `MGMT_SEED` selects one pair of graph and
 //! host, `MGMT_PAIRS` sets their number.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-#[path = "plans/file_tree.rs"]
 mod file_tree;
-#[path = "plans/generate.rs"]
 mod generate;
-#[path = "plans/random.rs"]
-mod random;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -22,9 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use mgmt::agent::plan::{PlannedResult, plan_graph};
-use mgmt::graph::assemble::{self, AssembleOptions, KnownExports};
-use mgmt::kinds::KINDS;
+use mgmt_testkit::process::{MGMT};
+use mgmt_testkit::random::{Random};
+use mgmt_agent::run::plan::{PlannedResult, plan_graph};
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_agent::kinds::KINDS;
 use mgmt_engine::report::{Report, ReportKind, VertexDetails, VertexState};
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
@@ -35,7 +31,6 @@ use mgmt_resources::system::saved_state::SavedState;
 use mgmt_resources::system::watches::FileWatches;
 
 use generate::HostAndGraph;
-use random::PlanRandom;
 
 /// Pairs of graph and host in an ordinary run.
 const PAIRS: u64 = 2200;
@@ -81,7 +76,7 @@ fn plans_predict_what_apply_does() {
     });
     let (wrong, counts) = (wrong.into_inner().unwrap(), counts.into_inner().unwrap());
     for (seed, text) in wrong.iter().take(5) {
-        eprintln!("{text}\nreplay: MGMT_SEED={seed} cargo test --test plans -- --nocapture\n");
+        eprintln!("{text}\nreplay: MGMT_SEED={seed} cargo test --test program plans -- --nocapture\n");
     }
     let seeds: Vec<_> = wrong.iter().map(|(seed, _)| seed).collect();
     assert!(wrong.is_empty(), "the plans of {} pairs were wrong: {seeds:?}", wrong.len());
@@ -162,7 +157,7 @@ fn matches_prediction(answer: &PlannedResult, stand: &VertexDetails, own: &[&Rep
 fn first_usable_pair(seed: u64, root: &Path) -> HostAndGraph {
     (0..100)
         .find_map(|attempt| {
-            let pair = generate::pair(&mut PlanRandom::from_seed(seed * 100 + attempt), root);
+            let pair = generate::pair(&mut Random::new(seed * 100 + attempt), root);
             assemble_pair(&pair, root).map(|_| pair)
         })
         .expect("most pairs are usable")
@@ -295,7 +290,7 @@ fn a_plan_makes_no_writing_system_call() {
         let mut command = std::process::Command::new("strace");
         let calls = format!("trace=?open,openat,?openat2,{WRITING_SYSCALLS}");
         command.args(["-f", "-qq", "-s", "256", "-e", &calls, "-o"]).arg(&trace);
-        command.args([env!("CARGO_BIN_EXE_mgmt"), "plan", "graph.yaml", "--prefix"]).arg(root.join("state"));
+        command.args([MGMT.as_str(), "plan", "graph.yaml", "--prefix"]).arg(root.join("state"));
         let ended = command.current_dir(&root).output().unwrap();
         assert_eq!(ended.status.code(), Some(0), "{}", String::from_utf8_lossy(&ended.stderr));
         assert!(before == file_tree::record_tree(&root), "seed {seed}: the plan has changed files");

@@ -1,15 +1,13 @@
 //! Cluster semaphores: commands on three hosts never overlap beyond the count of their semaphore.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod mesh_support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use mesh_support::host_process::{HostProcesses, HostRecipe, MGMT};
-use mesh_support::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::process::{MGMT};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use rustix::process::Signal;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];

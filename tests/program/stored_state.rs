@@ -2,24 +2,21 @@
 //!
 //! `golden/state-v1.tar.xz` is a mesh of the hosts a, b and c, with a backup and their graphs. Never replace it.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod mesh_support;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_consensus::pki::token::JoinToken;
 use serde_json::json;
 use tempfile::TempDir;
 
-use mesh_support::host_process::{HostProcesses, HostRecipe};
-use mesh_support::{WAIT_MAX, wait_within};
 
 fn unpack() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let archive = include_bytes!("golden/state-v1.tar.xz").as_slice();
+    let archive = include_bytes!("../golden/state-v1.tar.xz").as_slice();
     tar::Archive::new(lzma_rust2::XzReader::new(archive, true)).unpack(directory.path()).unwrap();
     directory
 }

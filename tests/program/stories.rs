@@ -1,17 +1,15 @@
 //! Five user stories, typed as documented, with the real program and the shipped examples.
 //!
-//! `MGMT_SLOW=1 cargo test --test stories -- --nocapture` also runs the 35 seconds of the first one.
+//! `MGMT_SLOW=1 cargo test --test program stories -- --nocapture` also runs the 35 seconds of the first one.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test")]
-
-mod support;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
 use serde_json::Value;
-use support::{ProgramDirectory, wait_for};
 use tokio::time::Instant;
 
 /// Inode, change time and modification time of a file. Every write changes them.
@@ -63,7 +61,7 @@ fn four_commands_of_one_second() {
 #[test]
 fn four_commands_of_ten_seconds() {
     if std::env::var_os("MGMT_SLOW").is_none() {
-        eprintln!("skipped: takes 35 s; MGMT_SLOW=1 cargo test --test stories four_commands_of_ten_seconds");
+        eprintln!("skipped: takes 35 s; MGMT_SLOW=1 cargo test --test program stories four_commands_of_ten_seconds");
         return;
     }
     check_chain("graph8.yaml", 10, 5);
@@ -77,7 +75,7 @@ fn files_heal_under_a_running_agent() {
     agent.wait_for_log("converged after", 1);
     let at = |name: &str| bench.path("mgmt").join(name);
     let right = |name: &str, text: &str| {
-        wait_for(&format!("{name} heals"), || fs::read_to_string(at(name)).is_ok_and(|t| t == text))
+        wait_until(&format!("{name} heals"), || fs::read_to_string(at(name)).is_ok_and(|t| t == text))
     };
     right("f1", "i am f1\n");
     right("f3", "i am f3\n");
@@ -87,7 +85,7 @@ fn files_heal_under_a_running_agent() {
     fs::write(at("f2"), "blah blah\n").unwrap();
     right("f2", "i am f2\n");
     fs::write(at("f4"), "").unwrap();
-    wait_for("f4 is gone", || !at("f4").exists());
+    wait_until("f4 is gone", || !at("f4").exists());
     fs::rename(bench.path("mgmt"), bench.path("away")).unwrap();
     right("f1", "i am f1\n");
     assert!(agent.log().contains("(drift, "), "{}", agent.log());
@@ -157,24 +155,24 @@ fn a_graph_is_swapped_under_a_running_agent() {
     assert!(error.contains("current.yaml"), "{error}");
     assert!(agent.log().contains("error current.yaml:"), "the log does not name the file:\n{}", agent.log());
     fs::write(bench.path("files/changed"), "drift\n").unwrap();
-    wait_for("the old graph repairs drift", || bench.read("files/changed") == "i am of the first graph\n");
+    wait_until("the old graph repairs drift", || bench.read("files/changed") == "i am of the first graph\n");
     same("a broken version");
 
     swap("second.yaml");
-    wait_for("the second graph is loaded", || bench.path("files/added").exists());
-    wait_for("the changed file is updated", || bench.read("files/changed") == "i am of the second graph\n");
-    wait_for("the graph has converged", || status()["converged"] == true);
+    wait_until("the second graph is loaded", || bench.path("files/added").exists());
+    wait_until("the changed file is updated", || bench.read("files/changed") == "i am of the second graph\n");
+    wait_until("the graph has converged", || status()["converged"] == true);
     assert_eq!(status()["graph"]["error"], Value::Null);
     agent.wait_for_log("graph replaced: 2 kept, 1 changed, 1 new, 1 removed", 1);
     same("the swap");
     fs::remove_file(bench.path("files/removed")).unwrap();
     fs::write(&shared, "drift").unwrap();
-    wait_for("the kept watch reports drift", || bench.read("files/shared") == "i am the same in both graphs\n");
+    wait_until("the kept watch reports drift", || bench.read("files/shared") == "i am the same in both graphs\n");
     assert!(!bench.path("files/removed").exists(), "a file that left the graph is still managed");
 
     swap("first.yaml");
-    wait_for("the first graph is back", || bench.read("files/changed") == "i am of the first graph\n");
-    wait_for("the removed file is back", || bench.path("files/removed").exists());
+    wait_until("the first graph is back", || bench.read("files/changed") == "i am of the first graph\n");
+    wait_until("the removed file is back", || bench.path("files/removed").exists());
     assert_eq!(agent.stop(), 0);
 }
 
@@ -205,12 +203,12 @@ fn a_graph_behind_a_symlink_is_reloaded_on_edit() {
     };
     point("one.yaml");
     let agent = bench.agent(["run", "graph.yaml"]);
-    wait_for("one", || fs::read_to_string(bench.path("a")).is_ok_and(|text| text == "one"));
+    wait_until("one", || fs::read_to_string(bench.path("a")).is_ok_and(|text| text == "one"));
     bench.write("one.yaml", graph("more"));
-    wait_for("an edit of the link's target is applied", || bench.read("a") == "more");
+    wait_until("an edit of the link's target is applied", || bench.read("a") == "more");
     point("two.yaml");
-    wait_for("the new link is followed", || bench.read("a") == "two");
+    wait_until("the new link is followed", || bench.read("a") == "two");
     bench.write("two.yaml", graph("last"));
-    wait_for("an edit of the new target is applied", || bench.read("a") == "last");
+    wait_until("an edit of the new target is applied", || bench.read("a") == "last");
     assert_eq!(agent.stop(), 0);
 }

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use mgmt_testkit::wait::{wait_until};
+
 use crate::site::site;
-use crate::support::wait_for;
 
 #[test]
 fn an_edit_of_any_part_renders_only_what_names_it() {
@@ -82,7 +83,7 @@ fn a_value_that_is_not_there_holds_back_only_its_users() {
     let _agent = site.start(".");
     site.shell("echo one two >new; chmod 644 new; mv new input");
     site.wait_for_file("later", "x");
-    wait_for("the purge", || !site.path("made/old").exists() && site.path("made/two").exists());
+    wait_until("the purge", || !site.path("made/old").exists() && site.path("made/two").exists());
     fs::remove_file(site.path("input")).unwrap();
     site.wait_for_output("status", "file[copy], waits for the file");
     site.shell("rm copy made/one");

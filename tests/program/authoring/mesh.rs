@@ -1,7 +1,8 @@
 //! Hosts on one machine announce values, collect them, and run a command once.
 
+use mgmt_testkit::wait::{wait_until};
+
 use crate::site::site;
-use crate::support::wait_for;
 
 const BALANCER: &str = r#"
 values: {port: 80}
@@ -66,7 +67,7 @@ fn a_list_follows_announcements_and_outlives_the_mesh() {
     site.ok("apply . --hostname lb");
     assert_eq!(site.read("list"), "web1 127.0.0.1 10;");
     let _balancer = site.start(". --hostname lb");
-    wait_for("web1 is removed", || site.mgmt(["cluster", "remove", "web1", "--hostname", "lb"]).code == 0);
+    wait_until("web1 is removed", || site.mgmt(["cluster", "remove", "web1", "--hostname", "lb"]).code == 0);
     site.wait_for_file("list", "");
     assert!(site.ends(1, "exports --forget web1 --hostname lb").err.contains("exports nothing"));
 }

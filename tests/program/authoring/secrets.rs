@@ -1,7 +1,10 @@
 //! Secrets reach the hosts that their layer names, and appear nowhere else.
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{run_to_end};
+
 use crate::site::site;
-use crate::support::{ProgramDirectory, run_to_end};
 
 const MARK: &str = "Zq7mark";
 
@@ -45,7 +48,7 @@ resources:
     let start = |host| site.start(&format!(". -v --hostname {host} --host-key {host}"));
     let mut agents = Vec::from(["db1", "db2", "web1", "web2", "web3"].map(start));
     site.wait_for_output("facts --all-hosts --hostname db1", "  web3:\n");
-    crate::support::wait_for("all answer", || {
+    wait_until("all answer", || {
         site.mgmt(["facts", "--all-hosts", "--hostname", "db1"]).out.matches("ssh-ed25519").count() == 5
     });
     site.write("plain", marked_values());

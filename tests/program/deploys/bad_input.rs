@@ -5,11 +5,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use mgmt::deploy::host::directory::DeployDirectory;
+use mgmt_testkit::host_process::{HostRecipe};
+use mgmt_testkit::site_operator::{SiteOperator};
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 
-use crate::local_fleet::LocalFleet;
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::site_operator::SiteOperator;
+use super::local_fleet::LocalFleet;
 
 #[test]
 fn a_folder_is_refused_before_anything_is_sent() {

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use mgmt::deploy::files::blobs::{BlobPart, BlobStore};
-use mgmt::deploy::files::bundle::{BundleEntry, BundleList};
-use mgmt::deploy::host::choice::{SiteOffer, time_to_wait};
-use mgmt::deploy::host::state::HostDeployState;
-use mgmt::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
-use mgmt::deploy::signed::hash::ContentHash;
-use mgmt::deploy::signed::keys::{KeyList, KeyRight};
-use mgmt::deploy::signed::manifest::{BundleId, DeployManifest};
-use mgmt::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
-use mgmt::deploy::signed::selector::HostSelector;
-use mgmt::deploy::signed::site::ObeyedSite;
-use mgmt::deploy::signed::text::{Signed, SignedText};
-use mgmt::deploy::signed::trust::SiteTrust;
+use mgmt_agent::deploy::files::blobs::{BlobPart, BlobStore};
+use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
+use mgmt_agent::deploy::host::choice::{SiteOffer, time_to_wait};
+use mgmt_agent::deploy::host::state::HostDeployState;
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
+use mgmt_agent::deploy::signed::hash::ContentHash;
+use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
+use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest};
+use mgmt_agent::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::deploy::signed::text::{Signed, SignedText};
+use mgmt_agent::deploy::signed::trust::SiteTrust;
 
-use crate::signers::{START_MS, SeededDice, key_list, manifest, new_site, sign, sign_in};
+use super::signers::{START_MS, SeededDice, key_list, manifest, new_site, sign, sign_in};
 
 fn done_offer(number: u64, text: SignedText) -> SiteOffer {
     SiteOffer {
@@ -63,7 +63,7 @@ fn no_forgery_succeeds() {
     let (runs, next) = (sign(&manifest(&trust, 57), &[2]), manifest(&trust, 58));
     let mut state = HostDeployState::default();
     (state.trust, state.runs, state.way_back) =
-        (Some(trust.clone()), Some(runs.clone()), Some(mgmt::deploy::host::state::WayBack { runs: None }));
+        (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::WayBack { runs: None }));
     let order = |site, action| OperatorOrder { site, time_ms: START_MS, hosts: HostSelector::default(), action };
     let decision = |manifest, decision| order(site.id, OrderAction::Decide { manifest, decisions: 0, decision });
     let (back, third) = (decision(runs.hash(), DeployDecision::Back), key_list("prod", Some(trust.list()), &[2, 9]));

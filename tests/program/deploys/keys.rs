@@ -4,16 +4,16 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use mgmt::deploy::records::{DeployTurn, DeployWave, HostPermit, SiteRecords, TurnState, put_record};
-use mgmt::deploy::signed::site::ObeyedSite;
-use mgmt::deploy::signed::text::SignedText;
-use mgmt::mesh::MeshSettings;
-use mgmt::mesh::control::one_shot::{one_shot_flags, run_as_member};
-use mgmt::mesh::node::Node;
-use mgmt::mesh::settings::GraphMeshUse;
+use mgmt_testkit::site_operator::{SiteOperator};
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, SiteRecords, TurnState, put_record};
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::deploy::signed::text::SignedText;
+use mgmt_mesh::MeshSettings;
+use mgmt_mesh::control::one_shot::{one_shot_flags, run_as_member};
+use mgmt_mesh::node::Node;
+use mgmt_mesh::settings::GraphMeshUse;
 
-use crate::local_fleet::LocalFleet;
-use crate::mesh_support::site_operator::SiteOperator;
+use super::local_fleet::LocalFleet;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -68,7 +68,7 @@ fn an_operator_leaves_and_a_lost_key_is_replaced_by_the_spare() {
 /// Joins with this role from inside of the test, and lets `work` write into the store.
 fn as_member(fleet: &LocalFleet, role: &str, work: impl AsyncFnOnce(&Node)) {
     let (token, name) = (fleet.anna.json(&format!("token create --role {role}")), format!("rogue-{role}"));
-    let seeds = mgmt::mesh::discovery::seeds::parse_seeds(&[token["seeds"][0].as_str().unwrap().to_owned()]).unwrap();
+    let seeds = mgmt_mesh::discovery::seeds::parse_seeds(&[token["seeds"][0].as_str().unwrap().to_owned()]).unwrap();
     let state = fleet.scratch.path().join(&name);
     fs::create_dir(&state).unwrap();
     let settings = MeshSettings {
@@ -83,7 +83,7 @@ fn as_member(fleet: &LocalFleet, role: &str, work: impl AsyncFnOnce(&Node)) {
         leave_on_exit: false,
         transient: true,
         isolated: false,
-        versions: mgmt::mesh::members::versions::SUPPORTED_LEVELS,
+        versions: mgmt_mesh::members::versions::SUPPORTED_LEVELS,
     };
     let work = async |node: &Node| {
         work(node).await;

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::mesh_support::host_process::{HostProcesses, HostRecipe};
-use crate::mesh_support::site_operator::SiteOperator;
-use crate::mesh_support::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::site_operator::{SiteOperator};
+
 
 pub(crate) struct LocalFleet {
     pub(crate) hosts: HostProcesses,

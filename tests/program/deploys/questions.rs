@@ -1,9 +1,9 @@
 //! `mgmt on`.
 
+use mgmt_testkit::site_operator::{SiteOperator};
 use serde_json::Value;
 
-use crate::local_fleet::LocalFleet;
-use crate::mesh_support::site_operator::SiteOperator;
+use super::local_fleet::LocalFleet;
 
 #[test]
 fn equal_answers_are_grouped_and_silent_hosts_are_named() {

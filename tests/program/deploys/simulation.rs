@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mgmt::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
-use mgmt::deploy::host::state::{HostDeployState, TrialBaseline};
-use mgmt::deploy::leader::rollout::{RolloutHost, apply_decision, decide_rollout};
-use mgmt::deploy::records::{DeployTurn, HostPermit, HostReport, HostStage, OfferReport, TurnState};
-use mgmt::deploy::signed::manifest::DeployManifest;
-use mgmt::deploy::signed::order::DeployDecision;
-use mgmt::deploy::signed::site::ObeyedSite;
-use mgmt::deploy::signed::text::{Signed, SignedText};
-use mgmt::deploy::signed::trust::SiteTrust;
+use mgmt_agent::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
+use mgmt_agent::deploy::host::state::{HostDeployState, TrialBaseline};
+use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_rollout};
+use mgmt_agent::deploy::records::{DeployTurn, HostPermit, HostReport, HostStage, OfferReport, TurnState};
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::order::DeployDecision;
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::deploy::signed::text::{Signed, SignedText};
+use mgmt_agent::deploy::signed::trust::SiteTrust;
 
-use crate::signers::{START_MS, SeededDice, manifest, new_site, sign};
+use super::signers::{START_MS, SeededDice, manifest, new_site, sign};
 
 /// No deploy may take more seconds than this for each host.
 const SECONDS_PER_HOST_MAX: u64 = 400;
@@ -154,7 +154,7 @@ impl SimulatedFleet {
         self.hosts.iter().map(view).collect()
     }
 
-    fn apply(&mut self, mut step: mgmt::deploy::leader::rollout::RolloutStep) {
+    fn apply(&mut self, mut step: mgmt_agent::deploy::leader::rollout::RolloutStep) {
         self.turn = step.turn;
         for host in &mut self.hosts {
             host.permit = step.permits.remove(&host.name).map(|permit| (permit, self.now)).or(host.permit.take());

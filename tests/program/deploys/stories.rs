@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use mgmt::graph::secrets::{SecretRecipient, encrypt};
+use mgmt_testkit::process::{ProgramOutput};
+use mgmt_testkit::site_operator::{SiteOperator};
+use mgmt_site::secrets::{SecretRecipient, encrypt};
 
-use crate::local_fleet::LocalFleet;
-use crate::mesh_support::host_process::HostCommandOutput;
-use crate::mesh_support::site_operator::SiteOperator;
+use super::local_fleet::LocalFleet;
 
 const WEB: [(&str, &str); 2] = [("web1", "--label role=web"), ("web2", "--label role=web")];
 const ALL: [&str; 3] = ["lb1", "web1", "web2"];
@@ -108,7 +108,7 @@ fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
             .spawn()
             .unwrap()
     });
-    let mut both = both.map(|child| HostCommandOutput::of(&child.wait_with_output().unwrap()));
+    let mut both = both.map(|child| ProgramOutput::of(&child.wait_with_output().unwrap()));
     both.sort_by_key(|ended| ended.code);
     let [first, second] = both;
     first.shows(0, &["3 by "]);

@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
+use mgmt_testkit::random::{Random};
 use serde_json::{Map, Value, json};
 
-use crate::random::PlanRandom;
 
 /// Paths of resources, below `t`. Parents come before their children.
 const PATHS: [&str; 12] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y", "c/x", "a/x/p", "a/x/q", "b/x/p"];
@@ -103,7 +103,7 @@ pub(crate) fn create_host_files(root: &Path, host: &[(&'static str, InitialEntry
     }
 }
 
-pub(crate) fn pair(chance: &mut PlanRandom, root: &Path) -> HostAndGraph {
+pub(crate) fn pair(chance: &mut Random, root: &Path) -> HostAndGraph {
     let host = host(chance);
     let mut generator = Generator { chance, root, host: &host, ids: Vec::new(), edges: Vec::new() };
     let graph = generator.graph();
@@ -114,7 +114,7 @@ fn at(root: &Path, path: &str) -> String {
     root.join(path).to_str().unwrap().to_owned()
 }
 
-fn host(chance: &mut PlanRandom) -> Vec<(&'static str, InitialEntry)> {
+fn host(chance: &mut Random) -> Vec<(&'static str, InitialEntry)> {
     let mut host: Vec<(&'static str, InitialEntry)> = Vec::new();
     for path in PATHS {
         let parent = path.rsplit_once('/').map(|(parent, _)| parent);
@@ -138,7 +138,7 @@ fn host(chance: &mut PlanRandom) -> Vec<(&'static str, InitialEntry)> {
 }
 
 struct Generator<'a> {
-    chance: &'a mut PlanRandom,
+    chance: &'a mut Random,
     root: &'a Path,
     host: &'a [(&'static str, InitialEntry)],
     /// Kind and name of each resource.
@@ -168,7 +168,7 @@ impl Generator<'_> {
         for (kind, extra) in
             [("noop", json!({})), ("msg", json!({"body": "said"})), ("timer", json!({"interval": 3600}))]
         {
-            if self.chance.percent(15) {
+            if self.chance.chance(15) {
                 let Value::Object(resource) = extra else { unreachable!("written as an object") };
                 self.ids.push((kind, kind.to_owned()));
                 others.push((kind, self.named(kind, resource)));
@@ -179,9 +179,9 @@ impl Generator<'_> {
             order.swap(at, self.chance.below(at + 1));
         }
         for at in 1..order.len() {
-            if self.chance.percent(30) {
+            if self.chance.chance(30) {
                 let from = order[self.chance.below(at)];
-                let notify = self.chance.percent(50);
+                let notify = self.chance.chance(50);
                 self.edge(from, order[at], notify);
             }
         }
@@ -202,7 +202,7 @@ impl Generator<'_> {
 
     fn named(&mut self, name: &str, mut resource: Map<String, Value>) -> Value {
         resource.insert("name".into(), json!(name));
-        if self.chance.percent(8) {
+        if self.chance.chance(8) {
             resource.insert("meta".into(), json!({ "noop": true }));
         }
         Value::Object(resource)
@@ -212,10 +212,10 @@ impl Generator<'_> {
         let standing = self.host.iter().find(|(p, _)| *p == path).map(|(_, standing)| *standing).unwrap();
         // About half of the resources match the existing entry.
         let shape = match standing {
-            InitialEntry::Missing if self.chance.percent(25) => 40,
-            InitialEntry::Directory { .. } if self.chance.percent(60) => 0,
-            InitialEntry::Link { .. } if self.chance.percent(50) => 60,
-            InitialEntry::File { .. } if self.chance.percent(60) => 99,
+            InitialEntry::Missing if self.chance.chance(25) => 40,
+            InitialEntry::Directory { .. } if self.chance.chance(60) => 0,
+            InitialEntry::Link { .. } if self.chance.chance(50) => 60,
+            InitialEntry::File { .. } if self.chance.chance(60) => 99,
             _ => self.chance.below(100),
         };
         let mut file = Map::new();
@@ -225,11 +225,11 @@ impl Generator<'_> {
         match shape {
             0..30 => {
                 set("path", json!(format!("{place}/")));
-                let recurse = self.chance.percent(45);
+                let recurse = self.chance.chance(45);
                 set("recurse", json!(recurse));
-                set("purge", json!(recurse && self.chance.percent(40)));
-                set("force", json!(self.chance.percent(25)));
-                if recurse && self.chance.percent(40) {
+                set("purge", json!(recurse && self.chance.chance(40)));
+                set("force", json!(self.chance.chance(25)));
+                if recurse && self.chance.chance(40) {
                     let source = match self.chance.below(10) {
                         0 => at(self.root, "ext/missing/"),
                         1 => at(self.root, &format!("t/{}/", self.chance.pick(managed))),
@@ -240,24 +240,24 @@ impl Generator<'_> {
                 }
             }
             30..45 => {
-                let slash = if self.chance.percent(40) { "/" } else { "" };
+                let slash = if self.chance.chance(40) { "/" } else { "" };
                 set("path", json!(format!("{place}{slash}")));
-                set("recurse", json!(self.chance.percent(50)));
-                set("force", json!(self.chance.percent(50)));
+                set("recurse", json!(self.chance.chance(50)));
+                set("force", json!(self.chance.chance(50)));
             }
             45..62 => {
                 let target = match standing {
-                    InitialEntry::Link { target } if self.chance.percent(70) => target,
+                    InitialEntry::Link { target } if self.chance.chance(70) => target,
                     _ => self.chance.pick(&["nowhere", "../ext/two"]),
                 };
                 // The text of the link is an absolute path.
                 set("symlink", json!(true));
                 set("source", json!(at(self.root, target)));
-                set("force", json!(self.chance.percent(25)));
+                set("force", json!(self.chance.chance(25)));
             }
             _ => {
                 let content = match standing {
-                    InitialEntry::File { content, .. } if self.chance.percent(60) => content,
+                    InitialEntry::File { content, .. } if self.chance.chance(60) => content,
                     _ => self.chance.pick(&CONTENTS),
                 };
                 match self.chance.below(100) {
@@ -269,36 +269,36 @@ impl Generator<'_> {
                     }
                     _ => {}
                 }
-                set("force", json!(self.chance.percent(20)));
+                set("force", json!(self.chance.chance(20)));
             }
         }
         if (30..45).contains(&shape) {
             set("state", json!("absent"));
-        } else if self.chance.percent(85) {
+        } else if self.chance.chance(85) {
             set("state", json!("exists"));
         }
-        if self.chance.percent(30) {
+        if self.chance.chance(30) {
             let like = match standing {
                 InitialEntry::File { mode, .. } | InitialEntry::Directory { mode } => format!("{mode:04o}"),
                 _ => "0644".into(),
             };
-            let mode = if self.chance.percent(40) { like } else { self.chance.pick(&MODES).to_owned() };
+            let mode = if self.chance.chance(40) { like } else { self.chance.pick(&MODES).to_owned() };
             set("mode", json!(mode));
         }
         let own = (rustix::process::getuid().as_raw().to_string(), rustix::process::getgid().as_raw().to_string());
-        if self.chance.percent(15) {
+        if self.chance.chance(15) {
             set("owner", json!(self.chance.pick(&[own.0.as_str(), "root", "daemon", "12345", "no-such-user"])));
         }
-        if self.chance.percent(10) {
+        if self.chance.chance(10) {
             set("group", json!(self.chance.pick(&[own.1.as_str(), "root", "daemon", "12345", "no-such-group"])));
         }
         // Syncs take more time than everything else, and change no answer.
-        set("durable", json!(self.chance.percent(3)));
+        set("durable", json!(self.chance.chance(3)));
         file
     }
 
     fn source(&mut self, managed: &[&str]) -> String {
-        match self.chance.percent(30) {
+        match self.chance.chance(30) {
             true => at(self.root, &format!("t/{}", self.chance.pick(managed))),
             false => at(self.root, self.chance.pick(&UNMANAGED_PATHS)),
         }
@@ -336,23 +336,23 @@ impl Generator<'_> {
             exec.insert("ifshell".into(), json!("sh"));
         }
         let mut set = |key: &str, value: Value| drop(exec.insert(key.to_owned(), value));
-        set("refreshonly", json!(self.chance.percent(30)));
+        set("refreshonly", json!(self.chance.chance(30)));
         match self.chance.below(10) {
             0 => set("cwd", json!(at(self.root, "ext/dir"))),
             1 => set("cwd", json!(at(self.root, "ext/one"))),
             2 => set("cwd", json!(at(self.root, &format!("t/{}", self.chance.pick(managed))))),
             _ => {}
         }
-        if self.chance.percent(8) {
+        if self.chance.chance(8) {
             set("user", json!("no-such-user"));
         }
-        if self.chance.percent(10) {
+        if self.chance.chance(10) {
             set("mtimes", json!([at(self.root, "ext/one")]));
         }
-        if self.chance.percent(10) {
+        if self.chance.chance(10) {
             set("watchfiles", json!([at(self.root, "ext/two")]));
         }
-        if self.chance.percent(10) {
+        if self.chance.chance(10) {
             set("donecmd", json!("true"));
         }
         exec

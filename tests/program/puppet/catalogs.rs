@@ -1,8 +1,9 @@
 //! Writes small catalogs as Puppet does.
 
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{ProgramOutput, run_to_end};
 use serde_json::{Value, json};
 
-use crate::support::{ProgramDirectory, ProgramOutput, run_to_end};
 
 /// A catalog in a directory. `@` in its texts stands for that directory.
 pub(crate) struct TestCatalog {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::catalogs::{TestCatalog, assert_has};
+use super::catalogs::{TestCatalog, assert_has};
 
 #[test]
 fn a_notified_class_refreshes_its_members_and_a_change_in_it_refreshes_subscribers() {

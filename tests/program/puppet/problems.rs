@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 
-use crate::catalogs::{TestCatalog, assert_has};
+use super::catalogs::{TestCatalog, assert_has};
 
 #[test]
 fn a_problem_names_the_manifest_and_the_code_of_the_site() {

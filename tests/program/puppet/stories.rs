@@ -3,10 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use mgmt_testkit::wait::{wait_until};
 use serde_json::json;
 
-use crate::catalogs::{TestCatalog, assert_has};
-use crate::support::wait_for;
+use super::catalogs::{TestCatalog, assert_has};
 
 #[test]
 fn an_agent_repairs_at_the_event_and_follows_a_new_catalog() {
@@ -17,10 +17,10 @@ fn an_agent_repairs_at_the_event_and_follows_a_new_catalog() {
     let agent = catalog.directory.agent(["run", "web1.json"]);
     agent.wait_for_log("converged after", 1);
     fs::remove_file(catalog.directory.path("motd")).unwrap();
-    wait_for("it is repaired", || catalog.read("motd") == "one" && catalog.read("log").lines().count() == 2);
+    wait_until("it is repaired", || catalog.read("motd") == "one" && catalog.read("log").lines().count() == 2);
     catalog.last()["parameters"]["content"] = "two".into();
     catalog.directory.write("web1.json", catalog.text());
-    wait_for("the new catalog runs", || catalog.read("motd") == "two");
+    wait_until("the new catalog runs", || catalog.read("motd") == "two");
     assert_eq!(agent.stop(), 0);
 }
 
@@ -83,7 +83,7 @@ fn guards_and_exit_codes_are_those_of_puppet() {
 fn a_schedule_becomes_a_window() {
     let mut catalog = TestCatalog::new();
     // A day that is neither today nor, in any time zone, a neighbour of it.
-    let today = (mgmt::common::time::unix_ms() / 86_400_000 + 4) % 7;
+    let today = (mgmt_base::time::unix_ms() / 86_400_000 + 4) % 7;
     catalog.add("Schedule", "later", json!({"weekday": (today + 3) % 7})).add(
         "Schedule",
         "always",

@@ -1,9 +1,9 @@
 //! `mgmt agent`: its graph directory, its settings, and its commands across restarts.
 
+use mgmt_testkit::wait::{wait_until};
 use rustix::process::Signal;
 
-use crate::helpers::{NOTIFYING, assert_has, host};
-use crate::support::wait_for;
+use super::helpers::{NOTIFYING, assert_has, host};
 
 #[test]
 fn the_agent_stays_and_follows_its_graph_directory() {
@@ -63,7 +63,7 @@ fn later_settings_win_and_show_their_place() {
         host.write("agent.yaml", wrong);
         assert_has(&host.ends(65, "agent --config . --print-config").err, &["agent.yaml:1:", message]);
     }
-    host.write("agent.yaml", include_str!("../../.packaging/agent.yaml").replace("# me", "me").replace("# on_", "on_"));
+    host.write("agent.yaml", include_str!("../../../.packaging/agent.yaml").replace("# me", "me").replace("# on_", "on_"));
     host.ok("agent --config . --print-config");
 }
 
@@ -93,7 +93,7 @@ fn a_hup_during_a_restart_does_not_end_the_agent() {
     let agent = host.service();
     for round in 1..=3 {
         host.replace("agent.yaml", &format!("labels: {{round: {round}}}"));
-        wait_for("it has started again", || {
+        wait_until("it has started again", || {
             agent.signal(Signal::HUP);
             host.read("state/h/history/current.jsonl").matches("\"started\"").count() > round
         });
@@ -114,7 +114,7 @@ test -e begun || { printf yes >begun; exec sleep 100; }",
     );
     let agent = host.agent("agent --config . --graph graph.yaml --hostname h".split(' '));
     host.wait_for_file("begun", "yes");
-    wait_for("the command is recorded", || host.count("state/h/running") == 1);
+    wait_until("the command is recorded", || host.count("state/h/running") == 1);
     drop(agent);
     let agent = host.service();
     assert_has(&agent.log(), &["ending process group", "1 change, 0 failures"]);

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::helpers::{host, http, metrics_address};
-use crate::random::PlanRandom;
+use mgmt_testkit::random::{Random};
+
+use super::helpers::{host, http, metrics_address};
 
 /// The limit replaces the detection of fights, which would delay repairs.
 fn graph(version: usize) -> String {
@@ -15,7 +16,7 @@ fn graph(version: usize) -> String {
 
 #[test]
 fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
-    let (host, mut random) = (host(&graph(0)), PlanRandom::from_seed(17));
+    let (host, mut random) = (host(&graph(0)), Random::new(17));
     let (mut agent, mut version, mut by_hand, mut pauses) = (host.service(), 0, BTreeMap::new(), 0);
     for step in 0..200 {
         let name = format!("f{}", random.below(8));
@@ -35,7 +36,7 @@ fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
                 host.replace("graph.yaml", &graph(version));
             }
         }
-        if random.percent(15) {
+        if random.chance(15) {
             drop(agent);
             agent = host.agent("agent --config . --graph graph.yaml --hostname h".split(' '));
         }

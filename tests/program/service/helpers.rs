@@ -3,9 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{TestProcess, ProgramOutput, run_to_end};
 use serde_json::Value;
 
-use crate::support::{ProgramAgent, ProgramDirectory, ProgramOutput, run_to_end, wait_for};
 
 /// A file that refreshes a command, which counts its runs in `runs`.
 pub(crate) const NOTIFYING: &str = "
@@ -23,7 +25,7 @@ pub(crate) fn host(files: &str) -> ProgramDirectory {
 
 impl ProgramDirectory {
     /// Starts `mgmt agent` on `graph.yaml`, and waits until it has converged.
-    pub(crate) fn service(&self) -> ProgramAgent {
+    pub(crate) fn service(&self) -> TestProcess {
         let agent = self.agent("agent --config . --graph graph.yaml --hostname h".split(' '));
         agent.wait_for_log("converged after", 1);
         agent
@@ -34,7 +36,7 @@ impl ProgramDirectory {
     }
 
     pub(crate) fn wait_until_idle(&self) {
-        wait_for("the agent is idle", || {
+        wait_until("the agent is idle", || {
             let status = self.json("status");
             status["converged"] == true && status["counts"]["busy"].is_null()
         });
@@ -57,10 +59,10 @@ impl ProgramDirectory {
     }
 
     /// Starts `mgmt page`, and returns its address and its path.
-    pub(crate) fn page(&self) -> (ProgramAgent, String, String) {
+    pub(crate) fn page(&self) -> (TestProcess, String, String) {
         let mut command = self.command(["page", "--port", "0"]);
         command.stdout(std::fs::File::create(self.path("url")).unwrap());
-        let page = ProgramAgent::spawn(command);
+        let page = TestProcess::spawn(command);
         page.wait_for_log("password", 1);
         let url = self.read("url");
         let (address, path) = url.trim().trim_start_matches("http://").split_once('/').unwrap();
@@ -83,6 +85,6 @@ pub(crate) fn assert_has(text: &str, parts: &[&str]) {
     }
 }
 
-pub(crate) fn metrics_address(agent: &ProgramAgent) -> String {
+pub(crate) fn metrics_address(agent: &TestProcess) -> String {
     agent.log().split_once("metrics: http://").unwrap().1.split('/').next().unwrap().to_owned()
 }

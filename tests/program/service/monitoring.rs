@@ -1,6 +1,6 @@
 //! Metrics, the check for monitoring systems, and the server of the page.
 
-use crate::helpers::{NOTIFYING, assert_has, host, http, metrics_address};
+use super::helpers::{NOTIFYING, assert_has, host, http, metrics_address};
 
 #[test]
 fn the_series_count_what_happened() {
@@ -54,10 +54,10 @@ fn alerts_dashboard_and_manual_use_only_series_that_exist() {
     host.wait_for_output("metrics", "\nmgmt_mesh_quorum 1");
     let scrape = http(&metrics_address(&agent), "GET /metrics", "");
     assert_has(&scrape, &["mgmt_mesh_members{role=\"master\",state=\"up\"} 1"]);
-    let manual = include_str!("../../docs/monitoring.md");
+    let manual = include_str!("../../../docs/monitoring.md");
     for text in [
-        include_str!("../../examples/monitoring/alerts.yml"),
-        include_str!("../../examples/monitoring/dashboard.json"),
+        include_str!("../../../examples/monitoring/alerts.yml"),
+        include_str!("../../../examples/monitoring/dashboard.json"),
         manual,
     ] {
         let text = text.replace('\\', "");

@@ -1,7 +1,8 @@
 //! `pause`, `resume` and `edit`.
 
-use crate::helpers::{NOTIFYING, assert_has, host};
-use crate::support::wait_for;
+use mgmt_testkit::wait::{wait_until};
+
+use super::helpers::{NOTIFYING, assert_has, host};
 
 #[test]
 fn a_pause_is_in_force_when_the_verb_returns() {
@@ -51,11 +52,11 @@ fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
     host.edit("graph.yaml", "  - {name: new", "#");
     agent.wait_for_log("1 removed", 1);
     host.write("d/foreign", "");
-    wait_for("the purge works", || !host.path("d/foreign").exists());
+    wait_until("the purge works", || !host.path("d/foreign").exists());
     assert_eq!(host.read("d/a"), "by hand");
     assert_has(&host.mgmt(["doctor"]).out, &["file[old] matches nothing"]);
     host.ok("resume d/a");
-    wait_for("the path is purged", || host.count("d") == 0);
+    wait_until("the path is purged", || host.count("d") == 0);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The undo store and the history.
 
-use crate::helpers::{NOTIFYING, assert_has, host, http};
+use super::helpers::{NOTIFYING, assert_has, host, http};
 
 #[test]
 fn each_of_a_thousand_overwritten_files_comes_back() {

@@ -1,7 +1,8 @@
 //! The limit on removals.
 
-use crate::helpers::{assert_has, host};
-use crate::support::wait_for;
+use mgmt_testkit::wait::{wait_until};
+
+use super::helpers::{assert_has, host};
 
 const PURGING: &str = "
 resources:
@@ -25,12 +26,12 @@ fn more_than_twenty_wait_and_consent_covers_only_the_shown_list() {
     let _agent = host.service();
     assert_eq!(host.count("site/old"), 22);
     host.ok("resume file[site] --accept");
-    wait_for("they are removed", || host.count("site") == 1);
+    wait_until("they are removed", || host.count("site") == 1);
     host.wait_until_idle();
     host.shell("mkdir old; (cd old; touch $(seq 21)); mv old site");
     host.wait_for_output("status", "would remove 21");
     host.shell("rm site/old/1");
-    wait_for("twenty are removed", || host.count("site") == 1);
+    wait_until("twenty are removed", || host.count("site") == 1);
 }
 
 #[test]

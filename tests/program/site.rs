@@ -2,7 +2,10 @@
 
 use std::process::Command;
 
-use crate::support::{ProgramAgent, ProgramDirectory, ProgramOutput, wait_for};
+use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::process::{TestProcess, ProgramOutput};
+
 
 /// A directory with these files. The text starts with `graph.yaml`; a line `== NAME` starts another file.
 pub(crate) fn site(files: &str) -> ProgramDirectory {
@@ -29,18 +32,18 @@ impl ProgramDirectory {
     }
 
     /// Starts an agent, and waits until it has converged.
-    pub(crate) fn start(&self, arguments: &str) -> ProgramAgent {
+    pub(crate) fn start(&self, arguments: &str) -> TestProcess {
         let agent = self.agent(format!("run -v {arguments}").split_whitespace());
         agent.wait_for_log("converged after", 1);
         agent
     }
 
     pub(crate) fn wait_for_file(&self, path: &str, text: &str) {
-        wait_for(&format!("{path} is {text:?}"), || self.read(path) == text);
+        wait_until(&format!("{path} is {text:?}"), || self.read(path) == text);
     }
 
     pub(crate) fn wait_for_output(&self, line: &str, text: &str) {
-        wait_for(&format!("`{line}` prints {text}"), || self.mgmt(line.split_whitespace()).out.contains(text));
+        wait_until(&format!("`{line}` prints {text}"), || self.mgmt(line.split_whitespace()).out.contains(text));
     }
 
     #[track_caller]

@@ -1,8 +1,11 @@
 # One of three hosts. Each makes four files, two of which it exports, and collects what all of them export.
 graph: exchange
+
 resources:
   file:
-  - {name: directory, path: /tmp/mgmtA/, state: exists}
+  - name: directory
+    path: /tmp/mgmtA/
+    state: exists
   - name: f1a
     path: /tmp/mgmtA/f1a
     content: |
@@ -24,6 +27,8 @@ resources:
     content: |
       i am f4a, exported by a
     state: exists
+
 collect:
 # Collects from all hosts, including this one. The pattern replaces the directory in the exported path.
-- {kind: file, pattern: /tmp/mgmtA/}
+- kind: file
+  pattern: /tmp/mgmtA/

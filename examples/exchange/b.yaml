@@ -1,8 +1,11 @@
 # One of three hosts. Each makes four files, two of which it exports, and collects what all of them export.
 graph: exchange
+
 resources:
   file:
-  - {name: directory, path: /tmp/mgmtB/, state: exists}
+  - name: directory
+    path: /tmp/mgmtB/
+    state: exists
   - name: f1b
     path: /tmp/mgmtB/f1b
     content: |
@@ -24,6 +27,8 @@ resources:
     content: |
       i am f4b, exported by b
     state: exists
+
 collect:
 # Collects from all hosts, including this one. The pattern replaces the directory in the exported path.
-- {kind: file, pattern: /tmp/mgmtB/}
+- kind: file
+  pattern: /tmp/mgmtB/

@@ -1,4 +1,5 @@
 ---
+# The first dialect of the original mgmt: `types` for `resources`, and `type` for `kind`.
 graph: mygraph
 types:
   noop:

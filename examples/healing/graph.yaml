@@ -1,9 +1,11 @@
----
+# mgmt watches these paths, and repairs each of them as soon as another program changes it.
 graph: mygraph
 comment: three files that are there, and one that is not
+
 resources:
   file:
   - name: dir1
+    # A path that ends with a slash is a directory. The files in it wait for it without an edge.
     path: "/tmp/mgmt/"
     state: exists
   - name: file1
@@ -23,4 +25,5 @@ resources:
     state: exists
   - name: file4
     path: "/tmp/mgmt/f4"
+    # Whatever appears at this path is removed.
     state: absent

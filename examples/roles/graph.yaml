@@ -1,21 +1,53 @@
+# Chooses the roles of each host. A module without `hosts` applies to all of them.
 values:
-  databases: {shop: correct horse}   # in a real site, this comes from a secret file
+  # Each database with its password. In a real site, this comes from a secret file (`mgmt explain secrets`).
+  databases:
+    shop: correct horse
+
 use:
-- {module: chrony}
-- {module: known-hosts}
-- {module: node-exporter}
-- {hosts: ['web*'], module: ssh-hardening}
-- {hosts: ['web*'], module: haproxy}
+- module: chrony
+- module: known-hosts
+- module: node-exporter
+- hosts: ['web*']
+  module: ssh-hardening
+- hosts: ['web*']
+  module: haproxy
 - hosts: ['web*']
   module: nginx
   with:
-    upstreams: {shop: ['127.0.0.1:9001', '127.0.0.1:9002 weight=3']}
+    upstreams:
+      shop:
+      - '127.0.0.1:9001'
+      - '127.0.0.1:9002 weight=3'
     sites:
-    - {name: docs.example.com, port: 8080}
-    - {name: shop.example.com, port: 8080, aliases: [www.shop.example.com], upstream: shop}
-- {hosts: ['db*'], module: security, with: {admins: [deploy]}}
-- {hosts: ['db*'], module: postgresql, with: {databases: "{{ databases }}"}}
-- {hosts: ['db*'], module: docker, with: {users: [deploy]}}
+    - name: docs.example.com
+      port: 8080
+    - name: shop.example.com
+      port: 8080
+      aliases:
+      - www.shop.example.com
+      upstream: shop
+- hosts: ['db*']
+  module: security
+  with:
+    admins:
+    - deploy
+- hosts: ['db*']
+  module: postgresql
+  with:
+    databases: "{{ databases }}"
+- hosts: ['db*']
+  module: docker
+  with:
+    users:
+    - deploy
+
 resources:
-  kv:   # the package of nginx listens on port 80 until it is configured, so the balancer waits for this
-  - {hosts: ['web*'], name: backends, mapped: true, value: 8080, after: ["svc[nginx]"]}
+  # The package of nginx listens on port 80 until it is configured, so the balancer waits for this announcement.
+  kv:
+  - hosts: ['web*']
+    name: backends
+    mapped: true
+    value: 8080
+    after:
+    - svc[nginx]

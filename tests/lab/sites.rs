@@ -91,7 +91,7 @@ fn a_person_who_left_cannot_log_in() {
     let unchanged = "cat /etc/ssh/sshd_config.d/* /etc/sudoers.d/*; systemctl show ssh -p MainPID -p ExecReload";
     assert_refused(host, ("graph.yaml", "PasswordAuth", "PasswortAuth"), "Bad configuration option", unchanged);
     assert_refused(host, ("graph.yaml", "ALL = ", "ALL == "), "syntax error", unchanged);
-    host.sh("sed -i 's/finn: .*/finn: {uid: 2006}/' /srv/site/people.yaml");
+    host.sh("sed -i '/finn:/,/access:/{/access:/d}' /srv/site/people.yaml");
     host.wait_for(log_in, "Permission denied");
 }
 
@@ -184,8 +184,8 @@ fn provide_docker(host: &SystemdHost) {
         sed \"s| Packages| $index/Packages|; s/: lab/: bookworm/\" Release | gpg --clearsign >dists/bookworm/InRelease
         systemd-run python3 -m http.server -d /srv/docker -b 127.0.0.1 8099
         echo 'Acquire::http::Proxy::127.0.0.1 DIRECT;' >/etc/apt/apt.conf.d/99lab
-        sed -i \"s|{name: key,|& sha256: $(sha256sum <gpg | cut -c-64),|\" /srv/site/modules/docker/graph.yaml
-        sed -i 's|{users:|{repository: \"http://127.0.0.1:8099\", users:|' /srv/site/graph.yaml");
+        sed -i \"/name: signing-key/a\\    sha256: $(sha256sum <gpg | cut -c-64)\" /srv/site/modules/docker/graph.yaml
+        sed -i '/^    users:/i\\    repository: http://127.0.0.1:8099' /srv/site/graph.yaml");
     host.wait_for("curl -s 127.0.0.1:8099/gpg", "PUBLIC KEY");
 }
 

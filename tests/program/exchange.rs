@@ -191,7 +191,7 @@ fn hosts_converge_in_any_start_order_and_after_a_kill() {
 #[test]
 fn collected_resources_stay_without_a_mesh_and_nothing_is_purged() {
     let mut stage = ExampleHosts::new();
-    stage.edit("b", ", state: exists}", ", state: exists, recurse: true, purge: true}");
+    stage.edit("b", "- name: directory", "- name: directory\n    recurse: true\n    purge: true");
     stage.start("a");
     stage.start("b");
     stage.wait_for_files([6, 6, 0]);
@@ -238,8 +238,8 @@ fn exports_and_their_collectors_are_listed_and_forgotten() {
     let mut stage = ExampleHosts::new();
     stage.edit(
         "b",
-        "- {kind: file, pattern:",
-        "- {kind: file, name: 'f?[a]', pattern: /nowhere/}\n- {kind: file, hosts: [b, c], pattern:",
+        "- kind: file",
+        "- kind: file\n  name: 'f?[a]'\n  pattern: /nowhere/\n- kind: file\n  hosts: [b, c]",
     );
     stage.start("a");
     stage.wait_for_files([4, 0, 0]);
@@ -312,7 +312,7 @@ fn a_failed_export_is_reported_until_it_succeeds() {
     let mut stage = ExampleHosts::new();
     let source = stage.scratch.path().join("source");
     stage.edit("a", "    content: |\n      i am f3a, exported by a\n", &format!("    source: {}\n", source.display()));
-    stage.edit("a", "- {kind: file, pattern:", "- {kind: file, name: 'f4*', pattern:");
+    stage.edit("a", "- kind: file", "- kind: file\n  name: 'f4*'");
     // A run that ends by itself exits with 69 if its exports cannot be published. Its own files are written.
     stage.peers.start(stage.recipe("a").with_args(&["--converged-timeout=0"]));
     assert_eq!(stage.peers.get("a").wait_for_exit(), 69, "{}", stage.peers.describe());

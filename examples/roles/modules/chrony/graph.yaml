@@ -1,8 +1,41 @@
-values: {zone: Etc/UTC, pool: de.pool.ntp.org, allow: [127.0.0.1, '::1']}
+# The time zone, and chrony to keep the clock right.
+values:
+  zone: Etc/UTC
+  pool: de.pool.ntp.org
+  # The addresses that may ask this host for the time.
+  allow:
+  - 127.0.0.1
+  - '::1'
+
 resources:
-  pkg: [{names: [chrony, tzdata, cron]}]
+  # The package chrony replaces systemd-timesyncd.
+  pkg:
+  - names:
+    - chrony
+    - tzdata
+    - cron
+
   file:
-  - {path: /etc/localtime, source: "/usr/share/zoneinfo/{{ zone }}", symlink: true, force: true, notify: ["svc[cron]"]}
-  - {path: /etc/timezone, content: "{{ zone }}\n"}
-  - {path: /etc/chrony/chrony.conf, template: chrony.conf.j2, check: chronyd -p -f %, notify: ["svc[chrony]"]}
-  svc: [{name: chrony, state: running, startup: enabled}, {name: cron}]   # the package replaces systemd-timesyncd
+  - path: /etc/localtime
+    source: "/usr/share/zoneinfo/{{ zone }}"
+    symlink: true
+    # Replaces a plain file in the place of the link.
+    force: true
+    # cron reads the time zone only when it starts.
+    notify:
+    - svc[cron]
+  - path: /etc/timezone
+    content: |
+      {{ zone }}
+  - path: /etc/chrony/chrony.conf
+    template: chrony.conf.j2
+    check: chronyd -p -f %
+    notify:
+    - svc[chrony]
+
+  svc:
+  - name: chrony
+    state: running
+    startup: enabled
+  # Without a state, it is only refreshed.
+  - name: cron

@@ -1,17 +1,59 @@
+# Docker from its makers' repository, in place of Debian's packages.
 values:
   repository: https://download.docker.com/linux/{{ facts.os.id }}
-  packages: [docker-ce, docker-ce-cli, containerd.io, docker-buildx-plugin, docker-compose-plugin]
-  daemon: {log-driver: json-file, log-opts: {max-size: 100m, max-file: '3'}}
+  packages:
+  - docker-ce
+  - docker-ce-cli
+  - containerd.io
+  - docker-buildx-plugin
+  - docker-compose-plugin
+  # Becomes /etc/docker/daemon.json. By default, the logs of containers grow without a limit.
+  daemon:
+    log-driver: json-file
+    log-opts:
+      max-size: 100m
+      max-file: '3'
+  # The users who may use Docker. That is as much as root can do.
   users: []
+
 resources:
   pkg:
-  - {name: old, names: [docker.io, docker-compose, docker-doc, podman-docker, containerd, runc], state: uninstalled}
-  - {name: ca-certificates}
-  - {name: new, names: "{{ packages }}", after: ["file[repository]", "pkg[old]"]}
-  download: [{name: key, url: "{{ repository }}/gpg", path: /etc/apt/keyrings/docker.asc, after: ["pkg[ca-certificates]"]}]
+  - name: conflicting
+    names:
+    - docker.io
+    - docker-compose
+    - docker-doc
+    - podman-docker
+    - containerd
+    - runc
+    state: uninstalled
+  - name: ca-certificates
+  - name: engine
+    names: "{{ packages }}"
+    # apt can find the packages only after the repository is added.
+    after:
+    - file[repository]
+    - pkg[conflicting]
+
+  download:
+  - name: signing-key
+    url: "{{ repository }}/gpg"
+    path: /etc/apt/keyrings/docker.asc
+    after:
+    - pkg[ca-certificates]
+
   file:
-  - {names: [/etc/apt/keyrings/, /etc/docker/], state: exists, mode: '0755'}
-  - {name: old, names: [/etc/apt/trusted.gpg.d/docker.asc, /etc/apt/sources.list.d/docker.list], state: absent}
+  - names:
+    - /etc/apt/keyrings/
+    - /etc/docker/
+    state: exists
+    mode: '0755'
+  # Older instructions used these files, and apt refuses one repository with two keys.
+  - name: former-repository
+    names:
+    - /etc/apt/trusted.gpg.d/docker.asc
+    - /etc/apt/sources.list.d/docker.list
+    state: absent
   - name: repository
     path: /etc/apt/sources.list.d/docker.sources
     content: |
@@ -20,7 +62,27 @@ resources:
       Suites: {{ facts.os.codename }}
       Components: stable
       Signed-By: /etc/apt/keyrings/docker.asc
-    after: ["download[key]", "file[old]"]
-  - {path: /etc/docker/daemon.json, content: "{{ daemon|json }}\n", notify: ["svc[docker]"]}
-  svc: [{name: docker, state: running, startup: enabled, after: ["pkg[new]"]}]
-  user: [{names: "{{ users }}", groups: [docker], append: true, after: ["pkg[new]"]}]
+    after:
+    - download[signing-key]
+    - file[former-repository]
+  - path: /etc/docker/daemon.json
+    content: |
+      {{ daemon|json }}
+    notify:
+    - svc[docker]
+
+  svc:
+  - name: docker
+    state: running
+    startup: enabled
+    after:
+    - pkg[engine]
+
+  user:
+  - names: "{{ users }}"
+    groups:
+    - docker
+    # Keeps their other groups. The package creates the group docker.
+    append: true
+    after:
+    - pkg[engine]

@@ -1,15 +1,57 @@
+# nginx with one file for each site.
 values:
   workers: "{{ facts.cpus }}"
   connections: 1024
-  settings: {default_type: application/octet-stream, server_names_hash_bucket_size: 64, client_max_body_size: 64m,
-    sendfile: on, tcp_nopush: on, tcp_nodelay: on, keepalive_timeout: 75, keepalive_requests: 600, server_tokens: on}
-  upstreams: {}   # the servers of each
+  # Directives of the http block.
+  settings:
+    default_type: application/octet-stream
+    server_names_hash_bucket_size: 64
+    client_max_body_size: 64m
+    sendfile: on
+    tcp_nopush: on
+    tcp_nodelay: on
+    keepalive_timeout: 75
+    keepalive_requests: 600
+    server_tokens: on
+  # The name of each upstream, with the list of its servers.
+  upstreams: {}
   sites: []
-entries: {upstreams: [], sites: {name: , port: 80, aliases: [], root: /var/www/html, upstream: ''}}
+
+# The keys of each entry, with their defaults. A site must have a name.
+entries:
+  upstreams: []
+  sites:
+    name:
+    port: 80
+    aliases: []
+    root: /var/www/html
+    upstream: ''
+
 resources:
-  pkg: [{name: nginx}]
+  pkg:
+  - name: nginx
+
   file:
-  - {path: /etc/nginx/nginx.conf, template: nginx.conf.j2, notify: ["svc[nginx]"]}
-  - {names: [/etc/nginx/sites-enabled/default, /etc/nginx/sites-enabled/vhosts.conf], state: absent, notify: ["svc[nginx]"]}
-  - {for: site in sites, path: "/etc/nginx/sites-enabled/{{ site.name }}.conf", template: site.conf.j2, notify: ["svc[nginx]"]}
-  svc: [{name: nginx, state: running, startup: enabled, check: nginx -t}]
+  - path: /etc/nginx/nginx.conf
+    template: nginx.conf.j2
+    notify:
+    - svc[nginx]
+  # Sites of the package, and of an earlier setup, would compete for the same ports.
+  - names:
+    - /etc/nginx/sites-enabled/default
+    - /etc/nginx/sites-enabled/vhosts.conf
+    state: absent
+    notify:
+    - svc[nginx]
+  - for: site in sites
+    path: "/etc/nginx/sites-enabled/{{ site.name }}.conf"
+    template: site.conf.j2
+    notify:
+    - svc[nginx]
+
+  svc:
+  - name: nginx
+    state: running
+    startup: enabled
+    # Runs before each start or reload. If it fails, the running nginx is left alone.
+    check: nginx -t

@@ -1,19 +1,67 @@
+# The node exporter of Prometheus, from its release archive, as a service without privileges.
 values:
   version: 1.8.2
+  # Change it together with the version.
   sha256: 6809dd0b3ec45fd6e992c19071d6b5253aed3ead7bf0686885a51d85c6643c66
   mirror: https://github.com/prometheus/node_exporter/releases/download
   release: node_exporter-{{ version }}.linux-amd64.tar.gz
-  flags: [collector.systemd, collector.textfile.directory=/var/lib/node_exporter, 'web.listen-address=0.0.0.0:9100']
-  unit: {Restart: always, RestartSec: 1, ProtectHome: yes, NoNewPrivileges: yes, ProtectSystem: strict,
-    ProtectControlGroups: yes, ProtectKernelModules: yes, ProtectKernelTunables: yes}
+  flags:
+  - collector.systemd
+  - collector.textfile.directory=/var/lib/node_exporter
+  - 'web.listen-address=0.0.0.0:9100'
+  # Further settings of the systemd unit.
+  unit:
+    Restart: always
+    RestartSec: 1
+    ProtectHome: yes
+    NoNewPrivileges: yes
+    ProtectSystem: strict
+    ProtectControlGroups: yes
+    ProtectKernelModules: yes
+    ProtectKernelTunables: yes
+
 resources:
-  user: [{name: node-exp, system: true, homedir: /nonexistent, create_home: false, shell: /usr/sbin/nologin}]
+  user:
+  - name: node-exp
+    system: true
+    homedir: /nonexistent
+    create_home: false
+    shell: /usr/sbin/nologin
+
   download:
-  - {path: "/var/cache/{{ release }}", url: "{{ mirror }}/v{{ version }}/{{ release }}", sha256: "{{ sha256 }}",
-    meta: {retry: 5, delay: 2000}}
-  archive: [{path: /opt/node_exporter, source: "/var/cache/{{ release }}", strip: 1, notify: ["svc[node_exporter]"]}]
+  - path: "/var/cache/{{ release }}"
+    url: "{{ mirror }}/v{{ version }}/{{ release }}"
+    sha256: "{{ sha256 }}"
+    # A download can fail for a moment: five more attempts, two seconds apart.
+    meta:
+      retry: 5
+      delay: 2000
+
+  archive:
+  - path: /opt/node_exporter
+    source: "/var/cache/{{ release }}"
+    strip: 1
+    notify:
+    - svc[node_exporter]
+
   file:
-  - {path: /usr/local/bin/node_exporter, source: /opt/node_exporter/node_exporter, symlink: true}
-  - {path: /var/lib/node_exporter/, state: exists, owner: node-exp, group: node-exp, mode: '0775'}
-  - {path: /etc/systemd/system/node_exporter.service, template: unit.j2, notify: ["svc[node_exporter]"]}
-  svc: [{name: node_exporter, state: running, startup: enabled, after: ["file[/var/lib/node_exporter/]"]}]
+  - path: /usr/local/bin/node_exporter
+    source: /opt/node_exporter/node_exporter
+    symlink: true
+  # Other programs can put metrics of their own here.
+  - path: /var/lib/node_exporter/
+    state: exists
+    owner: node-exp
+    group: node-exp
+    mode: '0775'
+  - path: /etc/systemd/system/node_exporter.service
+    template: unit.j2
+    notify:
+    - svc[node_exporter]
+
+  svc:
+  - name: node_exporter
+    state: running
+    startup: enabled
+    after:
+    - file[/var/lib/node_exporter/]

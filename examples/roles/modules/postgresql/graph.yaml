@@ -1,27 +1,89 @@
+# PostgreSQL with its locale, its access rules, and a role for each database.
 values:
   version: 15
   locale: en_US.UTF-8
-  settings: {log_directory: log, unix_socket_directories: /var/run/postgresql}
-  access: [local all all peer, host all all 127.0.0.1/32 scram-sha-256, 'host all all ::1/128 scram-sha-256']
-  databases: {}   # each is owned by a role of its name, with this first password
+  # Lines of postgresql.conf. All other lines stay as the package wrote them.
+  settings:
+    log_directory: log
+    unix_socket_directories: /var/run/postgresql
+  # The lines of pg_hba.conf.
+  access:
+  - local all all peer
+  - host all all 127.0.0.1/32 scram-sha-256
+  - 'host all all ::1/128 scram-sha-256'
+  # Each database is owned by a role of its name, with this first password.
+  databases: {}
   etc: /etc/postgresql/{{ version }}/main
   data: /var/lib/postgresql/{{ version }}/main
   unit: postgresql@{{ version }}-main
-entries: {settings: '', databases: ''}
+
+entries:
+  settings: ''
+  databases: ''
+
 resources:
-  pkg: [{name: all, names: ["postgresql-{{ version }}", postgresql-contrib, libpq-dev, locales]}]
+  pkg:
+  - name: server
+    names:
+    - "postgresql-{{ version }}"
+    - postgresql-contrib
+    - libpq-dev
+    - locales
+
   line:
-  - {name: locale, path: /etc/locale.gen, match: "^(# )?{{ locale }} ", line: "{{ locale }} UTF-8", notify: ["exec[locale]"]}
-  - {for: "name, value in settings", name: "{{ name }}", path: "{{ etc }}/postgresql.conf", match: "^#?{{ name }} =",
-    line: "{{ name }} = '{{ value }}'", after: ["pkg[all]"], notify: ["svc[{{ unit }}]"]}
+  - name: locale
+    path: /etc/locale.gen
+    # Also matches the line while it is commented out, so it is replaced in its place.
+    match: "^(# )?{{ locale }} "
+    line: "{{ locale }} UTF-8"
+    notify:
+    - exec[locale]
+  - for: "name, value in settings"
+    name: "{{ name }}"
+    path: "{{ etc }}/postgresql.conf"
+    match: "^#?{{ name }} ="
+    line: "{{ name }} = '{{ value }}'"
+    after:
+    - pkg[server]
+    notify:
+    - svc[{{ unit }}]
+
   file:
-  - {path: /etc/profile.d/postgres.sh, content: "export PGDATA={{ data }} PATH=$PATH:/usr/lib/postgresql/{{ version }}/bin\n"}
-  - {names: ["{{ data }}/", "{{ data }}/log/"], state: exists, owner: postgres, group: postgres, mode: '0700', after: ["pkg[all]"]}
-  - {path: "{{ etc }}/pg_hba.conf", content: "{{ access|join('\n') }}\n", owner: postgres, group: postgres, mode: '0600',
-    after: ["pkg[all]"], notify: ["svc[{{ unit }}]"]}
-  svc: [{name: "{{ unit }}", state: running, startup: enabled, refresh: restart}]
+  - path: /etc/profile.d/postgres.sh
+    content: |
+      export PGDATA={{ data }} PATH=$PATH:/usr/lib/postgresql/{{ version }}/bin
+  - names:
+    - "{{ data }}/"
+    - "{{ data }}/log/"
+    state: exists
+    owner: postgres
+    group: postgres
+    mode: '0700'
+    after:
+    - pkg[server]
+  - path: "{{ etc }}/pg_hba.conf"
+    content: "{{ access|join('\n') }}\n"
+    owner: postgres
+    group: postgres
+    mode: '0600'
+    after:
+    - pkg[server]
+    notify:
+    - svc[{{ unit }}]
+
+  svc:
+  - name: "{{ unit }}"
+    state: running
+    startup: enabled
+    # Some settings, and a new locale, need more than a reload.
+    refresh: restart
+
   exec:
-  - {name: locale, cmd: locale-gen, refreshonly: true, notify: ["svc[{{ unit }}]"]}
+  - name: locale
+    cmd: locale-gen
+    refreshonly: true
+    notify:
+    - svc[{{ unit }}]
   - for: name, password in databases
     name: database {{ name }}
     cmd: psql -v ON_ERROR_STOP=1 -v name={{ name|quote }}
@@ -29,9 +91,13 @@ resources:
       \getenv password PASSWORD
       SELECT format('CREATE ROLE %I LOGIN PASSWORD %L', :'name', :'password') WHERE to_regrole(quote_ident(:'name')) IS NULL \gexec
       CREATE DATABASE :"name" OWNER :"name" TEMPLATE template0 ENCODING 'UTF8' LOCALE '{{ locale }}';
-    env: {PASSWORD: "{{ password }}"}
+    # Not an argument, which every user could read in the list of processes.
+    env:
+      PASSWORD: "{{ password }}"
+    # The command runs only if this one fails: while the database is missing.
     nifcmd: psql -c '' {{ name|quote }}
     user: postgres
     cwd: /
     sensitive: true
-    after: ["svc[{{ unit }}]"]
+    after:
+    - svc[{{ unit }}]

@@ -1,20 +1,73 @@
+# Basic protection of a server: logins only with keys, fail2ban, and automatic security updates.
 values:
-  admins:   # the users who may log in, and use sudo
+  # The users who may log in, and use sudo. There is no default, because all others are locked out.
+  admins:
   port: 22
+  # Whether an update may restart the machine at night.
   reboot: false
-  sshd: {PasswordAuthentication: no, PermitRootLogin: no, Port: "{{ port }}", UseDNS: no, PermitEmptyPasswords: no,
-    KbdInteractiveAuthentication: no, GSSAPIAuthentication: no, X11Forwarding: no, AllowUsers: "{{ admins|join(' ') }}"}
+  sshd:
+    PasswordAuthentication: no
+    PermitRootLogin: no
+    Port: "{{ port }}"
+    UseDNS: no
+    PermitEmptyPasswords: no
+    KbdInteractiveAuthentication: no
+    GSSAPIAuthentication: no
+    X11Forwarding: no
+    AllowUsers: "{{ admins|join(' ') }}"
+
 resources:
-  pkg: [{name: all, names: [openssh-server, fail2ban, python3-systemd, unattended-upgrades, sudo]}]
+  pkg:
+  - name: tools
+    names:
+    - openssh-server
+    - fail2ban
+    - python3-systemd
+    - unattended-upgrades
+    - sudo
+
+  # Sets single lines, so the rest of the package's file stays.
   line:
-  - {for: "key, value in sshd", name: "{{ key }}", path: /etc/ssh/sshd_config, match: "^#?{{ key }} ", above: 'Match ',
-    line: "{{ key }} {{ value }}", check: sshd -t -f %, after: ["pkg[all]", "file[/run/sshd/]"], notify: ["svc[ssh]"]}
+  - for: "key, value in sshd"
+    name: "{{ key }}"
+    path: /etc/ssh/sshd_config
+    match: "^#?{{ key }} "
+    # Below a Match line, a setting would count only for that block.
+    above: 'Match '
+    line: "{{ key }} {{ value }}"
+    check: sshd -t -f %
+    after:
+    - pkg[tools]
+    - file[/run/sshd/]
+    notify:
+    - svc[ssh]
+
   file:
-  - {path: /run/sshd/, state: exists}   # sshd -t needs it, also while the service is stopped
-  - {path: /etc/sudoers.d/admins, content: "{{ admins|join(',') }} ALL=(ALL) NOPASSWD: ALL\n", mode: '0440', check: visudo -cf %,
-    after: ["pkg[all]"]}
-  - {path: /etc/fail2ban/jail.local, content: "[sshd]\nenabled = true\nport = {{ port }}\nbackend = systemd\n", notify: ["svc[fail2ban]"]}
-  - {path: /etc/fail2ban/fail2ban.local, content: "[Definition]\nlogtarget = SYSTEMD-JOURNAL\n", notify: ["svc[fail2ban]"]}
+  # `sshd -t` needs it, also while the service is stopped.
+  - path: /run/sshd/
+    state: exists
+  - path: /etc/sudoers.d/admins
+    content: |
+      {{ admins|join(',') }} ALL=(ALL) NOPASSWD: ALL
+    mode: '0440'
+    # A mistake in this file would break sudo for all users.
+    check: visudo -cf %
+    after:
+    - pkg[tools]
+  - path: /etc/fail2ban/jail.local
+    content: |
+      [sshd]
+      enabled = true
+      port = {{ port }}
+      backend = systemd
+    notify:
+    - svc[fail2ban]
+  - path: /etc/fail2ban/fail2ban.local
+    content: |
+      [Definition]
+      logtarget = SYSTEMD-JOURNAL
+    notify:
+    - svc[fail2ban]
   - path: /etc/apt/apt.conf.d/50unattended-upgrades
     content: |
       APT::Periodic { Update-Package-Lists "1"; Download-Upgradeable-Packages "1"; AutocleanInterval "7"; Unattended-Upgrade "1"; };
@@ -24,7 +77,14 @@ resources:
         "origin=Debian,codename=${distro_codename}-security,label=Debian-Security";
       };
     check: apt-config -c % dump Unattended-Upgrade
-    after: ["pkg[all]"]
+    after:
+    - pkg[tools]
+
   svc:
-  - {name: ssh, state: running, startup: enabled}
-  - {name: fail2ban, state: running, startup: enabled, refresh: restart}
+  - name: ssh
+    state: running
+    startup: enabled
+  - name: fail2ban
+    state: running
+    startup: enabled
+    refresh: restart

@@ -1,6 +1,8 @@
+# Strict settings for the SSH server and the client. It replaces both configuration files.
 values:
   port: 22
   revoked_keys: []
+  # Settings of the server and of the client.
   both:
     Ciphers: chacha20-poly1305@openssh.com,aes256-gcm@openssh.com,aes128-gcm@openssh.com,aes256-ctr,aes192-ctr,aes128-ctr
     MACs: hmac-sha2-512-etm@openssh.com,hmac-sha2-256-etm@openssh.com,umac-128-etm@openssh.com,hmac-sha2-512,hmac-sha2-256
@@ -10,31 +12,105 @@ values:
     PasswordAuthentication: no
     GSSAPIAuthentication: no
     Compression: no
-  server: {PermitRootLogin: no, StrictModes: yes, SyslogFacility: AUTH, LogLevel: VERBOSE,
-    LoginGraceTime: 30s, MaxAuthTries: 2, MaxSessions: 10, MaxStartups: '10:30:100',
-    AuthenticationMethods: publickey, PubkeyAuthentication: yes, UsePAM: yes, RevokedKeys: /etc/ssh/revoked_keys,
-    IgnoreRhosts: yes, IgnoreUserKnownHosts: yes, PermitEmptyPasswords: no, KbdInteractiveAuthentication: no,
-    KerberosAuthentication: no, KerberosOrLocalPasswd: no, KerberosTicketCleanup: yes, GSSAPICleanupCredentials: yes,
-    TCPKeepAlive: no, ClientAliveInterval: 300, ClientAliveCountMax: 3, UseDNS: no, PermitUserEnvironment: no,
-    PermitTunnel: no, AllowTcpForwarding: no, AllowAgentForwarding: no, GatewayPorts: no,
-    X11Forwarding: no, X11UseLocalhost: yes, PrintMotd: no, PrintLastLog: no, Banner: none, DebianBanner: no}
-  client: {BatchMode: no, CheckHostIP: yes, StrictHostKeyChecking: ask, ForwardAgent: no, ForwardX11: no,
-    GSSAPIDelegateCredentials: no, Tunnel: no, PermitLocalCommand: no}
+  server:
+    PermitRootLogin: no
+    StrictModes: yes
+    SyslogFacility: AUTH
+    LogLevel: VERBOSE
+    LoginGraceTime: 30s
+    MaxAuthTries: 2
+    MaxSessions: 10
+    MaxStartups: '10:30:100'
+    AuthenticationMethods: publickey
+    PubkeyAuthentication: yes
+    UsePAM: yes
+    RevokedKeys: /etc/ssh/revoked_keys
+    IgnoreRhosts: yes
+    IgnoreUserKnownHosts: yes
+    PermitEmptyPasswords: no
+    KbdInteractiveAuthentication: no
+    KerberosAuthentication: no
+    KerberosOrLocalPasswd: no
+    KerberosTicketCleanup: yes
+    GSSAPICleanupCredentials: yes
+    TCPKeepAlive: no
+    ClientAliveInterval: 300
+    ClientAliveCountMax: 3
+    UseDNS: no
+    PermitUserEnvironment: no
+    PermitTunnel: no
+    AllowTcpForwarding: no
+    AllowAgentForwarding: no
+    GatewayPorts: no
+    X11Forwarding: no
+    X11UseLocalhost: yes
+    PrintMotd: no
+    PrintLastLog: no
+    Banner: none
+    DebianBanner: no
+  client:
+    BatchMode: no
+    CheckHostIP: yes
+    StrictHostKeyChecking: ask
+    ForwardAgent: no
+    ForwardX11: no
+    GSSAPIDelegateCredentials: no
+    Tunnel: no
+    PermitLocalCommand: no
+
 resources:
-  pkg: [{name: openssh-server}]
+  pkg:
+  - name: openssh-server
+
   file:
-  - {path: /run/sshd/, state: exists, after: ["pkg[openssh-server]"]}   # sshd -t needs it, also while the service is stopped
-  - {path: /etc/ssh/revoked_keys, content: "{{ revoked_keys|join('\n') }}", mode: '0600', notify: ["svc[ssh]"]}
-  - {for: "own in [server]", path: /etc/ssh/sshd_config, template: settings.j2, mode: '0600', check: sshd -t -f %,
-    after: ["file[/run/sshd/]"], notify: ["svc[ssh]"]}
-  - {for: "own in [client]", path: /etc/ssh/ssh_config, template: settings.j2, mode: '0644', check: ssh -G -F % localhost}
-  line: [{name: no dynamic motd, path: /etc/pam.d/sshd, match: '^session.*pam_motd', state: absent, after: ["pkg[openssh-server]"]}]
+  # `sshd -t` needs it, also while the service is stopped.
+  - path: /run/sshd/
+    state: exists
+    after:
+    - pkg[openssh-server]
+  - path: /etc/ssh/revoked_keys
+    content: "{{ revoked_keys|join('\n') }}"
+    mode: '0600'
+    notify:
+    - svc[ssh]
+  # A loop over one entry gives it a name, `own`. So one template serves both files.
+  - for: "own in [server]"
+    path: /etc/ssh/sshd_config
+    template: settings.j2
+    mode: '0600'
+    # sshd must accept the new file, which is %. Otherwise a mistake could lock you out.
+    check: sshd -t -f %
+    after:
+    - file[/run/sshd/]
+    notify:
+    - svc[ssh]
+  - for: "own in [client]"
+    path: /etc/ssh/ssh_config
+    template: settings.j2
+    mode: '0644'
+    check: ssh -G -F % localhost
+
+  line:
+  - name: no dynamic motd
+    path: /etc/pam.d/sshd
+    match: '^session.*pam_motd'
+    state: absent
+    after:
+    - pkg[openssh-server]
+
   exec:
   - name: no short primes
     cmd: awk '$5 >= 2048' moduli > moduli.new && test -s moduli.new && mv moduli.new moduli
     shell: sh
     cwd: /etc/ssh
+    # The command runs only while the file has a prime below 2048 bits.
     ifcmd: awk '$1 !~ /^#/ && $5 < 2048 { found = 1 } END { exit !found }' /etc/ssh/moduli
-    after: ["pkg[openssh-server]"]
-    notify: ["svc[ssh]"]
-  svc: [{name: ssh, state: running, startup: enabled}]
+    after:
+    - pkg[openssh-server]
+    notify:
+    - svc[ssh]
+
+  svc:
+  - name: ssh
+    state: running
+    startup: enabled

@@ -23,6 +23,8 @@ impl Default for ProgramDirectory {
 
 impl ProgramDirectory {
     pub fn new() -> Self {
+        // The service does not trust files that others can write. All tests set the same value, so it is no race.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().canonicalize().unwrap();
         fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();
@@ -50,7 +52,8 @@ impl ProgramDirectory {
 
     /// Replaces a file by a rename, as a careful editor does, so that no reader finds a part of it.
     pub fn replace(&self, path: &str, text: impl AsRef<[u8]>) -> PathBuf {
-        let new = format!("{path}.new");
+        // The new file is not beside the old one, where an agent that follows the directory would see it.
+        let new = format!("tmp/{}.new", path.replace('/', "-"));
         self.write(&new, text);
         fs::rename(self.path(&new), self.path(path)).unwrap();
         self.path(path)

@@ -130,6 +130,14 @@ impl HostRecipe {
         command
     }
 
+    /// A command for this host, without the launcher. The options that name the host come before a `--`.
+    pub fn host_command(&self, words: &[&str]) -> Command {
+        let (before, after) = words.split_at(words.iter().position(|word| *word == "--").unwrap_or(words.len()));
+        let mut command = clean_command([&*MGMT]);
+        command.args(before).args(["--hostname", &self.host, "--prefix"]).arg(&self.prefix).args(after);
+        command
+    }
+
     /// Runs a command for this host and waits for its end.
     pub fn run_command<S: AsRef<std::ffi::OsStr>>(&self, words: impl IntoIterator<Item = S>) -> ProgramOutput {
         let place = [OsString::from("--hostname"), (&self.host).into(), "--prefix".into(), self.prefix.clone().into()];
@@ -157,9 +165,7 @@ impl HostRecipe {
 
     /// Starts `kv pipe` on this host's store.
     pub fn pipe(&self) -> Option<KvPipeClient> {
-        let mut command = clean_command([&*MGMT]);
-        command.args(["kv", "pipe", "--hostname", &self.host]).arg("--prefix").arg(&self.prefix);
-        KvPipeClient::open(command)
+        KvPipeClient::open(self.host_command(&["kv", "pipe"]))
     }
 }
 

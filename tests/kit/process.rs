@@ -6,7 +6,7 @@ use std::io::Read;
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl ProgramOutput {
     #[track_caller]
     pub fn run(command: &mut Command) -> Self {
         let mut process = TestProcess::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-        let pipes = [read_in_thread(process.take_stdout()), read_in_thread(process.child.stderr.take().unwrap())];
+        let pipes = [read_in_thread(process.take_stdout()), read_in_thread(process.take_stderr())];
         let [out, err] = pipes.map(|text| {
             text.recv_timeout(COMMAND_TIME_MAX).unwrap_or_else(|error| panic!("{command:?} has not ended: {error}"))
         });
@@ -152,6 +152,14 @@ impl TestProcess {
 
     pub fn take_stdout(&mut self) -> ChildStdout {
         self.child.stdout.take().expect("the output is a pipe")
+    }
+
+    pub fn take_stderr(&mut self) -> ChildStderr {
+        self.child.stderr.take().expect("the standard error is a pipe")
+    }
+
+    pub fn take_stdin(&mut self) -> ChildStdin {
+        self.child.stdin.take().expect("the input is a pipe")
     }
 
     pub fn log(&self) -> String {

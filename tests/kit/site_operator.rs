@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::host_process::HostRecipe;
-use crate::process::{MGMT, ProgramOutput, clean_command, run_to_end};
+use crate::process::{ProgramOutput, clean_command, run_to_end};
 
 #[derive(Debug, Clone)]
 pub struct SiteOperator {
@@ -37,11 +37,8 @@ impl SiteOperator {
 
     /// The words are separated by spaces. The options that name the agent come before `--`.
     pub fn command(&self, line: &str) -> Command {
-        let (before, after) = line.split_once(" -- ").map_or((line, None), |(before, after)| (before, Some(after)));
-        let mut command = clean_command([&*MGMT]);
+        let mut command = self.via.host_command(&line.split(' ').collect::<Vec<_>>());
         command.env("HOME", &self.home).current_dir(&self.home);
-        command.args(before.split(' ')).args(["--hostname", &self.via.host, "--prefix"]).arg(&self.via.prefix);
-        command.args(after.iter().flat_map(|after| ["--"].into_iter().chain(after.split(' '))));
         command
     }
 

@@ -6,8 +6,10 @@ pub(crate) const PROGRAMS: &[(&str, &str)] = &[
     ("dbus-daemon", "dbus-daemon"),
     ("dot", "graphviz"),
     ("python3", "python3"),
+    ("script", "bsdutils"),
     ("ssh-agent", "openssh-client"),
     ("ssh-keygen", "openssh-client"),
+    ("strace", "strace"),
     ("systemd-analyze", "systemd"),
     ("xz", "xz-utils"),
 ];

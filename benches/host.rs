@@ -80,6 +80,8 @@ const ROWS: &[Row] = &[
     ("more-exports", exchange::growth_with_exports),
     ("more-reloads", process_costs::growth_with_reloads),
     ("export", exchange::change),
+    ("events", exchange::followed_event),
+    ("invalid", process_costs::invalid_graphs),
     ("chain", commands::chain),
     ("idle-alone", process_costs::idle),
     ("undo", service::undo),

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use mgmt_testkit::process::TestProcess;
 use serde_json::Value;
 
-use crate::process::BenchProcess;
 use crate::tools::{MgmtBinary, json_output, text_of, wait_until};
 
 /// A running agent, killed when dropped.
 pub(crate) struct BenchAgent<'a> {
-    pub(crate) process: BenchProcess,
+    pub(crate) process: TestProcess,
     binary: &'a MgmtBinary,
     state: PathBuf,
 }
@@ -26,14 +26,14 @@ impl<'a> BenchAgent<'a> {
     pub(crate) fn start_with(binary: &'a MgmtBinary, words: &[&str], file: &Path, log: Stdio) -> Self {
         let state = file.with_file_name("agent");
         let mut command = binary.command_for(&[words, &[text_of(file)]].concat(), "bench", &state);
-        let mut agent = Self { process: BenchProcess::start(command.stderr(log)), binary, state };
+        let mut agent = Self { process: TestProcess::spawn(command.stderr(log)), binary, state };
         agent.wait_until_converged();
         agent
     }
 
     pub(crate) fn wait_until_converged(&mut self) {
         wait_until("the agent converges", Duration::from_millis(20), || {
-            self.process.assert_running();
+            assert!(self.process.is_running(), "the agent has ended");
             json_output(self.command(&["status", "--json"])).is_some_and(|status| status["converged"] == true)
         });
     }

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_testkit::process::TestProcess;
 use tempfile::TempDir;
 
 use crate::etcd::{EtcdClient, describe_etcd, find_etcd, is_etcd_leader, start_etcd};
 use crate::figure::{Figure, FigureUnit};
 use crate::kv_pipe::PipeClient;
-use crate::process::{BenchProcess, ThreadCounters};
+use crate::process::ThreadCounters;
 use crate::tools::{BenchRun, MgmtBinary, free_addresses, json_output, text_of, wait_until};
 
 pub(crate) const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -35,7 +36,7 @@ pub(crate) trait StoreConnection: Send {
 
 /// Running members, killed when dropped.
 pub(crate) struct BenchCluster<'a> {
-    pub(crate) members: Vec<BenchProcess>,
+    pub(crate) members: Vec<TestProcess>,
     store: StoreKind<'a>,
     /// The position of the leader, when all members were ready.
     pub(crate) leader: usize,
@@ -76,14 +77,14 @@ pub(crate) fn beside_etcd(bench: &BenchRun, what: impl Into<String>, unit: Figur
     }
 }
 
-fn start_mesh(binary: &MgmtBinary, directory: &Path) -> Vec<BenchProcess> {
+fn start_mesh(binary: &MgmtBinary, directory: &Path) -> Vec<TestProcess> {
     let (addresses, secret) = (free_addresses(MEMBERS.len()), directory.join("secret"));
     // The random name of the directory keeps other programs out.
     fs::write(&secret, format!("secret-of-{}", text_of(directory))).expect("space");
     let start = |(name, address): (&&str, &String)| {
         let mut command = binary.command_for(&["run", "empty", "--expect=3"], name, &directory.join(name));
         command.args(["--listen", address, "--seeds", &addresses.join(","), "--token-file"]).arg(&secret);
-        BenchProcess::start(&mut command)
+        TestProcess::spawn(&mut command)
     };
     MEMBERS.iter().zip(&addresses).map(start).collect()
 }
@@ -91,7 +92,7 @@ fn start_mesh(binary: &MgmtBinary, directory: &Path) -> Vec<BenchProcess> {
 impl BenchCluster<'_> {
     pub(crate) fn wait_for_leader(&mut self) {
         wait_until("the cluster has three voters and a leader", Duration::from_millis(50), || {
-            self.members.iter_mut().for_each(BenchProcess::assert_running);
+            assert!(self.members.iter_mut().all(TestProcess::is_running), "a member has ended");
             let leads: Option<Vec<_>> = (0..MEMBERS.len()).map(|member| self.is_leader(member)).collect();
             let leader = leads.and_then(|leads| leads.iter().position(|leads| *leads));
             leader.inspect(|leader| self.leader = *leader).is_some()

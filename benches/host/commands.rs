@@ -5,8 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use mgmt_testkit::random::Random;
+
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::tools::{BenchRandom, BenchRun, Contender, floor_command, in_turn, medians, time_command};
+use crate::tools::{BenchRun, Contender, floor_command, in_turn, medians, time_command};
 
 /// The numbers of processes that a floor runs at the same time. The fastest counts.
 const AT_ONCE: [&str; 3] = ["2", "8", "64"];
@@ -60,7 +62,7 @@ fn write_graphs(bench: &BenchRun, text: &str) -> Vec<PathBuf> {
 
 /// Each vertex depends on one to three of the layer before.
 fn edges(width: usize, layers: usize) -> Vec<(usize, usize)> {
-    let (mut random, mut edges) = (BenchRandom(1), Vec::new());
+    let (mut random, mut edges) = (Random::new(1), Vec::new());
     for n in width..width * layers {
         let mut before: Vec<_> = (0..=random.below(3)).map(|_| (n / width - 1) * width + random.below(width)).collect();
         before.sort_unstable();

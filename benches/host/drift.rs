@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::process::TestProcess;
+
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::process::BenchProcess;
+use crate::process::start_floor;
 use crate::tools::{
     BenchRun, Contender, FileSite, NO_LIMIT_LINE, contents, entry, floor_command, has_contents, median, millis_since,
     text_of,
@@ -77,9 +79,8 @@ struct RealTimePriority;
 
 impl RealTimePriority {
     /// Puts these processes above the probe. `None` if the machine does not allow it.
-    fn set<'a>(mut processes: impl Iterator<Item = &'a BenchProcess>) -> Option<Self> {
-        let is_set =
-            processes.all(|process| chrt("--rr", "2", process.0.id())) && chrt("--rr", "1", std::process::id());
+    fn set<'a>(mut processes: impl Iterator<Item = &'a TestProcess>) -> Option<Self> {
+        let is_set = processes.all(|process| chrt("--rr", "2", process.pid())) && chrt("--rr", "1", std::process::id());
         is_set.then(|| Self)
     }
 }
@@ -99,7 +100,7 @@ fn chrt(policy: &str, priority: &str, pid: u32) -> bool {
 /// A running floor process.
 struct GuardFloor {
     path: PathBuf,
-    process: BenchProcess,
+    process: TestProcess,
     output: BufReader<ChildStdout>,
 }
 
@@ -108,7 +109,7 @@ impl GuardFloor {
         let directory = bench.new_directory();
         let path = entry(&directory, 0);
         fs::write(&path, contents(0)).expect("space");
-        let (process, output) = BenchProcess::start_floor(floor_command(&["guard", text_of(&directory), how]));
+        let (process, output) = start_floor(floor_command(&["guard", text_of(&directory), how]));
         Self { path, process, output }
     }
 

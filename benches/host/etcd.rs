@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use mgmt_testkit::process::TestProcess;
+
 use crate::cluster::{MEMBERS, StoreConnection};
 use crate::grpc::{GrpcConnection, encode_field, find_field};
-use crate::process::BenchProcess;
 use crate::tools::free_addresses;
 
 /// etcd forwards a put to a dead leader and waits for seconds. A client with this timeout soon tries again.
@@ -24,7 +25,7 @@ pub(crate) fn describe_etcd(program: &Path) -> String {
 }
 
 /// Starts the members, and returns them with their addresses for clients.
-pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<BenchProcess>, Vec<String>) {
+pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<TestProcess>, Vec<String>) {
     let mut clients = free_addresses(2 * MEMBERS.len());
     let peers = clients.split_off(MEMBERS.len());
     let cluster: Vec<_> = MEMBERS.iter().zip(&peers).map(|(name, peer)| format!("{name}=http://{peer}")).collect();
@@ -35,7 +36,7 @@ pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<BenchProcess>
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         // Variables of the caller could change its settings.
-        BenchProcess::start(command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
+        TestProcess::spawn(command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
     };
     (MEMBERS.iter().enumerate().map(start).collect(), clients)
 }

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::process::TestProcess;
 use tempfile::TempDir;
 
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
-use crate::process::{BenchProcess, ThreadCounters};
+use crate::process::{ThreadCounters, memory_mib, start_floor};
 use crate::tools::{
     BenchRun, Contender, MgmtBinary, floor_command, has_contents, median, millis_since, text_of, time_command,
     wait_until,
@@ -27,7 +28,7 @@ const FIRST_CONTENTS: &str = "first\n";
 
 /// Hosts with state directories under one prefix, so that they find each other. Each collects all exports.
 struct ExchangeHosts<'a> {
-    running: Vec<BenchProcess>,
+    running: Vec<TestProcess>,
     /// The names of the exported files.
     exports: Vec<String>,
     changes: usize,
@@ -57,7 +58,7 @@ impl<'a> ExchangeHosts<'a> {
         let graph = self.write_graph(&host, exports);
         let mut command = self.binary.command_for(&["run", text_of(&graph)], &host, &self.path("state"));
         let began = Instant::now();
-        self.running.push(BenchProcess::start(&mut command));
+        self.running.push(TestProcess::spawn(&mut command));
         let own = ["own1", "own2"].map(|name| self.path(&host).join(name));
         let files: Vec<_> = self.exports.iter().flat_map(|name| self.copies(name)).chain(own).collect();
         wait_for_files(&files, |file| file.exists());
@@ -138,7 +139,7 @@ pub(crate) fn join(bench: &BenchRun) -> Vec<Figure> {
 pub(crate) fn change(bench: &BenchRun) -> Vec<Figure> {
     let mut meshes: Vec<_> = bench.binaries.iter().map(|binary| ExchangeHosts::with(bench, binary, [2; 3])).collect();
     let (directory, mut changes) = (bench.new_directory(), 0);
-    let _relay = BenchProcess::start_floor(floor_command(&["relay", text_of(&directory)]));
+    let _relay = start_floor(floor_command(&["relay", text_of(&directory)]));
     sleep(IDLE_TIME);
     // With more than 20 changes, the exporter would take its own copy for contested, and delay the repair.
     let (ours, name, floor) = bench.race(bench.size_for(17, 5), &["one process"], |contender| match contender {
@@ -150,6 +151,27 @@ pub(crate) fn change(bench: &BenchRun) -> Vec<Figure> {
     });
     let figure = Figure::new("exported source changed, until three hosts have it", FigureUnit::Millis, &ours);
     vec![figure.beside(name, floor).target(FigureTarget::AtMost(5.0))]
+}
+
+/// `mgmt events --follow` runs on the first of three hosts, and the second one repairs a file.
+pub(crate) fn followed_event(bench: &BenchRun) -> Vec<Figure> {
+    let times = bench.for_each_binary(|binary| {
+        let hosts = ExchangeHosts::with(bench, binary, [1; 3]);
+        let output = hosts.path("events");
+        let mut command = binary.command_for(&["events", "--follow", "--json"], "h0", &hosts.path("state"));
+        let _follower = TestProcess::spawn(command.stdout(fs::File::create(&output).expect("space")));
+        let shown = || fs::read_to_string(&output).expect("it exists").matches(r#""cause":"drift""#).count();
+        let time_event = |_| {
+            sleep(IDLE_TIME);
+            let (before, began) = (shown(), Instant::now());
+            fs::remove_file(hosts.path("h1/own1")).expect("it was repaired");
+            wait_until("the repair is shown", POLL_PAUSE, || shown() > before);
+            millis_since(began)
+        };
+        median(&(0..bench.size_for(15, 3)).map(time_event).collect::<Vec<_>>())
+    });
+    let figure = Figure::new("file deleted, until another host shows its repair", FigureUnit::Millis, &times);
+    vec![figure.target(FigureTarget::AtMost(2_000.0))]
 }
 
 /// One host exports a file, and all collect it.
@@ -165,7 +187,7 @@ pub(crate) fn growth_with_hosts(bench: &BenchRun) -> Vec<Figure> {
         bench.two_cases(bench.size_for(15, 3), |at, case| meshes[case][at].time_change()[part] / counts[case] as f64)
     });
     let memory = bench.two_cases(1, |at, case| {
-        meshes[case][at].running.iter().map(|host| host.memory()[1]).sum::<f64>() / counts[case] as f64
+        meshes[case][at].running.iter().map(|host| memory_mib(host)[1]).sum::<f64>() / counts[case] as f64
     });
     let parts = [
         ("an export changed, until all have it", FigureUnit::Millis, time),

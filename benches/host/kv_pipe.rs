@@ -3,22 +3,22 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
+use mgmt_testkit::process::TestProcess;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cluster::StoreConnection;
-use crate::process::BenchProcess;
 use crate::tools::STEP_TIME_MAX;
 
 pub(crate) struct PipeClient {
     requests: ChildStdin,
     answers: BufReader<ChildStdout>,
-    _process: BenchProcess,
+    _process: TestProcess,
 }
 
 impl PipeClient {
     pub(crate) fn start(mut command: Command) -> Self {
-        let mut process = BenchProcess::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let (requests, answers) = (process.0.stdin.take().expect("a pipe"), process.0.stdout.take().expect("a pipe"));
+        let mut process = TestProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        let (requests, answers) = (process.take_stdin(), process.take_stdout());
         Self { requests, answers: BufReader::new(answers), _process: process }
     }
 

@@ -3,16 +3,18 @@
 use std::fs;
 use std::time::Duration;
 
+use mgmt_testkit::random::Random;
+
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
-use crate::tools::{BenchRandom, BenchRun, FileSite, NO_LIMIT_LINE, NOT_DURABLE_LINE};
+use crate::tools::{BenchRun, FileSite, NO_LIMIT_LINE, NOT_DURABLE_LINE};
 
 pub(crate) fn edits(bench: &BenchRun) -> Vec<Figure> {
     let (edits, count) = (bench.size_for(100_000, 2_000), bench.size_for(1_000, 200));
     let lost = bench.for_each_binary(|binary| {
         let site = FileSite::new(bench, count, &format!("{NOT_DURABLE_LINE}{NO_LIMIT_LINE}"));
         let mut agent = BenchAgent::start(binary, &site.graph);
-        let mut random = BenchRandom(1);
+        let mut random = Random::new(1);
         // Deleting a file that is already deleted fails, and does not count as an edit.
         let attempts = std::iter::repeat_with(|| {
             let path = site.file(random.below(count));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
+use crate::process::memory_mib;
 use crate::put_floor::PutFloor;
 use crate::tools::{BenchRun, in_turn, median, medians, millis_since, wait_until};
 
@@ -214,7 +215,8 @@ pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
     write_to_all(&clusters);
     sleep(Duration::from_millis(bench.size_for(5_000, 200)));
     let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
-        let largest = |cluster: &BenchCluster<'_>| cluster.members.iter().map(|it| it.memory()[at]).fold(0.0, f64::max);
+        let largest =
+            |cluster: &BenchCluster<'_>| cluster.members.iter().map(|it| memory_mib(it)[at]).fold(0.0, f64::max);
         let what = format!("memory of the largest of three idle members, {part}");
         beside_etcd(bench, what, FigureUnit::Mebibytes, &clusters.iter().map(largest).collect::<Vec<_>>())
     });

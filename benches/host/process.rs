@@ -1,13 +1,13 @@
-//! A child process that ends with its owner, and facts about it from the kernel.
+//! The start of a floor, and what processes cost, according to the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
-/// A running process, killed when dropped.
-pub(crate) struct BenchProcess(pub(crate) Child);
+use mgmt_testkit::proc_folder::number_after;
+use mgmt_testkit::process::TestProcess;
 
 /// The CPU time in nanoseconds and the number of wake-ups of each thread so far.
 pub(crate) struct ThreadCounters(BTreeMap<PathBuf, [u64; 2]>);
@@ -19,57 +19,29 @@ pub(crate) struct ProcessWork {
     pub(crate) wake_ups: f64,
 }
 
-impl BenchProcess {
-    pub(crate) fn start(command: &mut Command) -> Self {
-        Self(command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")))
-    }
-
-    /// Starts a floor, and waits for its first line. Returns its further output, too.
-    pub(crate) fn start_floor(mut command: Command) -> (Self, BufReader<ChildStdout>) {
-        let mut process = Self::start(command.stdout(Stdio::piped()));
-        let (mut output, mut line) = (BufReader::new(process.0.stdout.take().expect("a pipe")), String::new());
-        output.read_line(&mut line).expect("a line");
-        assert_eq!(line, "ready\n");
-        (process, output)
-    }
-
-    pub(crate) fn assert_running(&mut self) {
-        assert_eq!(self.0.try_wait().expect("it is a child"), None, "process {} has ended", self.0.id());
-    }
-
-    fn proc(&self, name: &str) -> PathBuf {
-        PathBuf::from(format!("/proc/{}/{name}", self.0.id()))
-    }
-
-    fn entries(&self, name: &str) -> impl Iterator<Item = PathBuf> {
-        fs::read_dir(self.proc(name)).expect("it runs").flatten().map(|entry| entry.path())
-    }
-
-    /// The resident memory in MiB, and the part of it that no other process can share.
-    pub(crate) fn memory(&self) -> [f64; 2] {
-        let text = fs::read_to_string(self.proc("smaps_rollup")).expect("it runs");
-        ["Rss:", "Anonymous:"].map(|field| number(&text, field) as f64 / 1024.0)
-    }
-
-    /// The number of its descriptors, inotify watches and threads together.
-    pub(crate) fn count_handles(&self) -> usize {
-        let infos: Vec<_> = self.entries("fdinfo").filter_map(|info| fs::read_to_string(info).ok()).collect();
-        let watches = infos.iter().flat_map(|info| info.lines()).filter(|line| line.starts_with("inotify wd:"));
-        infos.len() + watches.count() + self.entries("task").count()
-    }
+/// Starts a floor, and waits for its first line. Returns its further output, too.
+pub(crate) fn start_floor(mut command: Command) -> (TestProcess, BufReader<ChildStdout>) {
+    let mut process = TestProcess::spawn(command.stdout(Stdio::piped()));
+    let (mut output, mut line) = (BufReader::new(process.take_stdout()), String::new());
+    output.read_line(&mut line).expect("a line");
+    assert_eq!(line, "ready\n");
+    (process, output)
 }
 
-impl Drop for BenchProcess {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _gone = self.0.kill();
-        let _status = self.0.wait();
-    }
+/// The resident memory in MiB, and the part of it that no other process can share.
+pub(crate) fn memory_mib(process: &TestProcess) -> [f64; 2] {
+    process.proc_folder().resident_and_private_kib().map(|kib| kib as f64 / 1024.0)
+}
+
+/// The number of its descriptors, inotify watches and threads together.
+pub(crate) fn count_handles(process: &TestProcess) -> usize {
+    let resources = process.proc_folder().resources();
+    resources.descriptors + resources.watches + resources.threads
 }
 
 impl ThreadCounters {
-    pub(crate) fn read<'a>(processes: impl IntoIterator<Item = &'a BenchProcess>) -> Self {
-        let threads = processes.into_iter().flat_map(|process| process.entries("task"));
+    pub(crate) fn read<'a>(processes: impl IntoIterator<Item = &'a TestProcess>) -> Self {
+        let threads = processes.into_iter().flat_map(|process| process.proc_folder().threads());
         // A thread may end at any moment.
         Self(threads.filter_map(|thread| Some((thread.clone(), read_thread(&thread)?))).collect())
     }
@@ -91,11 +63,5 @@ impl ThreadCounters {
 
 fn read_thread(thread: &std::path::Path) -> Option<[u64; 2]> {
     let [schedstat, status] = ["schedstat", "status"].map(|name| fs::read_to_string(thread.join(name)).ok());
-    Some([number(&schedstat?, ""), number(&status?, "voluntary_ctxt_switches:")])
-}
-
-/// The number after a field name at the start of a line.
-fn number(text: &str, field: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(field)).expect("the kernel provides the field");
-    line.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
+    Some([number_after(&schedstat?, "")?, number_after(&status?, "voluntary_ctxt_switches:")?])
 }

@@ -4,13 +4,14 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
-use crate::process::ThreadCounters;
+use crate::process::{ThreadCounters, count_handles, memory_mib};
 use crate::tools::{
-    BenchRun, Contender, FileSite, MgmtBinary, NOT_DURABLE_LINE, STEP_TIME_MAX, graph, in_turn, time_command,
+    BenchRun, Contender, FileSite, MgmtBinary, NOT_DURABLE_LINE, STEP_TIME_MAX, graph, in_turn, medians, millis_since,
+    text_of, time_command,
 };
 
 pub(crate) fn start(bench: &BenchRun) -> Vec<Figure> {
@@ -24,6 +25,27 @@ pub(crate) fn start(bench: &BenchRun) -> Vec<Figure> {
     vec![figure.beside(name, floor).target(FigureTarget::AtMost(3.0))]
 }
 
+/// Small files that would take very long without the limits of the reader.
+pub(crate) fn invalid_graphs(bench: &BenchRun) -> Vec<Figure> {
+    let aliases = (1..12).fold("graph: g\nresources:\n  a0: &a0 [x]\n".to_owned(), |text, level| {
+        text + &format!("  a{level}: &a{level} [{}]\n", vec![format!("*a{}", level - 1); 10].join(", "))
+    });
+    let brackets = format!("graph: g\nx: {}", "[".repeat(100_000));
+    let figures = [("aliases that multiply", aliases), ("100,000 open brackets", brackets)].map(|(what, text)| {
+        let file = bench.new_directory().join("graph.yaml");
+        fs::write(&file, text).expect("space");
+        let times = in_turn(bench.size_for(15, 3), bench.binaries.len(), |at| {
+            let began = Instant::now();
+            let status = bench.binaries[at].command(&["validate", text_of(&file)]).status().expect("it can be started");
+            assert_eq!(status.code(), Some(65));
+            millis_since(began)
+        });
+        Figure::new(format!("refuse a graph with {what}"), FigureUnit::Millis, &medians(&times))
+            .target(FigureTarget::AtMost(1_000.0))
+    });
+    figures.into()
+}
+
 /// An idle agent of each binary. Another process has created its files, so it has only checked them.
 fn start_idle_agents(bench: &BenchRun, files: usize) -> Vec<BenchAgent<'_>> {
     let start = |binary| BenchAgent::start(binary, &FileSite::converged(bench, binary, files).graph);
@@ -34,8 +56,9 @@ fn start_idle_agents(bench: &BenchRun, files: usize) -> Vec<BenchAgent<'_>> {
 
 pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
     let files = bench.size_for(5_000, 1_000);
-    let [alone, with_files] = [1, files + 1]
-        .map(|files| start_idle_agents(bench, files).iter().map(|agent| agent.process.memory()).collect::<Vec<_>>());
+    let [alone, with_files] = [1, files + 1].map(|files| {
+        start_idle_agents(bench, files).iter().map(|agent| memory_mib(&agent.process)).collect::<Vec<_>>()
+    });
     let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
         let base: Vec<_> = alone.iter().map(|memory| memory[at]).collect();
         let added = with_files.iter().zip(&base).map(|(memory, base)| (memory[at] - base) * 1e3 / files as f64);
@@ -77,7 +100,7 @@ pub(crate) fn growth_with_reloads(bench: &BenchRun) -> Vec<Figure> {
         (0..few).for_each(|_| agents[at].reload());
         let process = &agents[at].agent.process;
         let cpu = ThreadCounters::read([process]).since(&before).cpu_millis / few as f64;
-        [cpu, process.memory()[1], process.count_handles() as f64]
+        [cpu, memory_mib(process)[1], count_handles(process) as f64]
     });
     let parts = [
         (format!("CPU for each of the last {few}"), FigureUnit::Millis),
@@ -105,7 +128,7 @@ impl<'a> ReloadedAgent<'a> {
     fn start(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
         let site = FileSite::new(bench, 15, NOT_DURABLE_LINE);
         let mut agent = BenchAgent::start_with(binary, &["run"], &site.graph, Stdio::piped());
-        let lines = BufReader::new(agent.process.0.stderr.take().expect("a pipe")).lines();
+        let lines = BufReader::new(agent.process.take_stderr()).lines();
         let (send, log) = channel();
         // Sending fails at the end, when the receiver is gone.
         std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| send.send(line)));

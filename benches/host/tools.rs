@@ -246,16 +246,6 @@ pub(crate) const NOT_DURABLE_LINE: &str = "    durable: false\n";
 /// A line of a resource: no limit for repairs, so that many of them do not count as a contest.
 pub(crate) const NO_LIMIT_LINE: &str = "    meta: {limit: 100000, burst: 100000}\n";
 
-/// Repeatable pseudorandom numbers (Knuth's MMIX).
-pub(crate) struct BenchRandom(pub(crate) u64);
-
-impl BenchRandom {
-    pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.0 >> 33).expect("31 bits") % end
-    }
-}
-
 pub(crate) fn load_average() -> String {
     fs::read_to_string("/proc/loadavg").expect("/proc").split(' ').take(3).collect::<Vec<_>>().join(" ")
 }

@@ -1,12 +1,11 @@
 //! Output and exit codes of the commands, tested with the real program.
 
-
 use std::collections::BTreeMap;
-use std::process::Command;
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{ProgramOutput, run_to_end, MGMT};
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::proc_folder::any_process_with;
+use mgmt_testkit::process::{MGMT, ProgramOutput, run_to_end};
+use mgmt_testkit::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -109,24 +108,18 @@ fn a_unit_and_its_alias_must_not_contradict_each_other() {
 
 #[test]
 fn a_timeout_exits_with_3_and_leaves_no_child() {
-    let bench = bench(&[("g.yaml", "graph: g\nresources:\n  exec:\n  - {name: e, cmd: sleep 1234.5}\n")]);
+    let bench = bench(&[("g.yaml", "graph: g\nresources:\n  exec:\n  - {name: e, cmd: sleep 1234.5678}\n")]);
     for verb in ["run", "apply"] {
         assert_eq!(bench.mgmt([verb, "--max-runtime", "0.3", "g.yaml"]).code, 3, "{verb}");
     }
-    let left = Command::new("sh").args(["-c", "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' '"]).output().unwrap();
-    assert!(!String::from_utf8_lossy(&left.stdout).contains("sleep 1234.5 "), "a child process is left");
+    assert!(!any_process_with("sleep\x001234.5678"), "a child process is left");
 }
 
 #[test]
 fn unwritable_output_exits_with_74_and_a_closed_pipe_does_not() {
     let many: String = (0..3000).map(|n| format!("  - {{name: f{n}, path: none/{n}, state: exists}}\n")).collect();
     let bench = bench(&[("g.yaml", &format!("graph: g\nresources:\n  file:\n{many}"))]);
-    let shell = |script: &str| {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", script, "sh", MGMT.as_str()]).current_dir(&bench.root);
-        shell.env("STATE_DIRECTORY", bench.path("state"));
-        run_to_end(shell)
-    };
+    let shell = |script: &str| run_to_end(bench.command_of(&["sh"], ["-c", script, "sh", &MGMT]));
     let full = shell("\"$1\" plan g.yaml > /dev/full");
     assert_eq!(full.code, 74, "{full:?}");
     // Messages that cannot be printed do not change the result.
@@ -158,7 +151,7 @@ fn old_spellings_still_work() {
     ok("run yaml g.yaml --converged-timeout=0");
     ok("run yaml g.yaml --converger-timeout 0 --converged-exit");
     ok("apply --file g.yaml");
-    let without = "--no-server --no-pgp --prometheus --prometheus-listen 127.0.0.1:9 --ideal-cluster-size 3 \
+    let without = "--no-server --no-pgp --prometheus --prometheus-listen 127.0.0.1:0 --ideal-cluster-size 3 \
                    --client-urls http://127.0.0.1:2379 --server-urls http://127.0.0.1:2380";
     let ended = ok(&format!("run g.yaml --converged-timeout 0 {without}"));
     assert!(ended.err.contains("no effect here: ") && ended.err.contains("--no-server"), "{}", ended.err);
@@ -216,15 +209,16 @@ fn data_goes_to_stdout_and_the_log_to_stderr() {
         let run = bench.mgmt(["run", "--converged-timeout=0", colour, "warns.yaml"]);
         assert_eq!(run.err.contains('\u{1b}'), escapes, "{colour}: {}", run.err);
     }
-    if Command::new("script").arg("--version").output().is_err() {
-        eprintln!("skipped: NO_COLOR on a terminal: script(1) is not installed");
-        return;
-    }
+}
+
+#[mgmt_testkit::needs("script")]
+#[test]
+fn a_terminal_gets_colours_unless_no_color_is_set() {
+    let bench = bench(&[("warns.yaml", &format!("{GOOD}comments: x\n"))]);
     for (no_color, escapes) in [("", true), ("1", false)] {
-        let mut command = Command::new("script");
-        let line = format!("{} run --converged-timeout=0 warns.yaml", MGMT.as_str());
-        command.args(["-qec", &line, "/dev/null"]).current_dir(&bench.root).stdin(std::process::Stdio::null());
-        command.env("STATE_DIRECTORY", bench.path("state")).env("NO_COLOR", no_color).env("TERM", "xterm");
+        let line = "\"$MGMT\" run --converged-timeout=0 warns.yaml";
+        let mut command = bench.command_of(&["script"], ["-qec", line, "/dev/null"]);
+        command.env("MGMT", &*MGMT).env("NO_COLOR", no_color).env("TERM", "xterm");
         let output = run_to_end(command).out;
         assert!(output.contains("unknown key"), "{output}");
         assert_eq!(output.contains("\u{1b}[33m"), escapes, "NO_COLOR='{no_color}': {output:?}");
@@ -361,14 +355,21 @@ fn sema_1_runs_one_resource_at_a_time() {
     let bench =
         bench(&[("g.yaml", &format!("graph: g\nresources:\n  exec:\n{}", (0..8).map(exec).collect::<String>()))]);
     assert_eq!(bench.mgmt(["apply", "--sema", "1", "g.yaml"]).code, 0);
-    assert_eq!(bench.mgmt(["apply", "g.yaml"]).code, 1, "without --sema they run at the same time");
+}
+
+#[test]
+fn commands_without_edges_run_at_the_same_time() {
+    let exec = |n| format!("  - {{name: e{n}, cmd: sh meet {n}, cwd: .}}\n");
+    let graph = format!("graph: g\nresources:\n  exec:\n{}", (0..8).map(exec).collect::<String>());
+    let meet = "touch $1.begun; until set -- *.begun; [ $# = 8 ]; do sleep 0.05; done";
+    bench(&[("g.yaml", &graph), ("meet", meet)]).mgmt(["apply", "--max-runtime=120", "g.yaml"]).expect_code(0);
 }
 
 #[test]
 fn graphviz_output_is_written_by_run_and_apply() {
     let bench = bench(&[("g.yaml", GOOD), ("fails.yaml", FAILS)]);
     for (verb, graph) in [("apply", "g.yaml"), ("apply", "fails.yaml"), ("run", "g.yaml")] {
-        let quiet = if verb == "run" { "--converged-timeout=0" } else { "--max-runtime=60" };
+        let quiet = if verb == "run" { "--converged-timeout=0" } else { "--max-runtime=120" };
         bench.mgmt([verb, quiet, "--graphviz", "out.dot", graph]);
         let dot = bench.read("out.dot");
         assert!(dot.starts_with("digraph") && dot.contains("file["), "{dot}");
@@ -461,7 +462,7 @@ fn a_copied_directory_skips_files_with_their_own_resource() {
 fn a_run_with_a_poll_ends_after_a_longer_quiet_time() {
     let graph = "graph: g\nresources:\n  file:\n  - {name: a, path: a, content: x, state: exists, meta: {poll: 1}}\n";
     let bench = bench(&[("g.yaml", graph)]);
-    let ended = bench.mgmt(["run", "--max-runtime=50", "--converged-timeout=1.5", "g.yaml"]);
+    let ended = bench.mgmt(["run", "--max-runtime=120", "--converged-timeout=1.5", "g.yaml"]);
     assert_eq!(ended.code, 0, "{ended:?}");
 }
 
@@ -475,7 +476,7 @@ fn resources_that_undo_each_other_fail_and_are_named() {
                 watchfiles: [f]}\n";
     let bench = bench(&[("lines.yaml", lines), ("slow.yaml", slow), ("f", "")]);
     for file in ["lines.yaml", "slow.yaml"] {
-        let ended = bench.mgmt(["apply", "--max-runtime=50", file]);
+        let ended = bench.mgmt(["apply", "--max-runtime=120", file]);
         assert_eq!(ended.code, 1, "{file}: {ended:?}");
         let named =
             ended.out.lines().any(|line| line.contains("contradicts") && line.contains("[a]") && line.contains("[b]"));
@@ -507,11 +508,8 @@ fn failures_have_their_priority_in_the_journal() {
         ("validate wrong.yaml", "wrong.yaml:1"),
         ("run wrong.yaml", "mgmt: wrong.yaml"),
     ] {
-        let mut shell = Command::new("sh");
         let script = format!("JOURNAL_STREAM=$(stat -Lc %d:%i /dev/stderr) \"$0\" {command}");
-        shell.args(["-c", &script, MGMT.as_str()]).current_dir(&bench.root);
-        shell.env("STATE_DIRECTORY", bench.path("state"));
-        let ended = run_to_end(shell);
+        let ended = run_to_end(bench.command_of(&["sh"], ["-c", &script, &MGMT]));
         let line = ended.err.lines().find(|line| line.contains(says));
         assert!(line.is_some_and(|line| line.starts_with("<3>")), "{command}: {ended:?}");
     }

@@ -1,12 +1,12 @@
 //! Deploys and questions to many hosts: with real agents on this machine, and the decisions alone on a stepped clock.
 //! The lab has the stories that need systemd or a network.
 
-
 mod bad_input;
 mod forgeries;
 mod keys;
 mod local_fleet;
 mod questions;
+mod seeds;
 mod signers;
 mod simulation;
 mod stories;

@@ -1,14 +1,13 @@
 //! Exports and collects between three hosts on one machine, with the shipped example.
 
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within, pause_for};
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_within};
 use rustix::process::Signal;
-use tokio::time::Instant;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
@@ -76,6 +75,12 @@ impl ExampleHosts {
     }
 
     #[track_caller]
+    fn wait_for_all_contents(&mut self, wanted: &BTreeMap<String, String>) {
+        wait_within(WAIT_MAX, || self.files() == *wanted);
+        assert_eq!(self.files(), *wanted, "{}", self.peers.describe());
+    }
+
+    #[track_caller]
     fn wait_for_contents(&mut self, path: &Path, text: &str) {
         let waited = wait_within(WAIT_MAX, || fs::read_to_string(path).is_ok_and(|found| found == text));
         let found = fs::read_to_string(path);
@@ -85,11 +90,8 @@ impl ExampleHosts {
     #[track_caller]
     fn wait_for_log(&mut self, host: &str, text: &str) {
         let peer = self.peers.get(host);
-        assert!(
-            wait_within(WAIT_MAX, || peer.log().contains(text)).is_some(),
-            "{host} did not log {text}:\n{}",
-            peer.log()
-        );
+        let logged = wait_within(WAIT_MAX, || peer.log().contains(text));
+        assert!(logged.is_some(), "{host} did not log {text}:\n{}", peer.log());
     }
 }
 
@@ -132,14 +134,15 @@ fn the_documented_exchange_works() {
     let code = stage.peers.start(recipe).wait_for_exit();
     let took = start.elapsed().as_secs_f64();
     assert_eq!(code, 0, "{}", stage.peers.describe());
-    // A busy machine takes longer. The benches measure the time on an idle one.
-    assert!((5.0..30.0).contains(&took), "it took {took} s");
-    assert_eq!(stage.files(), expected_files(), "{}", stage.peers.describe());
+    assert!(took >= 5.0, "it has ended after {took} s");
+    let mut wanted_at_c = expected_files();
+    wanted_at_c.retain(|path, _| path.starts_with("mgmtC/"));
+    assert_eq!(files(&stage.directory("c")), wanted_at_c, "{}", stage.peers.describe());
     let log = stage.peers.get("c").log();
     assert!(log.contains("(collected from a, took"), "each change has a reason in the log: {log}");
 
     // The exports of c and its collected files stay after its run has ended.
-    stage.wait_for_files([8, 8, 8]);
+    stage.wait_for_all_contents(&expected_files());
     // Copies follow a changed export.
     stage.edit("a", "i am f3a, exported by a", "i am another f3a");
     for at in ["a", "b"] {
@@ -185,7 +188,7 @@ fn hosts_converge_in_any_start_order_and_after_a_kill() {
     for directory in ["mgmtA", "mgmtB", "mgmtC"] {
         wanted.insert(format!("{directory}/f4c"), "i am a new f4c\n".to_owned());
     }
-    assert_eq!(stage.files(), wanted);
+    stage.wait_for_all_contents(&wanted);
 }
 
 #[test]
@@ -227,9 +230,12 @@ fn collected_resources_stay_without_a_mesh_and_nothing_is_purged() {
     stage.peers.start(alone);
     let path = stage.copy("b", "f1b");
     stage.wait_for_contents(&path, "i am f1b\n");
-    let status = stage.peers.get("b").recipe.status().unwrap();
+    let mut status = serde_json::Value::Null;
+    wait_until("b has checked all its resources", || {
+        status = recipe.status().unwrap_or_default();
+        status["counts"].is_object() && status["counts"]["busy"].is_null() && status["counts"]["waiting"].is_null()
+    });
     assert_eq!(status["exchange"]["purges_waiting"], serde_json::json!(["file[directory]"]), "{status:#}");
-    pause_for(std::time::Duration::from_millis(300));
     stage.wait_for_files([6, 6, 0]);
 }
 

@@ -9,6 +9,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use mgmt_testkit::random::Random;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[path = "../fuzz/seeds.rs"]
@@ -33,7 +34,7 @@ const MEMORY_BYTES: u64 = 64 << 10;
 const MEMORY_INPUTS_BYTES_MAX: usize = 1 << 20;
 /// The unit of `/proc/self/statm` on the supported machines.
 const PAGE_BYTES: u64 = 4096;
-/// The environment variable that tells a child process its target, or [`GREED`].
+/// The environment variable that tells a child process its target, or [`GREEDY_TARGET`].
 const CHILD_TARGET_VARIABLE: &str = "MGMT_FUZZ_CHILD";
 /// A child that allocates too much. It must fail, or the measurement proves nothing.
 const GREEDY_TARGET: &str = "greed";
@@ -55,42 +56,30 @@ fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     files.into_iter().map(|path| (path.display().to_string(), fs::read(path).unwrap())).collect()
 }
 
-/// Pseudorandom numbers from a seed (SplitMix64).
-struct MutationRandom(u64);
-
-impl MutationRandom {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % (end.max(1) as u64)).unwrap()
+/// Returns the bytes truncated, or with a few changes.
+fn mutate(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    if bytes.is_empty() || random.below(4) == 0 {
+        bytes.truncate(random.below(bytes.len().max(1)));
+        return bytes;
     }
-
-    /// Returns the bytes truncated, or with a few changes.
-    fn mutate(&mut self, bytes: &[u8]) -> Vec<u8> {
-        let mut bytes = bytes.to_vec();
-        if bytes.is_empty() || self.below(4) == 0 {
-            bytes.truncate(self.below(bytes.len()));
-            return bytes;
-        }
-        for _ in 0..=self.below(3) {
-            let at = self.below(bytes.len());
-            match self.below(3) {
-                0 => bytes[at] ^= 1 << self.below(8),
-                1 => {
-                    let extreme = [0_u64, 1, 1 << 20, 1 << 32, 1 << 63, u64::MAX][self.below(6)].to_le_bytes();
-                    let length = [1, 4, 8][self.below(3)].min(bytes.len() - at);
-                    bytes[at..at + length].copy_from_slice(&extreme[..length]);
-                }
-                _ => {
-                    let (from, length) = (self.below(bytes.len()), self.below(40));
-                    let piece = bytes[from..(from + length).min(bytes.len())].to_vec();
-                    bytes.splice(at..at, piece);
-                }
+    for _ in 0..=random.below(3) {
+        let at = random.below(bytes.len());
+        match random.below(3) {
+            0 => bytes[at] ^= 1 << random.below(8),
+            1 => {
+                let extreme = [0_u64, 1, 1 << 20, 1 << 32, 1 << 63, u64::MAX][random.below(6)].to_le_bytes();
+                let length = [1, 4, 8][random.below(3)].min(bytes.len() - at);
+                bytes[at..at + length].copy_from_slice(&extreme[..length]);
+            }
+            _ => {
+                let (from, length) = (random.below(bytes.len()), random.below(40));
+                let piece = bytes[from..(from + length).min(bytes.len())].to_vec();
+                bytes.splice(at..at, piece);
             }
         }
-        bytes
     }
+    bytes
 }
 
 /// Runs a target. If it panics, the message has the input in hexadecimal, ready to become a corpus file.
@@ -144,10 +133,10 @@ fn corpora_and_their_mutations_pass_all_targets() {
     let mut cases = 0;
     for (nth, (target, from, bytes)) in inputs.iter().enumerate() {
         check(target, from, bytes);
-        let mut chance = MutationRandom(nth as u64);
+        let mut random = Random::new(nth as u64);
         let mutations = if bytes.len() > 1024 { MUTATIONS_OF_LONG } else { MUTATIONS };
         for _ in 0..mutations {
-            let spoilt = chance.mutate(bytes);
+            let spoilt = mutate(&mut random, bytes);
             check(target, from, &spoilt);
         }
         cases += 1 + mutations;
@@ -191,7 +180,8 @@ fn read_all(name: &str) {
 /// Runs a child on these inputs. The error is its output, which ends with the input that failed.
 fn decode_in_child(name: &str, inputs: &[Vec<u8>]) -> Result<(), String> {
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "decoding_allocates_in_proportion_to_the_input", "--test-threads=1", "--nocapture"]);
+    let test = "fuzz_corpora::decoding_allocates_in_proportion_to_the_input";
+    child.args(["--exact", test, "--test-threads=1", "--nocapture"]);
     for (key, value) in [("ARENA_MAX", "1"), ("MMAP_THRESHOLD_", "16384"), ("TRIM_THRESHOLD_", "0"), ("TOP_PAD_", "0")]
     {
         child.env(format!("MALLOC_{key}"), value);
@@ -217,11 +207,14 @@ fn decode_in_child(name: &str, inputs: &[Vec<u8>]) -> Result<(), String> {
 fn decoding_allocates_in_proportion_to_the_input() {
     match std::env::var(CHILD_TARGET_VARIABLE) {
         Ok(name) if name == GREEDY_TARGET => {
-            return with_memory_limit(MEMORY_BYTES, || drop(std::hint::black_box(vec![0_u8; 128 << 10])));
+            with_memory_limit(MEMORY_BYTES, || drop(std::hint::black_box(vec![0_u8; 128 << 10])));
         }
-        Ok(name) => return read_all(&name),
-        Err(_) => {}
+        Ok(name) => read_all(&name),
+        Err(_) => decode_in_children(),
     }
+}
+
+fn decode_in_children() {
     assert!(decode_in_child(GREEDY_TARGET, &[]).is_err(), "the memory limit has no effect on this machine");
     let mut inputs: BTreeMap<&str, Vec<Vec<u8>>> = BTreeMap::new();
     for (name, _, bytes) in seeds::wrong_lengths().into_iter().chain(seeds::dense_inputs()) {

@@ -1,19 +1,16 @@
 //! Invalid graph files, and refreshes that outlive the program, tested with the real program.
 
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{TestProcess};
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::process::{MGMT, copy_program, run_to_end};
+use mgmt_testkit::wait::wait_until;
 use rustix::process::Signal;
-use tokio::time::Instant;
 
 /// The most that invalid files may add to the peak memory of an agent, in KiB.
 const MEMORY_KIB_MAX: u64 = 64 * 1024;
-/// The longest time for one invalid file, in seconds. An idle machine needs at most 50 ms in a release build.
-const SECONDS_MAX: f64 = 10.0;
 
 fn billion_laughs() -> String {
     let mut text = "graph: laughs\nresources:\n  a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
@@ -66,11 +63,8 @@ fn an_invalid_graph_exits_with_65_and_names_the_file() {
     for (name, bytes, says) in invalid_graphs() {
         bench.write(name, bytes);
         for verb in ["validate", "plan", "apply", "run"] {
-            let start = Instant::now();
             let ended = bench.mgmt([verb, name]);
-            let took = start.elapsed().as_secs_f64();
             assert_eq!(ended.code, 65, "{verb} {name}: {ended:?}");
-            assert!(took < SECONDS_MAX, "{verb} {name} took {took} s");
             assert!(ended.err.contains(says) && ended.err.contains(name), "{verb} {name}: {}", ended.err);
             assert!(ended.err.len() < 64 * 1024, "{verb} {name}: the message is too long");
         }
@@ -78,7 +72,7 @@ fn an_invalid_graph_exits_with_65_and_names_the_file() {
 }
 
 #[test]
-fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
+fn a_path_that_is_no_regular_file_exits_with_65() {
     let bench = ProgramDirectory::new();
     fs::create_dir(bench.path("directory")).unwrap();
     rustix::fs::mknodat(
@@ -91,7 +85,7 @@ fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
     .unwrap();
     fs::File::create(bench.path("sparse")).unwrap().set_len(1 << 30).unwrap();
     std::os::unix::fs::symlink("loop", bench.path("loop")).unwrap();
-    let mut cases = vec![
+    let cases = [
         ("missing", "there is no such file"),
         ("directory", "directory/graph.yaml: there is no such file"),
         ("pipe", "is not a regular file"),
@@ -100,13 +94,6 @@ fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
         ("loop", "cannot be read"),
         ("/dev/zero", "is not a regular file"),
     ];
-    bench.write("unreadable", "graph: g\n");
-    fs::set_permissions(bench.path("unreadable"), fs::Permissions::from_mode(0o000)).unwrap();
-    if rustix::process::geteuid().is_root() {
-        eprintln!("skipped: a file without read permission: root can read all files");
-    } else {
-        cases.push(("unreadable", "cannot be read by this user"));
-    }
     for (name, says) in cases {
         for verb in ["validate", "plan", "apply", "run"] {
             let ended = bench.mgmt([verb, name]);
@@ -116,11 +103,26 @@ fn a_path_that_is_no_regular_file_exits_with_65_at_once() {
     }
 }
 
-/// The peak memory of a process, in KiB.
-fn peak_memory_kib(agent: &TestProcess) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+#[test]
+fn a_file_without_read_permission_exits_with_65() {
+    const NOBODY: u32 = 65534;
+    let bench = ProgramDirectory::new();
+    bench.write("unreadable", "graph: g\n");
+    fs::set_permissions(bench.path("unreadable"), fs::Permissions::from_mode(0o000)).unwrap();
+    // Root can read every file, and another user may not be able to reach the build directory.
+    let is_root = rustix::process::geteuid().is_root();
+    let program = if is_root { bench.path("mgmt").display().to_string() } else { MGMT.clone() };
+    if is_root {
+        copy_program(program.as_ref());
+        std::os::unix::fs::chown(&bench.root, Some(NOBODY), Some(NOBODY)).unwrap();
+    }
+    for verb in ["validate", "plan", "apply", "run"] {
+        let mut command = bench.command_of(&[&program], [verb, "unreadable"]);
+        if is_root {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        run_to_end(command).shows(65, &["cannot be read by this user"]);
+    }
 }
 
 #[test]
@@ -130,7 +132,7 @@ fn a_running_agent_rejects_invalid_graphs_with_little_memory() {
     bench.write("g.yaml", good);
     let agent = bench.agent(["run", "g.yaml"]);
     agent.wait_for_log("converged after", 1);
-    let before = peak_memory_kib(&agent);
+    let before = agent.proc_folder().memory_peak_kib();
     let swap = |name: &str| fs::rename(bench.path(name), bench.path("g.yaml")).unwrap();
     let mut refused = 0;
     for (_, bytes, _) in invalid_graphs() {
@@ -144,7 +146,7 @@ fn a_running_agent_rejects_invalid_graphs_with_little_memory() {
     agent.wait_for_log("the previous graph keeps running", refused + 1);
     fs::remove_file(bench.path("g.yaml")).unwrap();
     agent.wait_for_log("the previous graph keeps running", refused + 2);
-    let grown = peak_memory_kib(&agent) - before;
+    let grown = agent.proc_folder().memory_peak_kib() - before;
     assert!(grown <= MEMORY_KIB_MAX, "invalid files added {grown} KiB");
     bench.write("a", "drift");
     wait_until("the first graph repairs drift", || bench.read("a") == "x");

@@ -1,12 +1,10 @@
 //! The `kv` resource: two members and a joining host write, raise, map and repair keys.
 
-
 use std::fs;
 use std::path::Path;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use mgmt_testkit::host_process::{HostProcess, HostProcesses, HostRecipe};
-
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 
 /// A host whose graph has these keys.
 fn peer(root: &Path, host: &str, keys: &str) -> HostRecipe {

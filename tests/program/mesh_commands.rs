@@ -1,14 +1,13 @@
 //! Commands for the mesh, tested with the real program: output, exit codes and the pipe protocol. A single host runs on
 //! loopback.
 
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::process::{ChildStdin, ChildStdout, Stdio};
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{TestProcess, ProgramOutput, run_to_end, MGMT};
 use expect_test::{Expect, expect};
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::process::{MGMT, ProgramOutput, TestProcess, run_to_end};
+use mgmt_testkit::wait::wait_until;
 use serde_json::Value;
 
 /// The agent of a host that has founded a mesh alone.
@@ -59,7 +58,7 @@ fn json(ended: &ProgramOutput) -> Value {
 
 /// A running `kv pipe`. Killed when dropped.
 struct KvPipeProcess {
-    child: Child,
+    process: TestProcess,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
 }
@@ -67,9 +66,8 @@ struct KvPipeProcess {
 impl KvPipeProcess {
     fn start(founder: &FoundedMesh) -> Self {
         let mut command = founder.bench.command(["kv", "pipe"]);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (child.stdin.take(), BufReader::new(child.stdout.take().unwrap()));
-        Self { child, input, output }
+        let mut process = TestProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        Self { input: Some(process.take_stdin()), output: BufReader::new(process.take_stdout()), process }
     }
 
     fn send(&mut self, bytes: &[u8]) {
@@ -85,14 +83,6 @@ impl KvPipeProcess {
     fn request(&mut self, line: &str) -> String {
         self.send(format!("{line}\n").as_bytes());
         self.read_line()
-    }
-}
-
-impl Drop for KvPipeProcess {
-    fn drop(&mut self) {
-        // It may have ended already.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 
@@ -263,16 +253,11 @@ fn a_lock_is_held_by_one_command_at_a_time() {
     assert_eq!(founder.bench.mgmt(["lock", "x"]).code, 64);
     // The locks of an agent end with it, and commands that run under them are terminated.
     let mut command = founder.bench.command(["lock", "x", "--", "sh", "-c", "touch held; exec sleep 1234.5"]);
-    let mut child = command.stderr(Stdio::null()).spawn().unwrap();
+    let mut holder = TestProcess::spawn_logged(&mut command);
     wait_until("the lock is held", || founder.bench.path("held").exists());
     assert_eq!(founder.run("lock x -- true").code, 75);
     drop(founder.agent);
-    let mut ended = None;
-    wait_until("the command is ended", || {
-        ended = child.try_wait().unwrap();
-        ended.is_some()
-    });
-    assert_eq!(ended.unwrap().code(), Some(75));
+    assert_eq!(holder.wait_for_exit(), 75);
 }
 
 #[test]
@@ -304,7 +289,7 @@ fn the_pipe_answers_every_request() {
     writer.join().unwrap();
     assert_eq!(answered.len(), 1000);
     assert!(answered.iter().all(|line| line.contains(" OK ")), "{answered:?}");
-    assert!(other.child.wait().unwrap().success());
+    assert_eq!(other.process.wait_for_exit(), 0);
     assert_eq!(founder.run("kv list --keys b.").out.lines().count(), 1000);
     assert_eq!(founder.agent.stop(), 0);
     assert_eq!(pipe.read_line(), "", "the agent has ended");
@@ -315,9 +300,8 @@ fn the_pipe_also_reads_a_file() {
     let founder = FoundedMesh::new();
     std::fs::write(founder.bench.path("requests"), "1 GET none\n").unwrap();
     let input = std::fs::File::open(founder.bench.path("requests")).unwrap();
-    let output = founder.bench.command(["kv", "pipe"]).stdin(input).stdout(Stdio::piped()).output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), "1 ERR missing there is no such key\n");
-    assert!(output.status.success());
+    let ended = ProgramOutput::run(founder.bench.command(["kv", "pipe"]).stdin(input)).expect_code(0);
+    assert_eq!(ended.out, "1 ERR missing there is no such key\n");
 }
 
 #[test]
@@ -325,7 +309,7 @@ fn the_agent_serves_passed_pipes_until_their_process_ends() {
     let founder = FoundedMesh::new();
     let mut pipe = KvPipeProcess::start(&founder);
     assert_eq!(pipe.request("1 LEADER"), "1 OK 0");
-    let process = format!("/proc/{}", pipe.child.id());
+    let process = format!("/proc/{}", pipe.process.pid());
     assert_eq!(std::fs::read_dir(format!("{process}/task")).unwrap().count(), 1, "no thread copies the input");
     for descriptor in [0, 1] {
         let info = std::fs::read_to_string(format!("{process}/fdinfo/{descriptor}")).unwrap();
@@ -333,7 +317,7 @@ fn the_agent_serves_passed_pipes_until_their_process_ends() {
         let flags = rustix::fs::OFlags::from_bits_retain(u32::from_str_radix(flags, 8).unwrap());
         assert!(!flags.contains(rustix::fs::OFlags::NONBLOCK), "other users of these pipes still block");
     }
-    pipe.child.kill().unwrap();
+    pipe.process.signal(rustix::process::Signal::KILL);
     assert_eq!(pipe.read_line(), "", "the agent has closed the output");
 }
 
@@ -345,8 +329,8 @@ fn the_pipe_ends_when_its_input_or_its_output_is_closed() {
         requests.write_all(b"1 LEADER\n").unwrap();
         // One of the two is closed before the command starts.
         let (_requests, answers) = ((!closes_input).then_some(requests), closes_input.then_some(answers));
-        let status = founder.bench.command(["kv", "pipe"]).stdin(input).stdout(output).status().unwrap();
-        assert!(status.success(), "{status}");
+        let mut pipe = TestProcess::spawn(founder.bench.command(["kv", "pipe"]).stdin(input).stdout(output));
+        assert_eq!(pipe.wait_for_exit(), 0);
         if let Some(answers) = answers {
             assert_eq!(std::io::read_to_string(answers).unwrap(), "1 OK 0\n");
         }
@@ -378,9 +362,9 @@ fn commands_report_a_missing_agent_or_mesh() {
 fn a_mesh_is_founded_saved_joined_and_recovered() {
     let bench = ProgramDirectory::new();
     let run = |line: &str| bench.mgmt(line.split_whitespace());
-    let founded = json(&run("cluster init --hostname a --json"));
+    let founded = json(&run("cluster init --listen 127.0.0.1:0 --hostname a --json"));
     assert_eq!(founded["host"], "a");
-    assert_eq!(run("cluster init --hostname a").code, 73, "it is a member already");
+    assert_eq!(run("cluster init --listen 127.0.0.1:0 --hostname a").code, 73, "it is a member already");
     assert_eq!(run("doctor --hostname a").code, 1, "no agent runs");
     let agent = bench.agent(["run", "--hostname", "a", "empty"]);
     wait_until("it leads", || run("kv put --hostname a x y").code == 0);
@@ -413,7 +397,7 @@ fn a_mesh_is_founded_saved_joined_and_recovered() {
     assert_eq!(recovered["hosts"], serde_json::json!(["b"]));
     let restore = format!("snapshot restore --hostname d {}", file.display());
     assert_eq!(run(&restore).code, 69, "a restore needs a mesh");
-    assert_eq!(run("cluster init --hostname d").code, 0);
+    assert_eq!(run("cluster init --listen 127.0.0.1:0 --hostname d").code, 0);
     assert_eq!(run(&restore).code, 0);
     let agent = bench.agent(["run", "--hostname", "d", "empty"]);
     wait_until("the key is back", || run("kv get --hostname d x").out == "y");

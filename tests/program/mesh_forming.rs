@@ -1,11 +1,10 @@
 //! Ordinary runs on one machine form a mesh: started together, one after another, and again after all were killed.
 
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];

@@ -1,17 +1,15 @@
 //! What an operator does after a loss, with real processes on loopback. Each host has a prefix of its own.
 
-
 use std::fs;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
-use mgmt_testkit::process::{ProgramOutput};
-use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::credentials::member_credentials::{MemberCredentials, load_ca};
 use mgmt_mesh::state_dir::MeshStateDir;
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::process::ProgramOutput;
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 use serde_json::Value;
-
 
 struct RepairSite {
     hosts: HostProcesses,

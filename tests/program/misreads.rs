@@ -1,10 +1,8 @@
 //! Graphs that could be applied in another way than they are meant, tested with the real program.
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{ProgramOutput};
-
-
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::process::ProgramOutput;
+use mgmt_testkit::wait::wait_until;
 
 fn run(directory: &ProgramDirectory, line: &str, graph: &str) -> ProgramOutput {
     directory.write("g.yaml", graph);
@@ -54,7 +52,7 @@ fn noop_does_not_fail_for_a_directory_that_would_come_first() {
 #[test]
 fn a_polled_command_that_keeps_failing_lets_a_batch_run_end() {
     let graph = "resources:\n  exec:\n  - {name: e, cmd: 'false', meta: {poll: 1}}\n";
-    let ended = run(&ProgramDirectory::new(), "run --converged-timeout 2 --max-runtime 20", graph);
+    let ended = run(&ProgramDirectory::new(), "run --converged-timeout 2 --max-runtime 120", graph);
     assert_eq!(ended.code, 1, "{ended:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Checks `mgmt plan` with random graphs on random hosts: `apply` must do what the plan predicted, and the plan itself
 //! must write nothing.
 //!
-//! A failure prints the graph, the host, and the command that replays it. `MGMT_SEED` selects one pair of graph and
+//! A failure prints the graph, the host, and the command that replays it. `MGMT_PAIR` selects one pair of graph and
 //! host, `MGMT_PAIRS` sets their number.
 
 mod file_tree;
@@ -16,11 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use mgmt_testkit::process::{MGMT};
-use mgmt_testkit::random::{Random};
-use mgmt_agent::run::plan::{PlannedResult, plan_graph};
-use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_agent::kinds::KINDS;
+use mgmt_agent::run::plan::{PlannedResult, plan_graph};
 use mgmt_engine::report::{Report, ReportKind, VertexDetails, VertexState};
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
@@ -29,6 +26,10 @@ use mgmt_engine::{Graph, Id};
 use mgmt_resources::HostServices;
 use mgmt_resources::system::saved_state::SavedState;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_testkit::process::{MGMT, ProgramOutput, clean_command};
+use mgmt_testkit::random::Random;
+use mgmt_testkit::wait::WAIT_MAX;
 
 use generate::HostAndGraph;
 
@@ -38,8 +39,6 @@ const PAIRS: u64 = 2200;
 const UNKNOWN_MAX: usize = 35;
 /// The smallest share of each other answer, in percent. With less, the test would prove too little.
 const SHARE_MIN: usize = 8;
-/// A pair takes milliseconds, so after this time it hangs.
-const PAIR_TIME_MAX: Duration = Duration::from_secs(30);
 /// Pairs that are checked in parallel.
 const THREADS: usize = 2;
 
@@ -47,7 +46,7 @@ const THREADS: usize = 2;
 fn plans_predict_what_apply_does() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let wanted = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let one = wanted("MGMT_SEED");
+    let one = wanted("MGMT_PAIR");
     let seeds = one.map_or(0..wanted("MGMT_PAIRS").unwrap_or(PAIRS), |seed| seed..seed + 1);
     let next = AtomicU64::new(seeds.start);
     let counts = Mutex::new([0_usize; 4]);
@@ -61,7 +60,7 @@ fn plans_predict_what_apply_does() {
                         break;
                     }
                     match runtime
-                        .block_on(async { tokio::time::timeout(PAIR_TIME_MAX, check_pair(seed, one.is_some())).await })
+                        .block_on(async { tokio::time::timeout(WAIT_MAX, check_pair(seed, one.is_some())).await })
                     {
                         Ok(Ok(counted)) => {
                             let mut counts = counts.lock().unwrap();
@@ -76,7 +75,7 @@ fn plans_predict_what_apply_does() {
     });
     let (wrong, counts) = (wrong.into_inner().unwrap(), counts.into_inner().unwrap());
     for (seed, text) in wrong.iter().take(5) {
-        eprintln!("{text}\nreplay: MGMT_SEED={seed} cargo test --test program plans -- --nocapture\n");
+        eprintln!("{text}\nreplay: MGMT_PAIR={seed} cargo test --test program plans_predict -- --nocapture\n");
     }
     let seeds: Vec<_> = wrong.iter().map(|(seed, _)| seed).collect();
     assert!(wrong.is_empty(), "the plans of {} pairs were wrong: {seeds:?}", wrong.len());
@@ -272,12 +271,9 @@ const WRITING_SYSCALLS: &str = "?creat,?rename,renameat,renameat2,?unlink,unlink
     truncate,ftruncate,fallocate,setxattr,lsetxattr,fsetxattr,removexattr,lremovexattr,fremovexattr,?mknod,mknodat,\
     mount,sync,syncfs,fsync,fdatasync";
 
+#[mgmt_testkit::needs("strace")]
 #[test]
 fn a_plan_makes_no_writing_system_call() {
-    if std::process::Command::new("strace").arg("-V").output().is_err() {
-        eprintln!("skipped: system calls of a plan: strace is not installed");
-        return;
-    }
     let mut lines = 0;
     for seed in 0..12 {
         let directory = temporary();
@@ -287,12 +283,11 @@ fn a_plan_makes_no_writing_system_call() {
         generate::create_host_files(&root, &pair.host);
         fs::write(root.join("graph.yaml"), pair.graph.to_string()).unwrap();
         let (trace, before) = (directory.path().with_extension("strace"), file_tree::record_tree(&root));
-        let mut command = std::process::Command::new("strace");
+        let mut command = clean_command(["strace"]);
         let calls = format!("trace=?open,openat,?openat2,{WRITING_SYSCALLS}");
         command.args(["-f", "-qq", "-s", "256", "-e", &calls, "-o"]).arg(&trace);
         command.args([MGMT.as_str(), "plan", "graph.yaml", "--prefix"]).arg(root.join("state"));
-        let ended = command.current_dir(&root).output().unwrap();
-        assert_eq!(ended.status.code(), Some(0), "{}", String::from_utf8_lossy(&ended.stderr));
+        ProgramOutput::run(command.current_dir(&root)).expect_code(0);
         assert!(before == file_tree::record_tree(&root), "seed {seed}: the plan has changed files");
         let text = fs::read_to_string(&trace).unwrap();
         fs::remove_file(&trace).unwrap();

@@ -1,13 +1,11 @@
 //! Cluster semaphores: commands on three hosts never overlap beyond the count of their semaphore.
 
-
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
-use mgmt_testkit::process::{MGMT};
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::process::{TestProcess, run_to_end};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -60,7 +58,7 @@ fn overlaps(root: &Path, name: &str) -> (usize, Vec<u64>) {
 
 /// A running `mgmt lock`. Ends when the test asks for it, or when dropped.
 struct LockHolder {
-    verb: Child,
+    verb: TestProcess,
     held: PathBuf,
 }
 
@@ -69,9 +67,8 @@ impl LockHolder {
     fn start(recipe: &HostRecipe, count: &str, root: &Path) -> Self {
         let held = root.join("held");
         let command = format!("touch {0}; while [ -e {0} ]; do sleep 0.02; done", held.display());
-        let mut verb = Command::new(&*MGMT);
-        verb.args(["lock", "--hostname", &recipe.host]).arg("--prefix").arg(&recipe.prefix);
-        let verb = verb.args(["--count", count, "x", "--", "sh", "-c", &command]).spawn().unwrap();
+        let verb =
+            TestProcess::spawn(&mut recipe.host_command(&["lock", "--count", count, "x", "--", "sh", "-c", &command]));
         let holder = Self { verb, held };
         assert!(wait_within(WAIT_MAX, || holder.held.exists()).is_some(), "the lock is not held");
         holder
@@ -79,15 +76,7 @@ impl LockHolder {
 
     fn release(mut self) {
         fs::remove_file(&self.held).unwrap();
-        assert!(self.verb.wait().unwrap().success());
-    }
-}
-
-impl Drop for LockHolder {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _gone = self.verb.kill();
-        let _gone = self.verb.wait();
+        assert_eq!(self.verb.wait_for_exit(), 0);
     }
 }
 
@@ -133,10 +122,10 @@ fn cluster_semaphores_limit_commands_across_hosts() {
     let before = end_count(&root, "one", "b");
     assert_eq!(peers.get("b").stop_with(Signal::TERM), 0);
     holder.release();
+    // This command does not wait, so it would fail while the lease of a stopped host has the lock.
+    run_to_end(peers.0["a"].recipe.host_command(&["lock", "x", "--", "true"])).expect_code(0);
     touch(&root, "one", "c", 99);
-    let next = wait_within(WAIT_MAX, || end_count(&root, "one", "c") > ROUNDS + 1);
-    let next = next.unwrap_or_else(|| panic!("{:?}\n{}", peers.0["c"].recipe.status(), peers.describe()));
-    assert!(next.as_secs() < 5, "c has waited for the lease of a stopped host: {next:?}");
+    assert!(wait_within(WAIT_MAX, || end_count(&root, "one", "c") > ROUNDS + 1).is_some(), "{}", peers.describe());
     assert_eq!(end_count(&root, "one", "b"), before, "b ran without the semaphore");
 }
 

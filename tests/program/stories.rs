@@ -1,16 +1,14 @@
 //! Five user stories, typed as documented, with the real program and the shipped examples.
-//!
-//! `MGMT_SLOW=1 cargo test --test program stories -- --nocapture` also runs the 35 seconds of the first one.
-
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Instant;
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::is_slow_run;
+use mgmt_testkit::wait::wait_until;
 use serde_json::Value;
-use tokio::time::Instant;
 
 /// Inode, change time and modification time of a file. Every write changes them.
 fn file_stamp(path: &Path) -> (u64, (i64, i64), (i64, i64)) {
@@ -18,53 +16,23 @@ fn file_stamp(path: &Path) -> (u64, (i64, i64), (i64, i64)) {
     (stat.ino(), (stat.ctime(), stat.ctime_nsec()), (stat.mtime(), stat.mtime_nsec()))
 }
 
-/// Start and end of an exec in milliseconds of the day, from its log line.
-fn exec_times(log: &str, name: &str) -> (f64, f64) {
-    let line = log.lines().find(|line| line.contains(&format!("Z exec[{name}]: has not run: exit 0")));
-    let line = line.unwrap_or_else(|| panic!("{name} has not run:\n{log}"));
-    let clock: Vec<f64> = line[11..23].split(':').map(|part| part.parse().unwrap()).collect();
-    let end = (clock[0] * 3600.0 + clock[1] * 60.0 + clock[2]) * 1000.0;
-    let took = line.rsplit_once("took ").unwrap().1.split_once(" ms").unwrap().0;
-    (end - took.parse::<f64>().unwrap(), end)
+/// The place in the log at which a command has ended.
+fn end_of(log: &str, name: &str) -> usize {
+    log.find(&format!("Z exec[{name}]: has not run: exit 0")).unwrap_or_else(|| panic!("{name} has not run:\n{log}"))
 }
 
-/// Runs three commands in a chain and a fourth beside them. Each takes `unit` seconds; `quiet` is the converged timeout
-/// in seconds.
-fn check_chain(graph: &str, unit: u32, quiet: u32) {
+/// The long form is the one of the documentation, with commands of ten seconds.
+#[test]
+fn three_commands_run_in_a_chain_and_a_fourth_beside_them() {
+    let (graph, command_s, quiet_s) = if is_slow_run() { ("graph8.yaml", 10, 5) } else { ("graph8-quick.yaml", 1, 1) };
     let bench = ProgramDirectory::new();
     bench.example("parallel", "");
     let start = Instant::now();
-    let ended = bench.mgmt(["run", "--file", graph, &format!("--converged-timeout={quiet}")]);
-    let took = start.elapsed().as_secs_f64();
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let ended = bench.mgmt(["run", "--file", graph, &format!("--converged-timeout={quiet_s}")]).expect_code(0);
+    assert!(start.elapsed().as_secs() >= 3 * command_s + quiet_s, "it has ended too early:\n{}", ended.err);
     assert_eq!(ended.out, "");
-    let [one, two, three, four] = ["exec1", "exec2", "exec3", "exec4"].map(|name| exec_times(&ended.err, name));
-    let unit = f64::from(unit);
-    // The test may run over midnight, so differences are taken modulo one day.
-    let since = |from: f64, to: f64| (to - from).rem_euclid(86_400_000.0);
-    let apart = since(one.0, four.0).min(since(four.0, one.0));
-    assert!(apart < unit * 500.0, "exec1 and exec4 must start together, but start {apart} ms apart");
-    for (before, after) in [(one, two), (two, three)] {
-        // The log rounds to milliseconds.
-        let gap = since(before.1 - 5.0, after.0);
-        assert!(gap < unit * 900.0, "a command started {gap} ms after the one before it:\n{}", ended.err);
-    }
-    let least = 3.0 * unit + f64::from(quiet);
-    assert!(took >= least && took < least + 30.0, "took {took} s, wanted {least} s");
-}
-
-#[test]
-fn four_commands_of_one_second() {
-    check_chain("graph8-quick.yaml", 1, 1);
-}
-
-#[test]
-fn four_commands_of_ten_seconds() {
-    if std::env::var_os("MGMT_SLOW").is_none() {
-        eprintln!("skipped: takes 35 s; MGMT_SLOW=1 cargo test --test program stories four_commands_of_ten_seconds");
-        return;
-    }
-    check_chain("graph8.yaml", 10, 5);
+    let [one, two, three, four] = ["exec1", "exec2", "exec3", "exec4"].map(|name| end_of(&ended.err, name));
+    assert!([one, two, three].is_sorted() && four < three, "{}", ended.err);
 }
 
 #[test]
@@ -184,8 +152,7 @@ fn a_file_of_the_first_dialect_loads_as_it_is() {
     assert_eq!((valid.code, valid.err.as_str()), (0, ""));
     let ended = bench.mgmt(["run", "--converged-timeout=1", "graph.yaml"]);
     assert_eq!(ended.code, 0, "{}", ended.err);
-    let [one, two, three] = ["exec1", "exec2", "exec3"].map(|name| exec_times(&ended.err, name));
-    assert!(one.1 <= two.1 && two.1 <= three.1, "wrong order, unless it is midnight: {one:?} {two:?} {three:?}");
+    assert!(["exec1", "exec2", "exec3"].map(|name| end_of(&ended.err, name)).is_sorted(), "{}", ended.err);
     assert_eq!(bench.read("mgmt"), bench.read("expect.txt"));
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::wait::wait_until;
 
 use crate::site::site;
 

@@ -189,7 +189,8 @@ fn expansion_is_bounded() {
 #[test]
 fn every_example_site_is_valid_for_its_fleet() {
     let site = site("");
-    site.shell("cp -r \"$EXAMPLES\"/. .; ssh-keygen -qt ed25519 -N '' -f key; cp key.pub application/operators.pub");
+    site.generate_key("key");
+    site.shell("cp -r \"$EXAMPLES\"/. .; cp key.pub application/operators.pub");
     site.ok("secret encrypt application/secrets/staging.yaml application/secrets/production.yaml --mesh application/fleet.yaml");
     for graph in ["site/site.yaml", "users", "prometheus", "wireguard", "application", "roles"] {
         let ended = site.ends(

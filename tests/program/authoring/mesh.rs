@@ -1,6 +1,6 @@
 //! Hosts on one machine announce values, collect them, and run a command once.
 
-use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::wait::wait_until;
 
 use crate::site::site;
 

@@ -1,10 +1,9 @@
 //! Secrets reach the hosts that their layer names, and appear nowhere else.
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{run_to_end};
+use mgmt_testkit::process::run_to_end;
+use mgmt_testkit::wait::wait_until;
 
-use crate::site::site;
+use crate::site::{SiteDirectory, site};
 
 const MARK: &str = "Zq7mark";
 
@@ -12,14 +11,15 @@ fn marked_values() -> String {
     (0..1000).fold("secrets:\n".to_owned(), |text, n| text + &format!("  K{n}: {MARK}{n}\n"))
 }
 
-fn with_keys(files: &str, hosts: &str) -> ProgramDirectory {
+fn with_keys(files: &str, hosts: &str) -> SiteDirectory {
     let site = site(files);
-    site.shell(&format!("mkdir out; for k in operators {hosts}; do ssh-keygen -qt ed25519 -N '' -f $k; done"));
+    site.directory("out");
+    hosts.split_whitespace().chain(["operators"]).for_each(|name| site.generate_key(name));
     site
 }
 
 #[track_caller]
-fn assert_hidden(site: &ProgramDirectory, line: &str) {
+fn assert_hidden(site: &SiteDirectory, line: &str) {
     let ended = site.mgmt(line.split_whitespace());
     assert!(
         [0, 1, 65].contains(&ended.code) && !format!("{ended:?}").to_lowercase().contains(&MARK.to_lowercase()),

@@ -5,12 +5,14 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use mgmt_testkit::host_process::{HostRecipe};
-use mgmt_testkit::site_operator::{SiteOperator};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::process::{ProgramOutput, clean_command};
+use mgmt_testkit::site_operator::SiteOperator;
 
 use super::local_fleet::LocalFleet;
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_folder_is_refused_before_anything_is_sent() {
     let fleet = LocalFleet::start(&[]);
@@ -53,7 +55,7 @@ fn a_folder_is_refused_before_anything_is_sent() {
     symlink("files/motd", path("site/inside")).unwrap();
     anna.write("site/.gitignore", ".env\n");
     let git = |words: &[&str]| {
-        assert!(Command::new("git").args(words).current_dir(path("site")).output().unwrap().status.success())
+        ProgramOutput::run(clean_command(["git"]).args(words).current_dir(path("site"))).expect_code(0)
     };
     git(&["init"]);
     anna.run("deploy site").shows(65, &["git does not track it"]);
@@ -65,6 +67,7 @@ fn a_folder_is_refused_before_anything_is_sent() {
     anna.run("deploy empty --empty --soak 0").shows(0, &["2 is done"]);
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_key_is_read_as_people_save_it_or_refused_with_the_reason() {
     let scratch = tempfile::tempdir().unwrap();

@@ -15,8 +15,15 @@ use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_testkit::is_slow_run;
+use mgmt_testkit::random::Random;
 
-use super::signers::{START_MS, SeededDice, key_list, manifest, new_site, sign, sign_in};
+use super::seeds::for_each_seed;
+use super::signers::{START_MS, key_list, manifest, new_site, sign, sign_in};
+
+/// Every seed with which a forgery has ever succeeded.
+const FAILED_SEEDS: &[u64] = &[];
+const ATTEMPTS_PER_SEED: usize = 100;
 
 fn done_offer(number: u64, text: SignedText) -> SiteOffer {
     SiteOffer {
@@ -31,23 +38,23 @@ fn accepts(offer: &SiteOffer, state: &HostDeployState, site: &ObeyedSite) -> boo
 }
 
 /// Changes a text, or takes the signatures of another one.
-fn alter(dice: &mut SeededDice, signed: &SignedText, others: &[SignedText]) -> SignedText {
+fn alter(random: &mut Random, signed: &SignedText, others: &[SignedText]) -> SignedText {
     let (mut text, mut signatures) = (signed.text.clone(), signed.signatures.clone());
-    let place = dice.below(text.len());
-    match dice.below(6) {
+    let place = random.below(text.len());
+    match random.below(6) {
         0 => text.truncate(place),
-        1 => text.insert(place, dice.pick(&[' ', '1', '9', 'a'])),
+        1 => text.insert(place, random.pick(&[' ', '1', '9', 'a'])),
         2 => {
             let digits: Vec<_> =
                 text.match_indices(|letter: char| letter.is_ascii_digit()).map(|(place, _)| place).collect();
-            let place = dice.pick(&digits);
+            let place = random.pick(&digits);
             text.replace_range(place..=place, if &text[place..=place] == "7" { "8" } else { "7" });
         }
         3 => signatures.clear(),
-        4 => signatures.iter_mut().for_each(|signature| signature.truncate(dice.below(signature.len() - 40))),
+        4 => signatures.iter_mut().for_each(|signature| signature.truncate(random.below(signature.len() - 40))),
         _ => {
             signatures =
-                dice.pick(&others.iter().filter(|other| other.text != text).collect::<Vec<_>>()).signatures.clone()
+                random.pick(&others.iter().filter(|other| other.text != text).collect::<Vec<_>>()).signatures.clone()
         }
     }
     SignedText { text, signatures }
@@ -99,10 +106,10 @@ fn no_forgery_succeeds() {
     );
     let all = [&genuine[..], &forged].concat();
 
-    let succeeds = |text: &SignedText, dice: &mut SeededDice| {
+    let succeeds = |text: &SignedText, random: &mut Random| {
         let (number, stage) = (
-            dice.pick(&[58, 58, 58, 57, 56, u64::MAX]),
-            dice.pick(&[TurnState::Open, TurnState::Done, TurnState::Held]),
+            random.pick(&[58, 58, 58, 57, 56, u64::MAX]),
+            random.pick(&[TurnState::Open, TurnState::Done, TurnState::Held]),
         );
         let mut offer = done_offer(number, text.clone());
         (offer.turn.state, offer.turn.back, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
@@ -112,20 +119,23 @@ fn no_forgery_succeeds() {
             || offer.taken_back_by(&state).is_some()
             || follow_key_lists(Some(trust.clone()), site.id, lists).as_ref() != Some(&trust)
     };
-    let dice = &mut SeededDice(1);
-    assert!(genuine.iter().all(|text| (0..20).any(|_| succeeds(text, dice))), "the test can tell a success");
-    for attempt in 0..if std::env::var_os("MGMT_SLOW").is_some() { 100_000 } else { 3000 } {
-        let text = match dice.below(4) {
-            0 => dice.pick(&forged),
-            1 => {
-                let text = dice.pick(&forged);
-                // The right signature for the right text is no forgery.
-                Some(alter(dice, &text, &all)).filter(|altered| !genuine.contains(altered)).unwrap_or(text)
-            }
-            _ => alter(dice, &genuine[attempt % 3], &all),
-        };
-        assert!(!succeeds(&text, dice), "attempt {attempt}: {text:?}");
-    }
+    let random = &mut Random::new(1);
+    assert!(genuine.iter().all(|text| (0..100).any(|_| succeeds(text, random))), "the test can tell a success");
+    for_each_seed(FAILED_SEEDS, if is_slow_run() { 1000 } else { 30 }, |seed| {
+        let random = &mut Random::new(seed);
+        for attempt in 0..ATTEMPTS_PER_SEED {
+            let text = match random.below(4) {
+                0 => random.pick(&forged),
+                1 => {
+                    let text = random.pick(&forged);
+                    // The right signature for the right text is no forgery.
+                    Some(alter(random, &text, &all)).filter(|altered| !genuine.contains(altered)).unwrap_or(text)
+                }
+                _ => alter(random, &genuine[attempt % 3], &all),
+            };
+            assert!(!succeeds(&text, random), "attempt {attempt}: {text:?}");
+        }
+    });
 }
 
 #[test]

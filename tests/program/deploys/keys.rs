@@ -2,9 +2,7 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::Duration;
 
-use mgmt_testkit::site_operator::{SiteOperator};
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, SiteRecords, TurnState, put_record};
 use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::SignedText;
@@ -12,11 +10,12 @@ use mgmt_mesh::MeshSettings;
 use mgmt_mesh::control::one_shot::{one_shot_flags, run_as_member};
 use mgmt_mesh::node::Node;
 use mgmt_mesh::settings::GraphMeshUse;
+use mgmt_testkit::site_operator::SiteOperator;
+use mgmt_testkit::wait::WAIT_MAX;
 
 use super::local_fleet::LocalFleet;
 
-const LIMIT: Duration = Duration::from_secs(30);
-
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn an_operator_leaves_and_a_lost_key_is_replaced_by_the_spare() {
     let mut fleet = LocalFleet::start(&[("web1", "")]);
@@ -89,9 +88,10 @@ fn as_member(fleet: &LocalFleet, role: &str, work: impl AsyncFnOnce(&Node)) {
         work(node).await;
         Ok(())
     };
-    run_as_member(settings, LIMIT, work).unwrap();
+    run_as_member(settings, WAIT_MAX, work).unwrap();
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_member_with_the_rights_of_a_master_changes_nothing() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
@@ -114,12 +114,12 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
 
     as_member(&fleet, "agent", async |node| {
         for name in ["turn", "m/3", "keys/2", "go/web1", "h/web1"] {
-            assert!(node.client.apply_all(vec![put_record(site, name, &())], LIMIT).await.is_err(), "{name}");
+            assert!(node.client.apply_all(vec![put_record(site, name, &())], WAIT_MAX).await.is_err(), "{name}");
         }
     });
     as_member(&fleet, "admin", async |node| {
-        assert!(node.client.apply_all(vec![put_record(site, "h/web1", &())], LIMIT).await.is_err());
-        assert!(node.client.put("d/labels/web1".parse().unwrap(), *b"{}", None, LIMIT).await.is_err());
+        assert!(node.client.apply_all(vec![put_record(site, "h/web1", &())], WAIT_MAX).await.is_err());
+        assert!(node.client.put("d/labels/web1".parse().unwrap(), *b"{}", None, WAIT_MAX).await.is_err());
         let forgeries = [
             (foreign, "another site"),
             (renumbered, "0 valid signatures"),
@@ -138,7 +138,7 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
                         put_record(site, "turn", &turn),
                         put_record(site, "go/web1", &permit),
                     ],
-                    LIMIT,
+                    WAIT_MAX,
                 )
                 .await
                 .unwrap();

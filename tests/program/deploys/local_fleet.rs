@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
-use mgmt_testkit::site_operator::{SiteOperator};
-
+use mgmt_testkit::site_operator::SiteOperator;
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 
 pub(crate) struct LocalFleet {
     pub(crate) hosts: HostProcesses,
@@ -98,8 +97,7 @@ impl Drop for LocalFleet {
 
 fn recipe(scratch: &std::path::Path, name: &str) -> HostRecipe {
     fs::create_dir_all(scratch.join("files").join(name)).unwrap();
-    let port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     HostRecipe::new(&scratch.join(format!("state-{name}")), name)
         .with_args(&["--host-key", &scratch.join("anna/host_key").to_string_lossy()])
-        .with_args(&["--listen", &port, "--label", &format!("name={name}")])
+        .with_args(&["--listen", "127.0.0.1:0", "--label", &format!("name={name}")])
 }

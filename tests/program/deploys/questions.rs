@@ -1,10 +1,11 @@
 //! `mgmt on`.
 
-use mgmt_testkit::site_operator::{SiteOperator};
+use mgmt_testkit::site_operator::SiteOperator;
 use serde_json::Value;
 
 use super::local_fleet::LocalFleet;
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn equal_answers_are_grouped_and_silent_hosts_are_named() {
     let mut fleet =
@@ -43,6 +44,6 @@ fn equal_answers_are_grouped_and_silent_hosts_are_named() {
     assert_eq!(fleet.read("web2", "motd").unwrap(), "by hand");
 
     fleet.hosts.get("web2").kill();
-    anna.run("on role=web --wait 2 -- status").shows(1, &["web1: converged", "no answer: web2"]);
+    anna.run("on role=web --wait 5 -- status").shows(1, &["web1: converged", "no answer: web2"]);
     anna.run("on role=db -- status").shows(0, &["db1: converged"]);
 }

@@ -1,4 +1,4 @@
-//! Keys and signed texts from a seed, and random numbers from one.
+//! Keys and signed texts from a seed.
 
 use mgmt_agent::deploy::signed::hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight, ListedKey};
@@ -11,20 +11,6 @@ use ssh_key::{HashAlg, LineEnding, PrivateKey};
 
 /// The time at which tests begin, in milliseconds since 1970.
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
-
-/// Numbers from a seed, by a linear congruence whose high bits are used.
-pub(crate) struct SeededDice(pub(crate) u64);
-
-impl SeededDice {
-    pub(crate) fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.0 >> 33).unwrap() % limit
-    }
-
-    pub(crate) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
-        items[self.below(items.len())].clone()
-    }
-}
 
 fn private_key(number: u8) -> PrivateKey {
     Ed25519Keypair::from_seed(&[number; 32]).into()

@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Stdio;
 
-use mgmt_testkit::process::{ProgramOutput};
-use mgmt_testkit::site_operator::{SiteOperator};
 use mgmt_site::secrets::{SecretRecipient, encrypt};
+use mgmt_testkit::site_operator::SiteOperator;
 
 use super::local_fleet::LocalFleet;
 
 const WEB: [(&str, &str); 2] = [("web1", "--label role=web"), ("web2", "--label role=web")];
 const ALL: [&str; 3] = ["lb1", "web1", "web2"];
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     let fleet = LocalFleet::start(&WEB);
@@ -54,6 +53,7 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     anna.run("deploy list").shows(0, &["the files of 1, by anna"]);
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn the_first_host_goes_back_alone_and_repeats_no_command() {
     let mut fleet = LocalFleet::start(&WEB);
@@ -83,40 +83,52 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
     fleet.recipe("web1").run_command(["status"]).shows(0, &["obeys prod: runs version 1; went back from 2"]);
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     let fleet = LocalFleet::start(&WEB);
     let (anna, bert) = (&fleet.anna, SiteOperator::new(fleet.scratch.path(), "bert", fleet.recipe("web2")));
     anna.run(&format!("deploy keys add {}", bert.public_key())).shows(0, &["keys 2 by anna", "3 of 3 hosts know it"]);
-    fleet.deploy_motd("one");
-    fleet.write_motd(anna, "two");
-    anna.run("deploy site --soak 4 --no-wait -m faster").shows(0, &["2 by anna"]);
-    fleet.write_motd(&bert, "other");
+    // A host with the file `hold` stays on trial, so that a deploy is under way for as long as the test needs.
+    let write_site = |operator: &SiteOperator, text: &str| {
+        let resources = "  file:\n  - {name: motd, path: 'HERE/motd', source: files/motd, notify: 'exec[gate]'}\n  \
+                         exec:\n  - {name: gate, cmd: 'while [ -e HERE/hold ]; do sleep 0.1; done', shell: /bin/sh}\n";
+        operator.write("site/graph.yaml", fleet.graph(resources));
+        operator.write("site/files/motd", text);
+    };
+    let hold = |hosts: &[&str]| hosts.iter().for_each(|host| fs::write(fleet.path(host, "hold"), "").unwrap());
+    let release = |hosts: &[&str]| hosts.iter().for_each(|host| fs::remove_file(fleet.path(host, "hold")).unwrap());
+    write_site(anna, "one");
+    anna.run("deploy site").shows(0, &["is done"]);
+    write_site(anna, "two");
+    hold(&["lb1", "web2"]);
+    anna.run("deploy site --first web1 --no-wait -m faster").shows(0, &["2 by anna"]);
+    write_site(&bert, "other");
     bert.run(&format!("deploy site --site {}", fleet.site))
         .shows(75, &["2 'faster' by anna", "It changes files/motd", "mgmt deploy diff 2", "--instead"]);
     fleet.wait_until("the first host is good", || anna.json("deploy status")["hosts"]["web1"]["runs"] == 2);
     bert.run("deploy stop").shows(0, &["2 stopped at", "by bert"]);
+    release(&["lb1", "web2"]);
     bert.run("deploy back").shows(0, &["taken back by bert"]);
     assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["one"; 3]);
     anna.run("deploy continue").shows(1, &["2 was taken back"]);
 
-    let both = [anna, &bert].map(|operator| {
-        operator
-            .command("deploy site --soak 3 --no-wait")
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap()
+    hold(&ALL);
+    let mut both = std::thread::scope(|scope| {
+        let both = [anna, &bert].map(|operator| scope.spawn(|| operator.run("deploy site --no-wait")));
+        both.map(|thread| thread.join().unwrap())
     });
-    let mut both = both.map(|child| ProgramOutput::of(&child.wait_with_output().unwrap()));
     both.sort_by_key(|ended| ended.code);
     let [first, second] = both;
     first.shows(0, &["3 by "]);
     second.shows(75, &["mgmt deploy diff 3"]);
-    bert.run("deploy site --instead").shows(0, &["4 is done"]);
+    bert.run("deploy site --instead --no-wait").shows(0, &["4 by bert"]);
+    release(&ALL);
+    bert.run("deploy status --follow").shows(0, &["4 is done"]);
     assert_eq!(ALL.map(|host| fleet.read(host, "motd").unwrap()), ["other"; 3]);
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn late_hosts_take_only_the_newest_version_that_is_done() {
     let mut fleet = LocalFleet::start(&WEB);
@@ -143,6 +155,7 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
     }
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
     let mut fleet = LocalFleet::start(&[("m2", "--role master"), ("m3", "--role master"), ("web1", ""), ("web2", "")]);
@@ -165,6 +178,7 @@ fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
     }
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn removals_need_consent_and_a_check_that_fails_already_stops_the_deploy() {
     let fleet = LocalFleet::start(&[]);
@@ -182,6 +196,7 @@ fn removals_need_consent_and_a_check_that_fails_already_stops_the_deploy() {
     fleet.wait_until("it runs its own graph", || fleet.recipe("lb1").status().unwrap()["graph"]["name"] == "empty");
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
     let fleet = LocalFleet::start(&[]);
@@ -213,6 +228,7 @@ fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
     anna.run("deploy graph.d/b.yaml --soak 0").shows(0, &["3 is done"]);
 }
 
+#[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_trial_outlives_a_crash_and_damaged_files_are_fetched_again() {
     let mut fleet = LocalFleet::start(&WEB[..1]);

@@ -5,9 +5,8 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use mgmt_testkit::random::{Random};
+use mgmt_testkit::random::Random;
 use serde_json::{Map, Value, json};
-
 
 /// Paths of resources, below `t`. Parents come before their children.
 const PATHS: [&str; 12] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y", "c/x", "a/x/p", "a/x/q", "b/x/p"];

@@ -1,9 +1,8 @@
 //! Writes small catalogs as Puppet does.
 
-use mgmt_testkit::directory::{ProgramDirectory};
+use mgmt_testkit::directory::ProgramDirectory;
 use mgmt_testkit::process::{ProgramOutput, run_to_end};
 use serde_json::{Value, json};
-
 
 /// A catalog in a directory. `@` in its texts stands for that directory.
 pub(crate) struct TestCatalog {
@@ -87,12 +86,5 @@ impl TestCatalog {
 
     pub(crate) fn has(&self, path: &str) -> bool {
         self.directory.path(path).symlink_metadata().is_ok()
-    }
-}
-
-#[track_caller]
-pub(crate) fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "no {part:?} in:\n{text}");
     }
 }

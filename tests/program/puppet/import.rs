@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use expect_test::expect;
 use serde_json::json;
 
-use super::catalogs::{TestCatalog, assert_has};
+use super::catalogs::TestCatalog;
+use crate::site::assert_has;
 
 fn site() -> TestCatalog {
     let mut catalog = TestCatalog::new();

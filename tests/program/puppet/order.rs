@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use super::catalogs::{TestCatalog, assert_has};
+use super::catalogs::TestCatalog;
+use crate::site::assert_has;
 
 #[test]
 fn a_notified_class_refreshes_its_members_and_a_change_in_it_refreshes_subscribers() {

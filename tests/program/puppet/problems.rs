@@ -4,7 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 
-use super::catalogs::{TestCatalog, assert_has};
+use super::catalogs::TestCatalog;
+use crate::site::assert_has;
 
 #[test]
 fn a_problem_names_the_manifest_and_the_code_of_the_site() {

@@ -3,10 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::wait::wait_until;
 use serde_json::json;
 
-use super::catalogs::{TestCatalog, assert_has};
+use super::catalogs::TestCatalog;
+use crate::site::assert_has;
 
 #[test]
 fn an_agent_repairs_at_the_event_and_follows_a_new_catalog() {

@@ -1,13 +1,16 @@
 //! `mgmt agent`: its graph directory, its settings, and its commands across restarts.
 
-use mgmt_testkit::wait::{wait_until};
+use std::time::{Duration, Instant};
+
+use mgmt_testkit::wait::{WAIT_MAX, pause_for, wait_until};
 use rustix::process::Signal;
 
-use super::helpers::{NOTIFYING, assert_has, host};
+use super::helpers::NOTIFYING;
+use crate::site::{assert_has, site};
 
 #[test]
 fn the_agent_stays_and_follows_its_graph_directory() {
-    let host = host("");
+    let host = site("");
     let agent = host.agent("agent --config .".split(' '));
     host.wait_for_output("status", "no such file");
     host.shell("mkdir graph.d");
@@ -37,7 +40,7 @@ fn the_agent_stays_and_follows_its_graph_directory() {
 
 #[test]
 fn later_settings_win_and_show_their_place() {
-    let host = host(&format!(
+    let host = site(&format!(
         "{NOTIFYING}\n== agent.yaml\n\u{feff}removals: 5\r\nlabels: {{a: b, c: d}}\r\nmesh: {{token: hush}}\n== agent.d/1.yaml\n# old line ends\rremovals: .inf\n== agent.d/.swap.yaml\n]"
     ));
     let text = host.ok("agent --config . --print-config --label c=e").replace(host.root.to_str().unwrap(), "");
@@ -63,13 +66,16 @@ fn later_settings_win_and_show_their_place() {
         host.write("agent.yaml", wrong);
         assert_has(&host.ends(65, "agent --config . --print-config").err, &["agent.yaml:1:", message]);
     }
-    host.write("agent.yaml", include_str!("../../../.packaging/agent.yaml").replace("# me", "me").replace("# on_", "on_"));
+    host.write(
+        "agent.yaml",
+        include_str!("../../../.packaging/agent.yaml").replace("# me", "me").replace("# on_", "on_"),
+    );
     host.ok("agent --config . --print-config");
 }
 
 #[test]
 fn wrong_settings_and_noop_stop_changes_in_the_same_process() {
-    let host = host(&format!("{NOTIFYING}\n== agent.yaml\nnoop: maybe"));
+    let host = site(&format!("{NOTIFYING}\n== agent.yaml\nnoop: maybe"));
     let agent = host.service();
     assert_has(&host.ok("status"), &["changing nothing", "agent.yaml:1"]);
     host.edit("agent.yaml", "maybe", "true");
@@ -89,21 +95,24 @@ fn wrong_settings_and_noop_stop_changes_in_the_same_process() {
 #[test]
 fn a_hup_during_a_restart_does_not_end_the_agent() {
     let host =
-        host("resources:\n  exec:\n  - {name: e, cmd: 'grep -q \"^SigBlk:.0*$\" /proc/self/status', ifcmd: 'true'}");
+        site("resources:\n  exec:\n  - {name: e, cmd: 'grep -q \"^SigBlk:.0*$\" /proc/self/status', ifcmd: 'true'}");
     let agent = host.service();
     for round in 1..=3 {
         host.replace("agent.yaml", &format!("labels: {{round: {round}}}"));
-        wait_until("it has started again", || {
+        // The signals must be dense to hit the moment of the restart, and `wait_until` polls ever more slowly.
+        let start = Instant::now();
+        while host.read("state/h/history/current.jsonl").matches("\"started\"").count() <= round {
+            assert!(start.elapsed() < WAIT_MAX, "it has not started again:\n{}", agent.log_tail());
             agent.signal(Signal::HUP);
-            host.read("state/h/history/current.jsonl").matches("\"started\"").count() > round
-        });
+            pause_for(Duration::from_millis(5));
+        }
     }
     host.wait_for_output("status --check", "MGMT OK: 1 of 1");
 }
 
 #[test]
 fn after_a_kill_a_finished_command_stays_done_and_a_running_one_is_ended_first() {
-    let host = host(
+    let host = site(
         "
 resources:
   exec:
@@ -127,7 +136,7 @@ test -e begun || { printf yes >begun; exec sleep 100; }",
 
 #[test]
 fn the_agent_does_not_remove_or_stop_itself() {
-    let host = host("resources:\n  pkg: [{name: mgmt, state: uninstalled}]\n  svc: [{name: mgmt, startup: disabled}]");
+    let host = site("resources:\n  pkg: [{name: mgmt, state: uninstalled}]\n  svc: [{name: mgmt, startup: disabled}]");
     let agent = host.agent("agent --config . --graph graph.yaml --noop".split(' '));
     agent.wait_for_log("waiting for a valid graph", 1);
     assert_has(&agent.log(), &["cannot uninstall itself", "cannot stop or disable itself"]);
@@ -135,7 +144,7 @@ fn the_agent_does_not_remove_or_stop_itself() {
 
 #[test]
 fn a_service_without_a_graph_joins_and_stays_a_member() {
-    let host = host("== graph.d/.keep");
+    let host = site("== graph.d/.keep");
     let _founder = host.start("empty --hostname a --prefix other");
     host.wait_for_output("status --prefix other", "leads, quorum");
     let (token, status) = (host.ok("token create --prefix other"), host.json("status --prefix other"));

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use mgmt_testkit::random::{Random};
+use mgmt_testkit::is_slow_run;
+use mgmt_testkit::random::Random;
 
-use super::helpers::{host, http, metrics_address};
+use super::helpers::{http, metrics_address};
+use crate::site::site;
 
 /// The limit replaces the detection of fights, which would delay repairs.
 fn graph(version: usize) -> String {
@@ -16,7 +18,7 @@ fn graph(version: usize) -> String {
 
 #[test]
 fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
-    let (host, mut random) = (host(&graph(0)), Random::new(17));
+    let (host, mut random) = (site(&graph(0)), Random::new(17));
     let (mut agent, mut version, mut by_hand, mut pauses) = (host.service(), 0, BTreeMap::new(), 0);
     for step in 0..200 {
         let name = format!("f{}", random.below(8));
@@ -54,14 +56,15 @@ fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
 /// `MGMT_SOAK_SECONDS=3600` makes it the test of an hour.
 #[test]
 fn memory_and_descriptors_stay_flat() {
-    let length = Duration::from_secs(std::env::var("MGMT_SOAK_SECONDS").map_or(12, |seconds| seconds.parse().unwrap()));
-    let host = host(&graph(0));
+    let seconds = std::env::var("MGMT_SOAK_SECONDS").map_or(0, |seconds| seconds.parse().unwrap());
+    let rounds_min = if is_slow_run() { 100 } else { 6 };
+    let host = site(&graph(0));
     host.write("agent.yaml", "metrics: {listen: 0}");
     let (agent, mut round) = (host.service(), 0);
     let address = metrics_address(&agent);
-    let mut work_for = |time: Duration| {
-        let (start, mut lowest) = (Instant::now(), [u64::MAX; 2]);
-        while start.elapsed() < time {
+    let mut work_a_quarter = || {
+        let (start, last_round, mut lowest) = (Instant::now(), round + rounds_min, [u64::MAX; 2]);
+        while round < last_round || start.elapsed() < Duration::from_secs(seconds) / 4 {
             round += 1;
             host.ok("pause f0");
             host.replace("graph.yaml", &graph(round));
@@ -76,7 +79,7 @@ fn memory_and_descriptors_stay_flat() {
         println!("after {round} rounds: {} KiB, {} descriptors", lowest[0], lowest[1]);
         lowest
     };
-    let quarters = [(); 4].map(|()| work_for(length / 4));
+    let quarters = [(); 4].map(|()| work_a_quarter());
     // The 4,096 events that an agent remembers take 2 MiB.
     assert!(quarters[3][0] < quarters[1][0] + 3072 && quarters[3][1] <= quarters[1][1] + 3, "{quarters:?}");
 }

@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use mgmt_testkit::wait::{wait_until};
-use mgmt_testkit::directory::{ProgramDirectory};
-use mgmt_testkit::process::{TestProcess, ProgramOutput, run_to_end};
+use mgmt_testkit::process::{ProgramOutput, TestProcess, run_to_end};
+use mgmt_testkit::wait::wait_until;
 use serde_json::Value;
 
+use crate::site::SiteDirectory;
 
 /// A file that refreshes a command, which counts its runs in `runs`.
 pub(crate) const NOTIFYING: &str = "
@@ -17,13 +17,7 @@ resources:
   exec:
   - {name: count, cmd: 'printf x >>runs', shell: /bin/sh, cwd: ., refreshonly: true}";
 
-/// Like `site`, with files that the service trusts, whatever the umask of the developer.
-pub(crate) fn host(files: &str) -> ProgramDirectory {
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    crate::site::site(files)
-}
-
-impl ProgramDirectory {
+impl SiteDirectory {
     /// Starts `mgmt agent` on `graph.yaml`, and waits until it has converged.
     pub(crate) fn service(&self) -> TestProcess {
         let agent = self.agent("agent --config . --graph graph.yaml --hostname h".split(' '));
@@ -42,12 +36,6 @@ impl ProgramDirectory {
         });
     }
 
-    /// Replaces a file in one step, so that it causes one repair.
-    pub(crate) fn replace(&self, path: &str, text: &str) {
-        self.write("tmp/next", text);
-        std::fs::rename(self.path("tmp/next"), self.path(path)).unwrap();
-    }
-
     pub(crate) fn count(&self, directory: &str) -> usize {
         std::fs::read_dir(self.path(directory)).unwrap().count()
     }
@@ -62,7 +50,7 @@ impl ProgramDirectory {
     pub(crate) fn page(&self) -> (TestProcess, String, String) {
         let mut command = self.command(["page", "--port", "0"]);
         command.stdout(std::fs::File::create(self.path("url")).unwrap());
-        let page = TestProcess::spawn(command);
+        let page = TestProcess::spawn_logged(&mut command);
         page.wait_for_log("password", 1);
         let url = self.read("url");
         let (address, path) = url.trim().trim_start_matches("http://").split_once('/').unwrap();
@@ -76,13 +64,6 @@ pub(crate) fn http(address: &str, request: &str, host: &str) -> String {
     write!(stream, "{request} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
     stream.read_to_string(&mut answer).unwrap();
     answer
-}
-
-#[track_caller]
-pub(crate) fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in:\n{text}");
-    }
 }
 
 pub(crate) fn metrics_address(agent: &TestProcess) -> String {

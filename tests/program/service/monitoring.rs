@@ -1,10 +1,11 @@
 //! Metrics, the check for monitoring systems, and the server of the page.
 
-use super::helpers::{NOTIFYING, assert_has, host, http, metrics_address};
+use super::helpers::{NOTIFYING, http, metrics_address};
+use crate::site::{assert_has, site};
 
 #[test]
 fn the_series_count_what_happened() {
-    let host = host(&format!(
+    let host = site(&format!(
         "{NOTIFYING}\n  - {{name: broken, cmd: 'false', meta: {{retry: 2}}}}\n  - {{name: idle, cmd: 'true', meta: {{noop: true}}}}"
     ));
     assert_has(&host.ends(3, "status --check").out, &["MGMT UNKNOWN"]);
@@ -49,7 +50,9 @@ fn the_series_count_what_happened() {
 
 #[test]
 fn alerts_dashboard_and_manual_use_only_series_that_exist() {
-    let host = host(&format!("{NOTIFYING}\n== agent.yaml\nmetrics: {{listen: 0}}\nmesh: {{new-cluster: true}}"));
+    let host = site(&format!(
+        "{NOTIFYING}\n== agent.yaml\nmetrics: {{listen: 0}}\nmesh: {{new-cluster: true, listen: '127.0.0.1:0'}}"
+    ));
     let agent = host.service();
     host.wait_for_output("metrics", "\nmgmt_mesh_quorum 1");
     let scrape = http(&metrics_address(&agent), "GET /metrics", "");
@@ -86,7 +89,7 @@ fn alerts_dashboard_and_manual_use_only_series_that_exist() {
 
 #[test]
 fn the_page_answers_only_its_own_address() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     host.ends(69, "page --port 0");
     let _agent = host.service();
     let (page, address, path) = host.page();

@@ -1,12 +1,13 @@
 //! `pause`, `resume` and `edit`.
 
-use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::wait::wait_until;
 
-use super::helpers::{NOTIFYING, assert_has, host};
+use super::helpers::NOTIFYING;
+use crate::site::{assert_has, site};
 
 #[test]
 fn a_pause_is_in_force_when_the_verb_returns() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     let agent = host.service();
     for (round, target) in ["file[a]", "file[*]", "a", ".", ""].into_iter().enumerate() {
         assert_has(&host.ok(&format!("pause {target} -m test")), &["paused until", "(in 60 min)", "(test)"]);
@@ -23,7 +24,7 @@ fn a_pause_is_in_force_when_the_verb_returns() {
 
 #[test]
 fn refreshes_during_a_pause_outlive_a_kill_and_happen_once() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     let agent = host.service();
     host.ok("pause exec[count]");
     for _ in 0..3 {
@@ -41,7 +42,7 @@ fn refreshes_during_a_pause_outlive_a_kill_and_happen_once() {
 
 #[test]
 fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
-    let host = host(
+    let host = site(
         "resources:\n  file:\n  - {path: d/, state: exists, recurse: true, purge: true}\n  - {name: old, path: d/a, content: right}",
     );
     host.service().stop();
@@ -61,7 +62,7 @@ fn a_pause_follows_a_new_name_and_guards_its_path_from_a_purge() {
 
 #[test]
 fn a_pause_ends_by_itself() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     let agent = host.start("graph.yaml");
     host.ok("pause a");
     host.write("a", "by hand");
@@ -75,7 +76,7 @@ fn a_pause_ends_by_itself() {
 
 #[test]
 fn unreadable_pauses_stop_all_changes() {
-    let host = host(&format!("{NOTIFYING}\n== state/h/pauses\n{{\"format_version\": 2}}"));
+    let host = site(&format!("{NOTIFYING}\n== state/h/pauses\n{{\"format_version\": 2}}"));
     for verb in ["agent --config .", "apply graph.yaml", "pause", "resume"] {
         host.ends(76, &format!("{verb} --hostname h"));
     }
@@ -90,7 +91,7 @@ fn unreadable_pauses_stop_all_changes() {
 
 #[test]
 fn wrong_requests_are_refused() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     let _agent = host.service();
     assert_has(&host.ends(1, "pause count").err, &["did you mean 'exec[count]'"]);
     for line in ["pause --for 31d", "pause --for 0", "pause file[@@a]", "edit exec[count]"] {
@@ -102,7 +103,7 @@ fn wrong_requests_are_refused() {
 
 #[test]
 fn pausing_everything_holds_back_publications() {
-    let host = host(
+    let host = site(
         "resources:\n  file:\n  - {name: '@@e', path: /e, content: one}\n== in/x\n== other.yaml\ncollect:\n- {kind: file, pattern: in/}",
     );
     let (agent, _other) = (host.service(), host.start("other.yaml --hostname other"));
@@ -121,7 +122,7 @@ fn pausing_everything_holds_back_publications() {
 
 #[test]
 fn edit_renews_its_pause_checks_the_result_and_names_the_line() {
-    let host = host("resources:\n  file:\n  - {path: a, content: right, check: 'grep -q right %s'}");
+    let host = site("resources:\n  file:\n  - {path: a, content: right, check: 'grep -q right %s'}");
     let _agent = host.service();
     assert_has(&host.with_editor("true", "edit a").out, &["unchanged; resumed"]);
     host.ok("status --check");
@@ -132,7 +133,7 @@ fn edit_renews_its_pause_checks_the_result_and_names_the_line() {
 
 #[test]
 fn meta_at_the_top_reaches_resources_modules_and_collected_ones() {
-    let host = host(
+    let host = site(
         "
 values: {watch: true}
 meta: {noop: '{{ watch }}'}

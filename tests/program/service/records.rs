@@ -1,10 +1,11 @@
 //! The undo store and the history.
 
-use super::helpers::{NOTIFYING, assert_has, host, http};
+use super::helpers::{NOTIFYING, http};
+use crate::site::{assert_has, site};
 
 #[test]
 fn each_of_a_thousand_overwritten_files_comes_back() {
-    let host = host("resources:\n  file:\n  - {for: n in range(1000), path: 'd/{{ n }}', content: new, mode: '0644'}");
+    let host = site("resources:\n  file:\n  - {for: n in range(1000), path: 'd/{{ n }}', content: new, mode: '0644'}");
     (0..1000).for_each(|number| host.write(&format!("d/{number}"), format!("old {number}")));
     host.shell("chmod 600 d/7; touch -d 2001-01-01 d/8");
     let describe = || host.shell("stat -c '%n %a %y' d/*; cat d/*");
@@ -22,7 +23,7 @@ fn each_of_a_thousand_overwritten_files_comes_back() {
 
 #[test]
 fn a_purged_tree_and_an_edited_file_come_back() {
-    let host = host(
+    let host = site(
         "resources:\n  file:\n  - {path: d/, state: exists, recurse: true, purge: true}\n  line:\n  - {name: l, path: conf, line: added}\n== conf\nfirst\n== d/sub/deep/a\nold",
     );
     host.shell("ln -s nowhere d/link; mkdir -m 711 d/empty");
@@ -38,7 +39,7 @@ fn a_purged_tree_and_an_edited_file_come_back() {
 
 #[test]
 fn versions_are_listed_chosen_and_forgotten() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     for text in ["one", "two"] {
         host.write("a", text);
         host.ok("apply graph.yaml");
@@ -54,7 +55,7 @@ fn versions_are_listed_chosen_and_forgotten() {
 
 #[test]
 fn the_history_answers_without_an_agent_and_shows_tampering() {
-    let host = host(NOTIFYING);
+    let host = site(NOTIFYING);
     let mut agent = host.service();
     host.replace("a", "wrong");
     host.wait_for_file("runs", "xx");
@@ -81,7 +82,7 @@ fn the_history_answers_without_an_agent_and_shows_tampering() {
 
 #[test]
 fn a_thousand_secrets_appear_nowhere() {
-    let host = host("
+    let host = site("
 resources:
   file:
   - {for: n in range(900), path: 'd/{{ n }}', content: 'MARKED{{ n }}', sensitive: true}

@@ -1,8 +1,8 @@
 //! The limit on removals.
 
-use mgmt_testkit::wait::{wait_until};
+use mgmt_testkit::wait::wait_until;
 
-use super::helpers::{assert_has, host};
+use crate::site::{assert_has, site};
 
 const PURGING: &str = "
 resources:
@@ -13,7 +13,7 @@ resources:
 
 #[test]
 fn more_than_twenty_wait_and_consent_covers_only_the_shown_list() {
-    let host = host(PURGING);
+    let host = site(PURGING);
     host.shell("mkdir -p site/old; cp source/index site; cd site/old; touch $(seq 21)");
     let agent = host.service();
     assert_has(&host.ok("status"), &["not converged", "would remove 21 files", "mgmt resume 'file[site]' --accept"]);
@@ -36,7 +36,7 @@ fn more_than_twenty_wait_and_consent_covers_only_the_shown_list() {
 
 #[test]
 fn a_release_is_no_removal_and_the_limit_can_be_set() {
-    let host = host(PURGING);
+    let host = site(PURGING);
     host.shell("mkdir site; (cd site; touch $(seq 200)); cd source; touch $(seq 201 400)");
     host.service().stop();
     assert_eq!((host.count("site"), host.path("site/1").exists()), (201, false));
@@ -53,7 +53,7 @@ fn a_release_is_no_removal_and_the_limit_can_be_set() {
 
 #[test]
 fn a_source_that_became_empty_holds_every_run() {
-    let host = host(PURGING);
+    let host = site(PURGING);
     host.ok("apply graph.yaml");
     host.shell("rm source/index; head -c 2000000 /dev/zero >site/large");
     assert_has(&host.ok("plan graph.yaml"), &["held", "is empty (not mounted?)", "1 of the removals cannot be undone"]);

@@ -3,28 +3,38 @@
 //! The role may change at any time. Handles, the state machine and the clock stay the same, so that clients keep their
 //! sessions, leases and watches.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 use tokio::sync::Notify;
 
 use crate::feeder::locked;
 use crate::feeder::mark::{MARK_INTERVAL, QuorumMark, Stopwatch};
-use crate::identity::{PeerId, PeerIdentity, RaftId};
+use crate::identity::{self, IdentityFile, PeerId, PeerIdentity, RaftId};
+use crate::limits::GATHER_HOSTS_MAX;
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
-use crate::participant::attachment::Attachment;
+use crate::participant::attachment::shared_machine::SharedMachine;
+use crate::participant::attachment::{AttachOptions, Attachment};
 use crate::platform::Platform;
-use crate::replica::{Deadline, ProposalResult, ProposeError, Replica, ReplicaStatus, Runtime, ms};
-use crate::types::LogId;
-use crate::wire::NO_RAFT_ID;
+use crate::replica::network::encode_mismatch;
+use crate::replica::startup::{NewMemberMode, ReplicaStartup, StartupError};
+use crate::replica::stored_state::find_newer_file;
+use crate::replica::{Deadline, ProposalResult, ProposeError, Replica, ReplicaStartError, ReplicaStatus, Runtime, ms};
+use crate::snapshots::SnapshotStore;
+use crate::transport::{Lane, ReplyHandle as _, Transport as _};
+use crate::types::{LogId, SnapshotMeta};
+use crate::wire::envelope::Envelope;
+use crate::wire::feed::{FeedAnswer, FeedRequest, GatherRequest, PeerMessage};
+use crate::wire::{self, NO_RAFT_ID, WireAnswer};
 
 mod attachment;
-mod gather;
-mod roles;
 
 pub use crate::feeder::census::AttachedHost;
 pub use crate::participant::attachment::shared_machine::SharedMachine;
@@ -291,5 +301,329 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
     pub async fn stop(&self) {
         self.0.stop_requested.notify_one();
         drop(self.0.running.lock().await);
+    }
+}
+
+/// A member checks at this interval whether it is still in the group.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two checks whether a new replica has caught up.
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Time limit for entering the group.
+const ENTER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after that has failed. The leader has renewed its orders by then.
+const ENTER_PAUSE: Duration = Duration::from_secs(5);
+
+/// Starts a participant, and changes its role. On disk, an attached host is an identity without a Raft id. The
+/// identity is written first, so that a crash in a change leaves a host that starts in one of the two roles.
+impl<G: Platform, M: StateMachine> Participant<G, M> {
+    /// Starts in the role that is on disk; without one, as `otherwise` and the leader say. `machine` creates the empty
+    /// state that readers see, and `shadow` an empty one that they do not see.
+    ///
+    /// # Errors
+    /// [`StartupError`].
+    pub async fn start(
+        startup: ReplicaStartup<G>,
+        otherwise: NewMemberMode,
+        options: AttachOptions,
+        machine: impl Fn() -> M,
+        shadow: impl Fn() -> M + Send + Sync + 'static,
+    ) -> Result<Self, StartupError> {
+        let (cluster, changed) = (otherwise.cluster(), Arc::new(Notify::new()));
+        let shared = std::sync::OnceLock::new();
+        let writer = || shared.get_or_init(|| SharedMachine::new(machine())).take_over();
+        if let Some(why) = find_newer_file(&startup.disk).map_err(ReplicaStartError::Disk)? {
+            return Err(StartupError::TooNew(why));
+        }
+        let member = match identity::load(&startup.disk)? {
+            IdentityFile::Valid(stored) if stored.raft.is_none() && stored.cluster != cluster => {
+                return Err(StartupError::OtherCluster(stored.cluster));
+            }
+            IdentityFile::Valid(stored) if stored.raft.is_none() => Err(stored),
+            _ => match startup.start(otherwise, writer).await {
+                Err(StartupError::OutsideGroup) => Err(startup.new_identity(cluster)),
+                started => Ok(started?),
+            },
+        };
+        let role = match member {
+            Ok(replica) => ParticipantRole::Member(replica),
+            Err(identity) => {
+                discard_member_files(&startup, &identity).await?;
+                let attachment = Attachment::new(
+                    &startup,
+                    (identity, options),
+                    (writer(), SnapshotMeta::default()),
+                    changed.clone(),
+                );
+                attachment.load().await.map_err(ReplicaStartError::Disk)?;
+                ParticipantRole::Attached(attachment)
+            }
+        };
+        let machine = shared.into_inner().expect("both roles have asked for the machine");
+        let (passing, fault, stop_requested, running) = Default::default();
+        let participant = Self(Arc::new(ParticipantInner {
+            role: Mutex::new(role),
+            passing,
+            startup,
+            options,
+            machine,
+            started: Stopwatch::start(),
+            changed,
+            fault,
+            stop_requested,
+            running,
+        }));
+        let (task, running) = (participant.clone(), participant.0.running.clone().lock_owned().await);
+        drop(Runtime::<G>::spawn(async move {
+            task.run(shadow).await;
+            drop(running);
+        }));
+        Ok(participant)
+    }
+
+    async fn run(&self, shadow: impl Fn() -> M) {
+        tokio::select! {
+            biased;
+            () = self.0.stop_requested.notified() => {}
+            fault = self.change_roles(&shadow) => {
+                tracing::error!(%fault, "this host no longer follows the log");
+                *locked(&self.0.fault) = Some(fault);
+                self.0.changed.notify_waiters();
+            }
+        }
+        if let ParticipantRole::Attached(attachment) = self.role() {
+            if self.0.options.is_transient {
+                attachment.leave(true).await;
+            }
+            if self.fault().is_some() {
+                // A state that has failed is not saved.
+                drop(self.0.machine.take_over());
+            }
+            attachment.save().await;
+        }
+        self.0.startup.transport.close();
+        let passing = locked(&self.0.passing).take();
+        for replica in passing.into_iter().chain(self.group()) {
+            replica.stop().await;
+        }
+    }
+
+    /// Returns only with a fault.
+    async fn change_roles(&self, shadow: &impl Fn() -> M) -> String {
+        loop {
+            match self.role() {
+                ParticipantRole::Member(replica) => self.leave_group_when_released(replica).await,
+                ParticipantRole::Attached(attachment) => {
+                    let entered = tokio::select! {
+                        biased;
+                        entered = self.enter_group_when_invited(&attachment, shadow) => entered,
+                        fault = attachment.run() => Err(fault),
+                    };
+                    match entered {
+                        Ok(replica) => self.set_role(ParticipantRole::Member(replica)),
+                        Err(fault) => return fault,
+                    }
+                    tracing::info!("this host has entered the Raft group as a spare");
+                    attachment.leave(false).await;
+                    self.0.startup.transport.set_quiet(false);
+                    attachment.save().await;
+                }
+            }
+        }
+    }
+
+    fn set_role(&self, role: ParticipantRole<G, M>) {
+        *locked(&self.0.passing) = self.group();
+        *locked(&self.0.role) = role;
+        self.0.changed.notify_waiters();
+    }
+
+    /// Whether this member continues as an attached host once it is out of the group. One that was removed while it took
+    /// itself for a voter starts again instead, and keeps its log for analysis.
+    fn may_attach(&self, replica: &GroupReplica<G, M>) -> bool {
+        let (handler, peer) = (&self.0.startup.request_handler, replica.identity().peer);
+        !replica.is_voter()
+            && handler.group_size_max().is_some()
+            && handler.registration(peer).is_some()
+            && replica.fault().is_none()
+    }
+
+    async fn leave_group_when_released(&self, replica: GroupReplica<G, M>) {
+        if let Err(error) = SnapshotStore::<G>::attached(self.0.startup.disk.clone()).discard().await {
+            tracing::warn!(%error, "cannot delete the copy of the store that this host had while it was attached");
+        }
+        while !(replica.is_removed() && self.may_attach(&replica)) {
+            replica.sleep_until_beat(MEMBER_CHECK_INTERVAL * if replica.is_voter() { 2 } else { 1 }).await;
+            // The leader sends nothing to a learner that it has released.
+            if replica.time_without_leader() > self.0.startup.settings.late_heartbeat() && self.may_attach(&replica) {
+                replica.ask_membership(&replica.voter_peers()).await;
+            }
+        }
+        let meta = replica.stop_raft().await;
+        let identity = self.0.startup.new_identity(replica.identity().cluster);
+        let attachment = Attachment::new(
+            &self.0.startup,
+            (identity, self.0.options),
+            (self.0.machine.take_over(), meta),
+            self.0.changed.clone(),
+        );
+        self.set_role(ParticipantRole::Attached(attachment));
+        tracing::info!("this host has left the Raft group, and is attached now");
+    }
+
+    /// Returns a replica that has taken over from the feed.
+    async fn enter_group_when_invited(
+        &self,
+        attachment: &Attachment<G, M>,
+        shadow: &impl Fn() -> M,
+    ) -> Result<GroupReplica<G, M>, String> {
+        let (startup, cluster) = (&self.0.startup, attachment.identity.cluster);
+        let mut pause = Duration::ZERO;
+        loop {
+            let invited = async {
+                let former = locked(&self.0.passing).clone();
+                if let Some(former) = former {
+                    former.stop_log().await;
+                    attachment.save().await;
+                }
+                *locked(&self.0.passing) = None;
+                discard_member_files(startup, &attachment.identity).await.map_err(|error| error.to_string())?;
+                self.sleep(std::mem::replace(&mut pause, ENTER_PAUSE)).await;
+                attachment
+                    .wait_for(|state| {
+                        (state.is_invited && state.is_current() && self.0.options.is_candidate).then_some(())
+                    })
+                    .await;
+                Ok::<_, String>(())
+            };
+            tokio::select! {
+                biased;
+                invited = invited => invited?,
+                () = self.refuse_requests(&attachment.identity) => return Err("the transport is closed".to_owned()),
+            }
+            let seeds: Vec<_> = attachment.status().members().map(|(_, member)| member.peer).collect();
+            let successor = || attachment.state().machine.successor(shadow());
+            match Box::pin(startup.join(cluster, &seeds, ENTER_TIMEOUT, None, &successor)).await {
+                Ok(replica) => {
+                    *locked(&self.0.passing) = Some(replica.clone());
+                    if self.wait_for_take_over(attachment, &replica).await? {
+                        return Ok(replica);
+                    }
+                    replica.stop_raft().await;
+                }
+                Err(error) => tracing::info!(%error, "this host stays attached"),
+            }
+        }
+    }
+
+    /// Returns `false` if the replica has lost its place in the group before it has caught up.
+    async fn wait_for_take_over(
+        &self,
+        attachment: &Attachment<G, M>,
+        replica: &GroupReplica<G, M>,
+    ) -> Result<bool, String> {
+        loop {
+            replica.fault().map_or(Ok(()), Err)?;
+            {
+                let mut state = attachment.state();
+                if state.machine.applied().is_none() {
+                    return Ok(true);
+                }
+                if state.meta.last_membership.log_id().is_some_and(|id| id.index > replica.id())
+                    && state.peer_of(replica.id()).is_none()
+                {
+                    state.machine = state.machine.take_over();
+                    return Ok(false);
+                }
+            }
+            self.sleep(CATCH_UP_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Answers each Raft request with "not running", because an attached host has no replica.
+    async fn refuse_requests(&self, identity: &PeerIdentity) {
+        let me =
+            Envelope { cluster: identity.cluster, from: NO_RAFT_ID, incarnation: identity.incarnation, to: NO_RAFT_ID };
+        while let Some(request) = self.0.startup.transport.accept().await {
+            request.reply.send(encode_mismatch(&me, wire::RequestMismatch::NotRunning));
+        }
+    }
+}
+
+/// Stores the identity of an attached host, and deletes the log that it may have had as a member.
+async fn discard_member_files<G: Platform>(
+    startup: &ReplicaStartup<G>,
+    identity: &PeerIdentity,
+) -> Result<(), StartupError> {
+    if identity::load(&startup.disk)? != IdentityFile::Valid(identity.clone()) {
+        identity::save(&startup.disk, identity).await?;
+    }
+    crate::log_store::discard(&startup.disk).await.map_err(ReplicaStartError::Disk)?;
+    Ok(SnapshotStore::<G>::new(startup.disk.clone()).discard().await.map_err(ReplicaStartError::Disk)?)
+}
+
+/// Batches of hosts that are asked at once.
+const BATCHES_MAX: usize = 4;
+/// The time for the way to a feeder and back.
+const FEEDER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Questions for attached hosts. They go to all feeders, and each feeder asks the hosts that follow it.
+impl<G: Platform, M: StateMachine> Participant<G, M> {
+    /// Asks attached hosts, and returns the answers that came. Needs no quorum. See [`GatherRequest`] for `is_shared`.
+    pub async fn gather(
+        &self,
+        questions: Vec<PeerMessage>,
+        is_shared: bool,
+        deadline: Duration,
+    ) -> BTreeMap<PeerId, Bytes> {
+        let batches: Vec<_> = questions
+            .chunks(GATHER_HOSTS_MAX)
+            .map(|batch| self.gather_batch(GatherRequest { questions: batch.to_vec(), is_shared, deadline }))
+            .collect();
+        futures_util::stream::iter(batches).buffer_unordered(BATCHES_MAX).concat().await
+    }
+
+    /// Asks again for the answers that did not fit, as long as that brings more of them.
+    async fn gather_batch(&self, mut request: GatherRequest) -> BTreeMap<PeerId, Bytes> {
+        let mut all = BTreeMap::new();
+        for attempt in 0.. {
+            let (answers, omitted) = self.gather_once(&request).await;
+            request.questions.retain(|question| omitted.contains(&question.0) && !answers.contains_key(&question.0));
+            let is_done = request.questions.is_empty() || (attempt > 0 && answers.is_empty());
+            all.extend(answers);
+            if is_done {
+                break;
+            }
+        }
+        all
+    }
+
+    async fn gather_once(&self, request: &GatherRequest) -> (BTreeMap<PeerId, Bytes>, BTreeSet<PeerId>) {
+        let (role, deadline, status) = (&self.role(), request.deadline + FEEDER_TIMEOUT, self.status());
+        let may_lead = |peer| self.0.startup.request_handler.registration(peer).is_some_and(|host| host.may_lead);
+        let feeders: Vec<_> =
+            status.members().map(|(id, member)| (id, member.peer)).filter(|(_, peer)| may_lead(*peer)).collect();
+        let ask = |feeder: (RaftId, PeerId)| async move {
+            match role {
+                ParticipantRole::Member(replica) => replica.gather_at(feeder, request.clone(), deadline).await,
+                ParticipantRole::Attached(attachment) => {
+                    attachment.send(feeder.1, Lane::Snapshot, FeedRequest::Gather(request.clone()), deadline).await
+                }
+            }
+        };
+        let mut calls: FuturesUnordered<_> = feeders.into_iter().map(ask).collect();
+        let mut open: BTreeSet<_> = request.questions.iter().map(|question| question.0).collect();
+        let (mut all, mut all_omitted) = (BTreeMap::new(), BTreeSet::new());
+        while !open.is_empty()
+            && let Some(answer) = calls.next().await
+        {
+            // The hosts of a feeder that fails have no answers.
+            if let WireAnswer::Feed(FeedAnswer::Gathered { answers, omitted }) = answer {
+                all.extend(
+                    answers.into_iter().filter(|answer| open.remove(&answer.0)).map(|answer| (answer.0, answer.1)),
+                );
+                all_omitted.extend(omitted);
+            }
+        }
+        (all, all_omitted)
     }
 }

@@ -3,7 +3,6 @@
 //! A certificate states the identity of a peer and the highest role it may have. It authorizes nothing by itself: the
 //! Raft membership and the registry of hosts in the store decide.
 
-mod base32;
 mod ca;
 mod certificate;
 mod keys;

@@ -8,14 +8,11 @@ pub mod applier;
 pub mod autopilot;
 mod change;
 mod feeding;
-mod housekeeping;
 mod inbox;
-mod launch;
 pub(crate) mod network;
 mod pacing;
 pub mod recover;
 pub mod request_handler;
-mod requests;
 mod rollback_detector;
 pub mod sender_check;
 pub mod settings;
@@ -23,10 +20,10 @@ mod shares;
 pub mod startup;
 mod status;
 pub mod stored_state;
-mod unknown_leader;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -37,20 +34,20 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, Lineari
 use openraft::{AsyncRuntime, Instant as _, Raft, ReadPolicy, ServerState};
 use tokio::sync::Notify;
 
-use crate::identity::{PeerIdentity, RaftId};
-use crate::log_store::LogStore;
+use crate::feeder::locked;
+use crate::identity::{PeerId, PeerIdentity, RaftId};
+use crate::log_store::{DiskSpace, LogStore};
 use crate::machine::StateMachine;
 use crate::platform::Platform;
+use crate::replica::applier::{Applier, RestoreError};
+use crate::replica::network::{MemberRequestError, ReplicaNetwork};
+use crate::replica::request_handler::{Rejected, RequestHandler};
+use crate::replica::settings::RaftSettings;
 use crate::snapshots::SnapshotStore;
 use crate::snapshots::incoming::IncomingSnapshot;
-use crate::transport::Lane;
+use crate::transport::{Lane, Transport as _};
 use crate::types::{OpaqueBytes, RaftMember, RaftTypes, SnapshotMeta, Vote};
-use crate::wire::{LeaderAddress, WireAnswer, WireRequest};
-
-use applier::{Applier, RestoreError};
-use network::{MemberRequestError, ReplicaNetwork};
-use request_handler::{Rejected, RequestHandler};
-use settings::RaftSettings;
+use crate::wire::{LeaderAddress, NO_RAFT_ID, WireAnswer, WireRequest};
 
 pub use change::MembershipError;
 pub(crate) use status::ms;
@@ -451,5 +448,216 @@ impl<G: Platform> Deadline<G> {
     pub(crate) fn remaining(&self) -> Duration {
         let now = <Runtime<G> as AsyncRuntime>::Instant::now();
         if self.0 > now { self.0 - now } else { Duration::ZERO }
+    }
+}
+
+/// How long to wait for the answer whether this host is still a member.
+const MEMBERSHIP_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Why this host has no answer of its own.
+const LATE: &str = "the request was not finished in time";
+
+/// Requests between members that do not use the log: to the leader, to one member, and about the own membership.
+impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// Sends a request to the leader that does not enter the log. It is sent once.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn request_leader(&self, message: Bytes, deadline: Duration) -> Result<Bytes, ProposeError> {
+        let answer = match self.leader() {
+            Some((id, me)) if id == self.id() => {
+                let answer = self.answer_leader_request(&me, &message);
+                Runtime::<G>::timeout(deadline, answer)
+                    .await
+                    .unwrap_or_else(|_| WireAnswer::Unknown { why: LATE.into() })
+            }
+            Some((id, leader)) => self.send_to_member(id, &leader, &WireRequest::AskLeader { message }, deadline).await,
+            None => WireAnswer::NotLeader { leader: None },
+        };
+        match answer {
+            WireAnswer::LeaderAnswer { answer } => Ok(answer),
+            WireAnswer::Unknown { why } => Err(ProposeError::Unknown(why)),
+            WireAnswer::Refused { why } => Err(ProposeError::Refused(why)),
+            _ => Err(self.fault().map_or(ProposeError::NoLeader, ProposeError::Stopped)),
+        }
+    }
+
+    /// Sends a request to one member, whether it is the leader or not. It is sent once. What the answer confirms is
+    /// durable there.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; it is [`Unknown`](ProposeError::Unknown) also if the member cannot be reached.
+    pub async fn request_member(&self, to: RaftId, message: Bytes, deadline: Duration) -> Result<Bytes, ProposeError> {
+        let Some(member) = self.find_member(to) else {
+            return Err(ProposeError::Refused(format!("{to} is not a member")));
+        };
+        if to == self.id() {
+            let answer =
+                Runtime::<G>::timeout(deadline, self.0.request_handler.answer(&member, &message, self.time())).await;
+            return answer.map_err(|_| ProposeError::Unknown(LATE.to_owned()));
+        }
+        match self.send_to_member(to, &member, &WireRequest::AskMember { message }, deadline).await {
+            WireAnswer::MemberAnswer { answer } => Ok(answer),
+            WireAnswer::Unknown { why } | WireAnswer::Unavailable { why } => Err(ProposeError::Unknown(why)),
+            WireAnswer::Refused { why } => Err(ProposeError::Refused(why)),
+            other => Err(ProposeError::Unknown(format!("unexpected answer: {other:?}"))),
+        }
+    }
+
+    async fn answer_leader_request(&self, from: &RaftMember, message: &[u8]) -> WireAnswer {
+        if self.0.raft.is_leader() {
+            WireAnswer::LeaderAnswer { answer: self.0.request_handler.answer(from, message, self.time()).await }
+        } else {
+            WireAnswer::NotLeader { leader: None }
+        }
+    }
+
+    /// Asks these peers whether this host is still a member. Call it after a long time without a leader: a host that
+    /// was removed while it was away, or whose disk was rolled back, gets no notice. The result shows in
+    /// [`ReplicaStatus::removed`](ReplicaStatus::removed). It is trusted, so the seeds must be peers that may
+    /// lead. The voters that this replica knows are asked automatically.
+    pub async fn check_membership(&self, seeds: &[PeerId]) {
+        self.ask_membership(seeds).await;
+        let accusers = self.0.shared.accusers().clone();
+        if seeds.iter().any(|seed| accusers.contains(seed)) {
+            self.0.removed_by_seed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) async fn ask_membership(&self, seeds: &[PeerId]) {
+        for peer in seeds.iter().filter(|peer| **peer != self.0.identity.peer) {
+            let answer = self
+                .0
+                .shared
+                .request((NO_RAFT_ID, *peer), Lane::Client, &WireRequest::Status, MEMBERSHIP_CHECK_TIMEOUT)
+                .await;
+            let Ok(WireAnswer::Status(standing)) = answer else { continue };
+            let to = (standing.raft_id, *peer);
+            if let Err(error) =
+                self.0.shared.request(to, Lane::Client, &WireRequest::ReadIndex, MEMBERSHIP_CHECK_TIMEOUT).await
+            {
+                tracing::debug!(%error, %peer, "asked a peer whether this host is still a member");
+            }
+        }
+    }
+
+    /// Whether this replica votes, as far as it knows.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.0.shared.voters.contains(self.id())
+    }
+
+    /// The peers that vote, as far as this replica knows.
+    pub(crate) fn voter_peers(&self) -> Vec<PeerId> {
+        let metrics = self.0.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
+        membership.nodes().filter(|(id, _)| voters.contains(id)).map(|(_, member)| member.peer).collect()
+    }
+}
+
+/// Without a leader, a member asks the voters at this interval whether it is still a member.
+const LEADERLESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval of the checks.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the periodic checks until the replica stops.
+async fn housekeep<G: Platform, M: StateMachine>(replica: Replica<G, M>) {
+    let mut knocks_at = 0;
+    while !replica.0.stopping.load(Ordering::Relaxed) {
+        if let Some(fault) = replica.find_fault() {
+            tracing::error!(%fault, "this replica has stopped because of a fault");
+            *replica.0.fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(fault);
+            replica.stop().await;
+            replica.0.failed.notify_waiters();
+            return;
+        }
+        if replica.0.commands.load(Ordering::Relaxed) >= replica.0.settings.snapshot_bytes
+            && replica.snapshot().await.is_err()
+        {
+            return;
+        }
+        let snapshot = replica.0.raft.data_metrics().borrow_watched().snapshot.map_or(0, |id| id.index);
+        replica.0.shared.oldest_sent.store(snapshot.saturating_sub(replica.0.settings.lag_max()), Ordering::Relaxed);
+        let full = matches!(replica.0.log.disk_space(), Ok(DiskSpace::None));
+        if full != replica.0.disk_full.swap(full, Ordering::Relaxed) {
+            if full {
+                tracing::error!("the disk is full: this host cannot lead until there is free space");
+            } else {
+                tracing::info!("the disk has free space again");
+            }
+        }
+        if replica.0.missed_entries.swap(false, Ordering::Relaxed)
+            && let Some((_, leader)) = replica.leader()
+        {
+            // The leader knows whether this replica may have lost entries.
+            replica.ask_membership(&[leader.peer]).await;
+        }
+        if replica.time_without_leader() >= LEADERLESS_CHECK_INTERVAL && replica.now_ms() >= knocks_at {
+            replica.ask_membership(&replica.voter_peers()).await;
+            knocks_at = replica.now_ms() + LEADERLESS_CHECK_INTERVAL.as_millis() as u64;
+        }
+        replica.sleep_until_beat(HOUSEKEEPING_INTERVAL).await;
+    }
+}
+
+/// Periodic checks of a replica: whether its log has failed or needs a snapshot, whether the disk is full, and whether
+/// the host is still a member.
+impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// Stops the replica. After this has returned it receives, sends and writes nothing.
+    pub async fn stop(&self) {
+        self.0.shared.transport.close();
+        self.stop_raft().await;
+        self.stop_log().await;
+    }
+
+    /// Stops all but the log and the transport. Returns how far the log was applied.
+    pub(crate) async fn stop_raft(&self) -> SnapshotMeta {
+        self.0.stopping.store(true, Ordering::Relaxed);
+        self.0.stopped.notify_waiters();
+        locked(&self.0.feeder.hosts).wake_before(u64::MAX);
+        if let Err(error) = self.0.raft.shutdown().await {
+            tracing::error!(?error, "cannot shut down the Raft task cleanly");
+        }
+        self.0.applied.meta().clone()
+    }
+
+    pub(crate) async fn stop_log(&self) {
+        if let Err(fault) = self.0.log.stop().await {
+            tracing::error!(%fault, "the log stopped with a fault");
+        }
+    }
+
+    /// Runs a future until it ends or the replica stops.
+    pub async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let stopped = self.0.stopped.notified();
+        if self.has_stopped() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            () = stopped => None,
+            result = work => Some(result),
+        }
+    }
+
+    /// Waits until this replica has stopped because of a fault, and returns the fault. Never returns after a normal
+    /// stop. Cancel safe.
+    pub async fn wait_for_fault(&self) -> String {
+        loop {
+            let failed = pin!(self.0.failed.notified());
+            if let Some(fault) = self.fault()
+                && self.has_stopped()
+            {
+                return fault;
+            }
+            failed.await;
+        }
+    }
+
+    /// The permanent fault of the log or of openraft, if there is one.
+    fn find_fault(&self) -> Option<String> {
+        let metrics = self.0.raft.metrics();
+        let state = metrics.borrow_watched().running_state.clone();
+        self.0.log.fault().map(|fault| fault.to_string()).or_else(|| state.err().map(|fatal| fatal.to_string()))
     }
 }

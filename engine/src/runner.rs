@@ -12,12 +12,9 @@
 mod action_future;
 pub mod core;
 pub mod job;
-mod operator;
 mod parked;
-mod semaphore_task;
 mod worker;
 
-use core::{DeferredDrop, EngineCore, ObserverMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -33,11 +30,11 @@ use crate::clock::{Clock, Moment};
 use crate::cluster_semaphores::ClusterSemaphores;
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, diff_graphs};
-use crate::graph::id::Id;
-use crate::report::{Report, VertexDetails};
+use crate::graph::id::{Id, Kind};
+use crate::report::{KindCounts, Report, VertexDetails, VertexState};
 use crate::resource::Urgency;
-use crate::runner::core::EngineState;
-use crate::schedule::{PendingRefreshes, Schedule, ScheduleOptions};
+use crate::runner::core::{DeferredDrop, EngineCore, EngineState, ObserverMessage};
+use crate::schedule::{ActionKind, PausedVertices, PendingRefreshes, Schedule, ScheduleOptions};
 
 /// `EX_SOFTWARE` of sysexits(3).
 const EXIT_SOFTWARE: i32 = 70;
@@ -438,5 +435,51 @@ impl EngineShared {
         }
         let refreshes = self.lock().schedule.pending_refreshes();
         self.persist_refreshes(&refreshes, false);
+    }
+}
+
+/// Requests of an operator to a running engine: pauses, further checks and refreshes, counts.
+impl Engine {
+    /// See [`Schedule::set_paused`].
+    pub fn set_paused(&self, paused: PausedVertices) {
+        self.change_schedule(|schedule, now| schedule.set_paused(paused, now));
+    }
+
+    /// See [`Schedule::recheck`].
+    pub fn recheck(&self, selects: impl Fn(&Id, VertexState) -> bool) {
+        self.change_schedule(|schedule, now| schedule.recheck(selects, now));
+    }
+
+    /// See [`Schedule::refresh`].
+    pub fn refresh(&self, selects: impl Fn(&Id) -> bool) {
+        self.change_schedule(|schedule, now| schedule.refresh(selects, now));
+    }
+
+    /// See [`Schedule::working`].
+    pub fn working(&self) -> Vec<(Id, ActionKind)> {
+        self.shared.lock().schedule.working().map(|(id, kind)| (id.clone(), kind)).collect()
+    }
+
+    /// Drains the engine, unless a selected vertex has a running or queued action. Returns that vertex.
+    pub fn drain_unless_working(&self, selects: impl Fn(&Id) -> bool) -> Option<Id> {
+        self.change_schedule(|schedule, now| {
+            let working = schedule.working().map(|(id, _)| id).find(|id| selects(id)).cloned();
+            if working.is_none() {
+                schedule.drain(now);
+            }
+            working
+        })
+    }
+
+    /// See [`Schedule::counts`].
+    pub fn counts(&self) -> BTreeMap<Kind, KindCounts> {
+        self.shared.lock().schedule.counts()
+    }
+
+    fn change_schedule<T>(&self, change: impl FnOnce(&mut Schedule, Moment) -> T) -> T {
+        let mut core = self.shared.lock();
+        let result = change(&mut core.schedule, self.shared.clock.now());
+        self.shared.publish_results(core);
+        result
     }
 }

@@ -13,25 +13,18 @@
 //! - A failure holds back the vertices that depend on its vertex, and no others.
 //! - A new graph affects only the vertices that differ.
 
-mod activity;
-mod alarms;
 pub mod backoff;
 mod cluster_semaphores;
 mod contradictions;
 pub mod convergence;
 mod local_semaphores;
-mod mere_order;
-mod order;
 mod outcomes;
 mod package_waits;
-mod packages;
 mod pause;
-mod readiness;
 mod repair_chain;
 mod replace;
 mod status;
 mod successors;
-mod unrepaired;
 pub mod vertex;
 
 use std::cmp::Reverse;
@@ -39,21 +32,16 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use crate::clock::Moment;
-use crate::graph::id::Id;
-use crate::graph::id::Kind;
+use crate::graph::Graph;
+use crate::graph::id::{Id, Kind};
 use crate::graph::meta::Semaphore;
-use crate::report::KindCounts;
-use crate::report::{Report, ReportKind};
+use crate::report::{KindCounts, Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
-use crate::schedule::vertex::SemaphoreRequestId;
-
-use convergence::{ActivityCounts, Convergence};
-use local_semaphores::LocalSemaphores;
-use mere_order::MereOrder;
-use packages::PackageProgress;
-use repair_chain::RecentRepairs;
-use successors::Successors;
-use vertex::{Phase, ScheduledVertex};
+use crate::schedule::convergence::{Activity, ActivityCounts, Convergence};
+use crate::schedule::local_semaphores::LocalSemaphores;
+use crate::schedule::repair_chain::RecentRepairs;
+use crate::schedule::successors::Successors;
+use crate::schedule::vertex::{LastCheck, Phase, ScheduledVertex, SemaphoreRequestId};
 
 pub use vertex::{ActionKind, CheckSummary};
 
@@ -491,4 +479,325 @@ impl Schedule {
 
 fn slot_number(slot: usize) -> u32 {
     u32::try_from(slot).expect("a graph has fewer than 2^32 vertices")
+}
+
+/// Decides when the check of a vertex may start: there is something to check, all predecessors are clean, the rate
+/// limit allows it, and the semaphores are free.
+impl Schedule {
+    /// Releases the semaphores of a vertex, and queues the vertices that can run because of that.
+    fn release_semaphores(&mut self, slot: u32) {
+        self.release_cluster_semaphores(slot);
+        if self.vertices[slot as usize].meta.sema.is_empty() {
+            return;
+        }
+        let released = self.vertices[slot as usize].meta.sema.clone();
+        self.local_semaphores.release(&released);
+        let mut position = 0;
+        while let Some(waiter) = self.local_semaphores.waiter(position, &released) {
+            let (wanted, blocked) =
+                (&self.vertices[waiter as usize].meta.sema, self.vertices[waiter as usize].blockers > 0);
+            if blocked {
+                // A predecessor is dirty now. The vertex is queued again once all predecessors are clean.
+                self.local_semaphores.remove_waiter_at(position);
+                self.set_phase(waiter, Phase::Idle);
+                self.release_cluster_semaphores(waiter);
+            } else if self.local_semaphores.try_acquire(wanted) {
+                self.local_semaphores.remove_waiter_at(position);
+                self.queue(waiter);
+            } else {
+                position += 1;
+            }
+        }
+    }
+
+    /// Updates whether successors may run, and starts the vertex itself if it may run.
+    fn update_vertex(&mut self, slot: u32, now: Moment) {
+        self.update_successors(slot, now);
+        self.start_if_ready(slot, now);
+    }
+
+    /// Updates whether successors may run, and starts those that now may.
+    fn update_successors(&mut self, slot: u32, now: Moment) {
+        self.order.touch(slot);
+        let may_run = self.vertices[slot as usize].is_clean();
+        if may_run == self.vertices[slot as usize].successors_may_run {
+            return;
+        }
+        self.vertices[slot as usize].successors_may_run = may_run;
+        self.pass_on_unrepaired(slot);
+        for edge in self.successors.edges_of(slot) {
+            let (to, _) = self.successors.edge(edge);
+            self.order.touch(to);
+            let vertex = &mut self.vertices[to as usize];
+            if may_run {
+                vertex.blockers -= 1;
+                self.start_if_ready(to, now);
+            } else {
+                vertex.blockers += 1;
+            }
+        }
+    }
+
+    /// Queues a check if there is something to check and nothing blocks it.
+    fn start_if_ready(&mut self, slot: u32, now: Moment) {
+        let vertex = &mut self.vertices[slot as usize];
+        if self.draining || vertex.removed || vertex.phase != Phase::Idle || vertex.blockers > 0 || !vertex.wants_work()
+        {
+            return;
+        }
+        if let Err(until) = vertex.take_event_token(now) {
+            return self.delay(slot, until);
+        }
+        if !vertex.cluster_semaphores.is_empty() {
+            return self.request_cluster_semaphores(slot);
+        }
+        self.acquire_local_semaphores(slot);
+    }
+
+    /// Queues a check as soon as the semaphores of this host are free.
+    fn acquire_local_semaphores(&mut self, slot: u32) {
+        let wanted = &self.vertices[slot as usize].meta.sema;
+        if !wanted.is_empty() && !self.local_semaphores.try_acquire(wanted) {
+            self.local_semaphores.enqueue(slot);
+            return self.set_phase(slot, Phase::AwaitingLocalSemaphores);
+        }
+        self.queue(slot);
+    }
+
+    fn queue(&mut self, slot: u32) {
+        self.set_phase(slot, Phase::Queued(ActionKind::Check));
+        self.ready.push_back(slot);
+    }
+}
+
+/// Alarms: the end of a delay, polls, rechecks, and contested vertices that have become quiet.
+impl Schedule {
+    /// Handles all alarms up to this moment.
+    fn wake(&mut self, now: Moment) {
+        while let Some(Reverse((time, slot, generation, alarm))) = self.alarms.peek().copied() {
+            if time > now {
+                break;
+            }
+            self.alarms.pop();
+            let ticket = VertexTicket { slot, generation };
+            if self.is_current(ticket) && !self.draining {
+                self.handle_alarm(ticket, alarm, now);
+            }
+        }
+    }
+
+    fn handle_alarm(&mut self, ticket: VertexTicket, alarm: Alarm, now: Moment) {
+        let slot = ticket.slot;
+        let quiet = self.flapping_quiet_time;
+        let vertex = &mut self.vertices[slot as usize];
+        match alarm {
+            Alarm::Delay => {
+                if matches!(vertex.phase, Phase::Delayed(until) if until <= now) {
+                    self.set_phase(slot, Phase::Idle);
+                    self.update_vertex(slot, now);
+                }
+            }
+            Alarm::Poll => {
+                let interval = vertex.meta.poll.expect("only polled vertices have this alarm");
+                self.alarms.push(Reverse((now.after(interval), slot, ticket.generation, Alarm::Poll)));
+                self.raise(ticket, Cause::Poll, now);
+            }
+            Alarm::Recheck => {
+                if vertex.recheck() {
+                    self.raise(ticket, Cause::Poll, now);
+                }
+            }
+            Alarm::Settle => match vertex.flap_detector.as_mut().and_then(|detector| detector.try_settle(now, quiet)) {
+                Some(Ok(())) => {
+                    let is_delayed = matches!(vertex.phase, Phase::Delayed(_));
+                    self.push_reports(slot, vec![ReportKind::Settled], now);
+                    if is_delayed {
+                        self.set_phase(slot, Phase::Idle);
+                        self.update_vertex(slot, now);
+                    }
+                }
+                Some(Err(next_try)) => self.alarms.push(Reverse((next_try, slot, ticket.generation, Alarm::Settle))),
+                None => {}
+            },
+        }
+    }
+}
+
+/// Counts how many vertices are busy, and with what. Convergence follows from these numbers.
+impl Schedule {
+    /// Changes the phase of a vertex. All changes must go through here, because they are counted.
+    fn set_phase(&mut self, slot: u32, phase: Phase) {
+        let vertex = &mut self.vertices[slot as usize];
+        if vertex.leads_to_package {
+            self.packages.busy -= usize::from(vertex.phase.makes_progress());
+            self.packages.busy += usize::from(phase.makes_progress());
+        }
+        vertex.phase = phase;
+        self.order.touch(slot);
+        let activity = vertex.activity();
+        let counted = std::mem::replace(&mut vertex.counted_activity, activity);
+        if activity != counted {
+            if let Some(count) = self.activities.count_of(counted) {
+                *count -= 1;
+            }
+            if let Some(count) = self.activities.count_of(activity) {
+                *count += 1;
+            }
+        }
+    }
+
+    /// Call it after every change of the schedule.
+    fn update_convergence(&mut self, now: Moment) {
+        // First, because it may start packages. Last, because the waiters change their phases.
+        self.update_order(now);
+        self.release_package_waiters(now);
+        self.release_last_waiter(now);
+        self.update_order(now);
+        let mut convergence = self.convergence;
+        let awaits_check = || {
+            self.activities.rechecking > 0 || (self.activities.polling > 0 && self.holds_back_work(Activity::Polling))
+        };
+        let change = convergence.update(self.activities.working > 0, awaits_check, now);
+        self.convergence = convergence;
+        self.convergence_changes.extend(change);
+    }
+
+    /// Whether a vertex that runs last has to wait after its check. If so, it is noted as waiting.
+    fn awaits_all_others(&mut self, ticket: VertexTicket) -> bool {
+        let vertex = &mut self.vertices[ticket.slot as usize];
+        let waits =
+            vertex.runs_last && (self.running > 1 || !self.ready.is_empty() || !self.packages.waiters.is_empty());
+        if waits {
+            vertex.waiting_for = Some("all other resources".into());
+            self.last_waiters.retain(|waiter| waiter.slot != ticket.slot);
+            self.last_waiters.push(ticket);
+        }
+        waits
+    }
+
+    fn release_last_waiter(&mut self, now: Moment) {
+        while self.running == 0
+            && self.ready.is_empty()
+            && let Some(ticket) = self.last_waiters.pop()
+        {
+            self.raise(ticket, self.vertices[ticket.slot as usize].cause, now);
+        }
+    }
+
+    /// Whether a vertex with this activity holds back one that has work to do.
+    fn holds_back_work(&self, activity: Activity) -> bool {
+        self.slots.iter().filter(|slot| self.vertices[**slot as usize].counted_activity == activity).any(|slot| {
+            self.successors.of(*slot).chain(self.order.later.of(*slot)).any(|successor| {
+                let successor = &self.vertices[successor as usize];
+                successor.phase == Phase::Idle && successor.wants_work()
+            })
+        })
+    }
+}
+
+/// The packages of the graph, and the vertices that wait for them.
+#[derive(Debug, Default)]
+struct PackageProgress {
+    /// Slots of the vertices that install packages.
+    slots: Vec<u32>,
+    /// Number of vertices that make progress and lead to a package.
+    busy: usize,
+    /// Slots of the vertices that wait until the packages are settled.
+    waiters: Vec<u32>,
+}
+
+/// The state of a vertex as its successors have counted it.
+#[derive(Debug, Clone, Copy, Default)]
+struct OrderState {
+    is_stuck: bool,
+    lets_later_run: bool,
+    /// Number of its `blockers` that are stuck.
+    stuck_blockers: u32,
+}
+
+/// The edges that only order, and the state behind them.
+#[derive(Debug, Default)]
+struct MereOrder {
+    later: Successors,
+    /// By slot. Empty in a graph without such edges.
+    states: Vec<OrderState>,
+    /// Slots whose state may have changed.
+    touched: Vec<u32>,
+}
+
+impl MereOrder {
+    /// Call it when the phase or the blockers of a vertex change.
+    fn touch(&mut self, slot: u32) {
+        if (slot as usize) < self.states.len() {
+            self.touched.push(slot);
+        }
+    }
+
+    /// The edges whose later vertex has to wait: from, to.
+    fn blocking_edges(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
+        self.later.all().filter(|(from, _)| !self.states[*from as usize].lets_later_run)
+    }
+}
+
+/// Order without dependency. A vertex that merely stands later waits until the earlier one is clean or stuck.
+///
+/// A vertex is stuck if nothing says that it will become clean, or if it waits only for stuck vertices. Its further
+/// attempts then delay no later vertex. A graph without such edges pays nothing for this.
+impl Schedule {
+    /// Takes the edges of a new graph. All of them block until the next [`update_order`](Self::update_order).
+    fn replace_order(&mut self, graph: &Graph) {
+        let edges = graph.edges().iter().filter(|edge| edge.order_only);
+        let edges: Vec<_> = edges.map(|edge| (self.slots[edge.from], self.slots[edge.to], false)).collect();
+        self.order = MereOrder::default();
+        if edges.is_empty() {
+            return;
+        }
+        edges.iter().for_each(|(_, to, _)| self.vertices[*to as usize].blockers += 1);
+        self.order = MereOrder {
+            later: Successors::build(self.vertices.len(), edges.into_iter()),
+            states: vec![OrderState::default(); self.vertices.len()],
+            touched: self.slots.clone(),
+        };
+    }
+
+    /// Tells the successors of all touched vertices what has changed.
+    fn update_order(&mut self, now: Moment) {
+        let mut released = Vec::new();
+        loop {
+            while let Some(slot) = self.order.touched.pop() {
+                self.publish_order_state(slot, &mut released);
+            }
+            // Only now are all counts right.
+            let Some(slot) = released.pop() else { return };
+            self.start_if_ready(slot, now);
+        }
+    }
+
+    fn publish_order_state(&mut self, slot: u32, released: &mut Vec<u32>) {
+        let MereOrder { later, states, touched } = &mut self.order;
+        let (vertex, before) = (&self.vertices[slot as usize], states[slot as usize]);
+        let is_hopeless = vertex.last_check == LastCheck::Failed
+            || (vertex.meta.retry.is_none() && vertex.fault.is_some())
+            || vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
+        let is_held_back = vertex.phase == Phase::Idle && before.stuck_blockers > 0;
+        let is_stuck =
+            !vertex.successors_may_run && vertex.blockers == before.stuck_blockers && (is_hopeless || is_held_back);
+        let lets_later_run = is_stuck || vertex.successors_may_run;
+        states[slot as usize] = OrderState { is_stuck, lets_later_run, ..before };
+        if is_stuck != before.is_stuck {
+            for to in self.successors.of(slot) {
+                let count = &mut states[to as usize].stuck_blockers;
+                *count = if is_stuck { *count + 1 } else { *count - 1 };
+                touched.push(to);
+            }
+        }
+        if lets_later_run != before.lets_later_run {
+            for to in later.of(slot) {
+                let count = &mut self.vertices[to as usize].blockers;
+                *count = if lets_later_run { *count - 1 } else { *count + 1 };
+                touched.push(to);
+                released.extend(lets_later_run.then_some(to));
+            }
+        }
+    }
 }

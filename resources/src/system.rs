@@ -8,6 +8,7 @@ pub mod checksum;
 pub mod files;
 pub mod fsync;
 pub(crate) mod getent;
+pub mod glob;
 pub mod hex;
 pub mod host_names;
 pub mod lines;

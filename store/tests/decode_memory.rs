@@ -8,7 +8,9 @@ use mgmt_store::command::{Command, ExportChange, StoreRequest, Txn, TxnOp};
 use mgmt_store::model::limits::{LEASES_EXPIRED_MAX, STAGED_MAX, TXN_OPS_MAX};
 use mgmt_store::state::snapshot;
 use mgmt_store::{CommandBody, CommandOutcome, LeaseId};
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use support::{admin, bodies, key};
 
 /// The largest amount of memory that was allocated at one time.
@@ -71,6 +73,8 @@ fn many_small_items_allocate_little() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
+
     #[test]
     fn random_bytes_allocate_little(bytes in prop::collection::vec(any::<u8>(), 0..4_000), kind in 1u8..40) {
         let mut bytes = bytes;

@@ -18,7 +18,9 @@ use mgmt_store::{
     Command, CommandBody, CommandEffect, CommandError, CommandOutcome, IdempotencyKey, Key, KeyChange, KeyEntry,
     KeyEvent, Keyspace, LeaseId, Revision,
 };
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use support::{Dice, admin, bodies, command, key, value};
 
 /// A simple model of the state. Its registry is empty, and every sender is an admin.
@@ -241,7 +243,7 @@ fn dice(length: usize) -> impl Strategy<Value = Vec<u16>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::with_cases(256) })]
 
     #[test]
     fn the_state_equals_the_model(numbers in dice(600)) {

@@ -299,7 +299,9 @@ pub(super) fn decode_entry(bytes: &Bytes) -> Result<LogEntry, MalformedRecord> {
 mod tests {
     use std::fmt::Write as _;
 
+    use mgmt_testkit::random::first_seed;
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -390,6 +392,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
+
         #[test]
         fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             let _record = decode_record(&bytes);

@@ -3,34 +3,37 @@
 //! It has no journal and no vote. One task follows the present feeder. Another one looks for a better feeder beside
 //! it, so that a feeder that is only busy is not given up.
 
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use openraft::AsyncRuntime as _;
 use tokio::sync::Notify;
 
 use crate::feeder::hosts::hold_ms;
 use crate::feeder::locked;
-use crate::feeder::mark::{QuorumMark, Stopwatch};
+use crate::feeder::mark::{MARK_AGE_MAX, QuorumMark, Stopwatch};
 use crate::identity::{Incarnation, PeerId, PeerIdentity, RaftId};
 use crate::machine::StateMachine;
+use crate::mutant::{self, Mutant};
 use crate::participant::attachment::shared_machine::SharedMachine;
 use crate::platform::Platform;
 use crate::replica::network::ReplicaNetwork;
-use crate::replica::request_handler::RequestHandler;
+use crate::replica::request_handler::{LeaderTime, RequestHandler};
 use crate::replica::settings::RaftSettings;
 use crate::replica::startup::ReplicaStartup;
-use crate::replica::{Deadline, ReplicaStatus, Runtime};
+use crate::replica::{Deadline, ProposalResult, ProposeError, ReplicaStatus, Runtime, ms};
 use crate::snapshots::SnapshotStore;
 use crate::transport::{Lane, Transport as _};
-use crate::types::SnapshotMeta;
+use crate::types::{LogEntry, LogId, Payload, RaftMember, SnapshotMeta, StoredMembership};
 use crate::wire::envelope::Envelope;
-use crate::wire::feed::FeedRequest;
+use crate::wire::feed::{FedLog, FeedAnswer, FeedPoll, FeedRequest, FeedUpdate, HostQuestion, LeaderCall, PollPurpose};
 use crate::wire::{self, NO_RAFT_ID, WireAnswer, WireRequest};
 
-mod follow;
-mod requests;
-mod search;
 pub(crate) mod shared_machine;
 mod storage;
 
@@ -251,4 +254,496 @@ impl<G: Platform, M> AttachmentState<G, M> {
 
 fn random<G: Platform>() -> u64 {
     rand::Rng::next_u64(&mut Runtime::<G>::thread_rng())
+}
+
+/// An answer that is this much later than announced starts the search for another feeder.
+const OVERDUE: Duration = Duration::from_millis(500);
+/// Time limit for an answer that is not held.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a poll that has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// An answer to a poll, and the quality of the feeder that it shows.
+struct RatedUpdate<G: Platform> {
+    update: Box<FeedUpdate>,
+    quality: FeederQuality,
+    mark: Option<QuorumMark<G>>,
+}
+
+/// Polls the present feeder, and applies its entries.
+impl<G: Platform, M: StateMachine> Attachment<G, M> {
+    /// Follows whichever feeder is chosen. Returns a fault of the state machine.
+    async fn follow(self: &Arc<Self>) -> String {
+        loop {
+            let feeder = self.wait_for(|state| state.feeder).await;
+            tokio::select! {
+                biased;
+                () = self.wait_for(|state| (state.feeder != Some(feeder)).then_some(())) => {}
+                fault = self.follow_feeder(feeder) => return fault,
+            }
+        }
+    }
+
+    async fn follow_feeder(self: &Arc<Self>, feeder: PeerId) -> String {
+        let mut purpose = PollPurpose::CatchUp;
+        loop {
+            let position = self.state().meta.last_log_id;
+            let Some(log) = self.next_log(feeder, position, purpose).await else {
+                Runtime::<G>::sleep(RETRY_PAUSE).await;
+                purpose = PollPurpose::CatchUp;
+                continue;
+            };
+            purpose = PollPurpose::Follow;
+            let is_idle = log == FedLog::Nothing;
+            let applied = match log {
+                FedLog::Entries(block) => match decode_after(position, &block) {
+                    Ok(entries) => self.apply(entries),
+                    Err(why) => {
+                        self.give_up(feeder, &why).await;
+                        Ok(())
+                    }
+                },
+                FedLog::Purged(meta, bytes) => Box::pin(self.install_snapshot(feeder, meta, bytes)).await,
+                FedLog::Nothing | FedLog::Behind | FedLog::Other => Ok(()),
+            };
+            if let Err(fault) = applied {
+                return fault;
+            }
+            self.update(AttachmentState::confirm_mark);
+            self.save_if_due(is_idle);
+        }
+    }
+
+    /// Starts the search for another feeder, and gives it time.
+    async fn give_up(&self, feeder: PeerId, why: &str) {
+        tracing::warn!(%feeder, "cannot follow this feeder: {why}");
+        self.update(|state| state.quality = FeederQuality::Silent);
+        Runtime::<G>::sleep(2 * RETRY_PAUSE).await;
+    }
+
+    /// Polls the feeder once, and takes all from its answer but the log.
+    async fn next_log(
+        self: &Arc<Self>,
+        feeder: PeerId,
+        position: Option<LogId>,
+        purpose: PollPurpose,
+    ) -> Option<FedLog> {
+        let hold = self.state().hold;
+        let mut poll = pin!(self.poll(feeder, position, purpose, hold + ANSWER_TIMEOUT));
+        let answer = match Runtime::<G>::timeout(hold + OVERDUE, &mut poll).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                self.update(|state| state.quality = FeederQuality::Silent);
+                poll.await
+            }
+        };
+        let RatedUpdate { update, quality, mark } = match answer {
+            Ok(rated) => rated,
+            Err(quality) => {
+                self.update(|state| (state.quality, state.is_invited) = (quality, false));
+                // The connection of a copy replaces that of the original at the same feeder.
+                if self.state().refusal.is_some() {
+                    Runtime::<G>::sleep(ANSWER_TIMEOUT).await;
+                }
+                return None;
+            }
+        };
+        self.update(|state| {
+            (state.quality, state.refusal, state.hold) = (quality, None, update.hold.min(ANSWER_TIMEOUT));
+            (state.leader, state.term, state.is_invited) = (update.leader, update.term, update.is_invited);
+            // A host that is always a round behind must still reach a mark.
+            if quality != FeederQuality::WentBack
+                && state.pending_mark.as_ref().is_none_or(|pending| !pending.is_fresh())
+            {
+                state.pending_mark = mark;
+            }
+        });
+        update.questions.into_iter().for_each(|question| self.answer_question(feeder, question));
+        Some(update.log)
+    }
+
+    /// Sends a poll. An answer counts only if it is for this position.
+    async fn poll(
+        &self,
+        feeder: PeerId,
+        position: Option<LogId>,
+        purpose: PollPurpose,
+        deadline: Duration,
+    ) -> Result<RatedUpdate<G>, FeederQuality> {
+        let poll = FeedPoll {
+            position,
+            purpose,
+            is_candidate: self.options.is_candidate,
+            uptime_ms: ms(self.started.at_least()),
+        };
+        let sent = Stopwatch::<G>::start();
+        let update = match self.send(feeder, Lane::Append, FeedRequest::Poll(poll), deadline).await {
+            WireAnswer::Feed(FeedAnswer::Fed(update)) if update.before == position => update,
+            WireAnswer::Feed(FeedAnswer::Removed) => return Err(FeederQuality::Rejecting),
+            WireAnswer::Feed(FeedAnswer::Duplicate) if purpose != PollPurpose::Probe => {
+                self.update(|state| state.refusal = Some(FeedRefusal::Duplicate));
+                return Err(FeederQuality::Current);
+            }
+            answer => {
+                tracing::debug!(%feeder, ?answer, "a poll has failed");
+                return Err(FeederQuality::Silent);
+            }
+        };
+        let in_transit = sent.at_most().saturating_sub(Duration::from_millis(update.held_ms));
+        let mark = update.mark.map(|(index, age_ms)| {
+            QuorumMark::<G>::new(index, Duration::from_millis(age_ms).saturating_add(in_transit))
+        });
+        // By the age at the feeder: delays of this host are no reason to leave it.
+        let is_fresh = update.mark.is_some_and(|(_, age_ms)| age_ms < ms(MARK_AGE_MAX));
+        let state = self.state();
+        let is_lower_and_younger =
+            |mark: &QuorumMark<G>| mark.index < state.index() && mark.age() < state.applied_since.at_least();
+        let quality = match update.log {
+            FedLog::Behind if mutant::is(Mutant::HuntsWhenAhead) && purpose != PollPurpose::Probe => {
+                FeederQuality::Silent
+            }
+            _ if !is_fresh => FeederQuality::Stale,
+            FedLog::Other => FeederQuality::WentBack,
+            FedLog::Behind if mark.as_ref().is_some_and(is_lower_and_younger) => FeederQuality::WentBack,
+            _ if update.is_crowded => FeederQuality::Crowded,
+            _ => FeederQuality::Current,
+        };
+        // A mark says nothing about a log that may be another one.
+        let mark = mark.filter(|_| !matches!(update.log, FedLog::Other | FedLog::Behind));
+        Ok(RatedUpdate { update, quality, mark })
+    }
+
+    /// Applies entries that follow the present position.
+    fn apply(&self, entries: Vec<LogEntry>) -> Result<(), String> {
+        let mut state = self.state();
+        // The replica that this host had before may have stopped in the middle of a batch.
+        let known = state.machine.applied().ok_or("this host has changed its role")?;
+        for LogEntry { log_id, payload } in entries {
+            match payload {
+                Payload::Normal(command) if log_id.index > known => {
+                    state.unsaved_bytes += command.0.len() as u64;
+                    for command in with_defects(log_id.index, command.0) {
+                        state.machine.apply(log_id.index, &command).map_err(|error| error.to_string())?;
+                    }
+                }
+                Payload::Membership(membership) => {
+                    state.meta.last_membership = StoredMembership::new(Some(log_id), membership)
+                }
+                Payload::Normal(_) | Payload::Blank => {}
+            }
+            state.meta.last_log_id = Some(log_id);
+        }
+        let index = state.index().max(known);
+        state.machine.batch_applied(index);
+        state.applied_since = Stopwatch::start();
+        self.applied.notify_waiters();
+        Ok(())
+    }
+
+    fn answer_question(self: &Arc<Self>, feeder: PeerId, question: HostQuestion) {
+        // Above the limit, the sender gets no answer.
+        let Ok(permit) = self.answering.clone().try_acquire_owned() else { return };
+        let host = self.clone();
+        drop(Runtime::<G>::spawn(async move {
+            let answer = host.answer(&question.from, &question.message).await;
+            host.send(feeder, Lane::Snapshot, FeedRequest::Answer(question.number, answer), ANSWER_TIMEOUT).await;
+            drop(permit);
+        }));
+    }
+
+    pub(crate) async fn answer(&self, from: &RaftMember, message: &[u8]) -> Bytes {
+        self.handler
+            .answer(from, message, LeaderTime { now_ms: ms(self.started.at_least()), unix_ms: G::unix_ms() })
+            .await
+    }
+}
+
+impl<G: Platform, M> AttachmentState<G, M> {
+    fn confirm_mark(&mut self) {
+        let index = self.index();
+        if let Some(reached) = self.pending_mark.take_if(|mark| mark.index <= index)
+            && self.mark.as_ref().is_none_or(|known| reached.age() < known.age())
+        {
+            self.mark = Some(reached);
+        }
+    }
+}
+
+/// Decodes entries, which must follow the position without a gap.
+fn decode_after(position: Option<LogId>, block: &[u8]) -> Result<Vec<LogEntry>, String> {
+    let entries = wire::decode_block(block).map_err(|error| error.to_string())?;
+    let first = position.map_or(0, |id| id.index + 1);
+    if entries.is_empty() || entries.iter().zip(first..).any(|(entry, index)| entry.log_id.index != index) {
+        return Err(format!("its entries do not continue at index {first}"));
+    }
+    Ok(entries)
+}
+
+/// The command, once. Deliberate defects change that.
+fn with_defects(index: u64, command: Bytes) -> impl Iterator<Item = Bytes> {
+    let has = |defect| mutant::is(defect) && index.is_multiple_of(29);
+    let command = if has(Mutant::EntryAltered) {
+        command.iter().map(|byte| if *byte == b'v' { b'w' } else { *byte }).collect()
+    } else {
+        command
+    };
+    std::iter::repeat_n(command, 1 + usize::from(has(Mutant::EntryRepeated)) - usize::from(has(Mutant::EntrySkipped)))
+}
+
+/// The next feeder is tried as well after this time.
+const PROBE_STAGGER: Duration = Duration::from_millis(200);
+/// Time limit for a probe, with its handshake.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Feeders that are tried in one search.
+const PROBES_MAX: usize = 24;
+/// The pause after a search that has found nothing good. It doubles from the first value to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause between two moves that only spread the load.
+const BALANCE_PAUSE: Duration = Duration::from_secs(10);
+
+/// Looks for a better feeder while the present one is silent, cut off or crowded.
+impl<G: Platform, M: StateMachine> Attachment<G, M> {
+    /// Returns only if the mesh has lost entries that this host has applied.
+    async fn keep_best_feeder(self: &Arc<Self>) -> String {
+        let (mut pause, mut next_balance) = (PAUSE_MIN, Deadline::<G>::of(Duration::ZERO));
+        loop {
+            // A feeder that stays crowded announces nothing new, so the end of the pause needs a timer.
+            let fault = self.wait_for(|state| (state.quality > FeederQuality::Crowded).then_some(()));
+            let _fault_or_due = Runtime::<G>::timeout(next_balance.remaining(), fault).await;
+            let trouble = self.wait_for(|state| Some(state.quality).filter(|now| *now != FeederQuality::Current)).await;
+            if trouble == FeederQuality::Crowded {
+                next_balance = Deadline::of(BALANCE_PAUSE);
+            }
+            // The wish to move comes with one answer only, so the next one does not end that search.
+            let has_passed = |state: &AttachmentState<G, M>| {
+                ((state.quality <= FeederQuality::Crowded) != (trouble == FeederQuality::Crowded)).then_some(())
+            };
+            let found = tokio::select! {
+                biased;
+                () = self.wait_for(has_passed) => Vec::new(),
+                found = self.search(trouble) => found,
+            };
+            if let Err(fault) = self.choose(trouble, &found) {
+                return fault;
+            }
+            let wait = pause.mul_f64(0.5 + (random::<G>() % 512) as f64 / 1024.0);
+            let recovery = self.wait_for(|state| (state.quality <= FeederQuality::Crowded).then_some(()));
+            pause = if Runtime::<G>::timeout(wait, recovery).await.is_ok() {
+                PAUSE_MIN
+            } else {
+                (pause * 2).min(PAUSE_MAX)
+            };
+        }
+    }
+
+    /// Moves to the best feeder found, if it is better. Bad news counts when two feeders agree, or no other is current.
+    fn choose(self: &Arc<Self>, trouble: FeederQuality, found: &[(FeederQuality, PeerId)]) -> Result<(), String> {
+        let present = self.state().quality;
+        let present = if trouble == FeederQuality::Crowded { present.max(trouble) } else { present };
+        let all = || found.iter().map(|(quality, _)| *quality).chain([present]);
+        let has_current = all().any(|quality| quality <= FeederQuality::Crowded);
+        let is_agreed = |news| all().filter(|quality| *quality == news).count() > usize::from(has_current);
+        if is_agreed(FeederQuality::WentBack) {
+            return Err(format!(
+                "the mesh went back in time: its masters no longer have revision {}",
+                self.state().index()
+            ));
+        }
+        if is_agreed(FeederQuality::Rejecting) {
+            self.update(|state| state.refusal = Some(FeedRefusal::Removed));
+        } else if let Some(&(quality, feeder)) =
+            found.iter().min_by_key(|(quality, _)| quality).filter(|(quality, _)| *quality < present)
+        {
+            tracing::debug!(%feeder, ?trouble, "following another feeder");
+            if let Some(former) = self.state().feeder.filter(|_| present != FeederQuality::Silent) {
+                let host = self.clone();
+                drop(Runtime::<G>::spawn(async move {
+                    host.send(former, Lane::Append, FeedRequest::Leave { has_ended: false }, PROBE_TIMEOUT).await
+                }));
+            }
+            self.update(|state| {
+                state.moves += u64::from(state.feeder.replace(feeder).is_some());
+                state.quality = quality;
+            });
+        }
+        Ok(())
+    }
+
+    /// Probes other feeders until one is good enough, and returns all results.
+    async fn search(&self, trouble: FeederQuality) -> Vec<(FeederQuality, PeerId)> {
+        let (mut untried, mut probes, mut found) =
+            (self.other_feeders().into_iter(), FuturesUnordered::new(), Vec::new());
+        loop {
+            probes.extend(untried.next().map(|feeder| async move {
+                let position = self.state().meta.last_log_id;
+                let answer = self.poll(feeder, position, PollPurpose::Probe, PROBE_TIMEOUT).await;
+                (answer.map_or_else(|quality| quality, |rated| rated.quality), feeder)
+            }));
+            match Runtime::<G>::timeout(PROBE_STAGGER, probes.next()).await {
+                Ok(Some((quality, feeder))) => {
+                    found.push((quality, feeder));
+                    if quality <= FeederQuality::Crowded && quality < trouble {
+                        return found;
+                    }
+                }
+                Ok(None) => return found,
+                Err(_still_waiting) => {}
+            }
+        }
+    }
+
+    /// The feeders but the present one, in the order to try them: members of the group before former ones, the leader
+    /// last, the own zone first, and otherwise by chance.
+    pub(crate) fn other_feeders(&self) -> Vec<PeerId> {
+        let (members, leader, present) = {
+            let state = self.state();
+            let members: BTreeSet<_> = state.meta.last_membership.nodes().map(|(_, member)| member.peer).collect();
+            (members, state.leader.and_then(|id| state.peer_of(id)), state.feeder)
+        };
+        let mut all = members.clone();
+        if members.is_empty() || !mutant::is(Mutant::AbsentIsBanned) {
+            all.extend(self.handler.possible_feeders());
+        }
+        let mut all: Vec<_> =
+            all.into_iter().filter(|peer| *peer != self.identity.peer && Some(*peer) != present).collect();
+        let zone = self.handler.zone(self.identity.peer);
+        all.sort_by_cached_key(|peer| {
+            let shared = self.handler.zone(*peer).iter().zip(&zone).take_while(|(its, own)| its == own).count();
+            let is_member = members.contains(peer);
+            (!is_member, Some(*peer) == leader, std::cmp::Reverse(if is_member { shared } else { 0 }), random::<G>())
+        });
+        all.truncate(PROBES_MAX);
+        all
+    }
+}
+
+/// A request without an answer after this time is also sent through another feeder.
+const SECOND_ROUTE_AFTER: Duration = Duration::from_millis(500);
+/// How long an answer may still come from a feeder that this host has left.
+const FORMER_ROUTE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The requests of an attached host to the leader. Each function makes one attempt.
+impl<G: Platform, M: StateMachine> Attachment<G, M> {
+    /// The leader refuses relays in the name of a voter, which a host that has lost its log may still be.
+    fn calls_leader(&self) -> bool {
+        let state = self.state();
+        self.options.calls_leader
+            || state.meta.last_membership.voter_ids().any(|id| state.peer_of(id) == Some(self.identity.peer))
+    }
+
+    /// Sends a request to the feeder, or a direct one to the leader, and gives up soon after that has changed.
+    async fn send_on_route(&self, request: FeedRequest, deadline: Duration) -> WireAnswer {
+        let is_direct = matches!(request, FeedRequest::Direct(_));
+        let route = |state: &AttachmentState<G, M>| {
+            if is_direct { state.leader.and_then(|id| state.peer_of(id)) } else { state.feeder }
+        };
+        let usable = {
+            let state = self.state();
+            route(&state).filter(|_| state.refusal.is_none() && (is_direct || state.quality <= FeederQuality::Stale))
+        };
+        let Some(to) = usable else { return WireAnswer::NotLeader { leader: None } };
+        let replaced = async {
+            self.wait_for(|state| route(state).filter(|now| *now != to)).await;
+            Runtime::<G>::sleep(FORMER_ROUTE_TIMEOUT).await;
+        };
+        tokio::select! {
+            biased;
+            answer = self.send(to, Lane::Client, request, deadline) => answer,
+            () = replaced => WireAnswer::unknown("the way to the leader has changed"),
+        }
+    }
+
+    pub(crate) async fn propose(&self, message: Bytes, deadline: Duration) -> Result<ProposalResult, ProposeError> {
+        let call = LeaderCall { is_proposal: true, message, deadline };
+        let request = if self.calls_leader() { FeedRequest::Direct(call) } else { FeedRequest::Relay(call) };
+        match self.send_on_route(request, deadline).await {
+            WireAnswer::Proposed { index, outcome } => Ok(ProposalResult { index, outcome }),
+            refusal => Err(error_of(refusal)),
+        }
+    }
+
+    /// Sends a request that does not enter the log. It may arrive twice.
+    pub(crate) async fn request_leader(&self, message: Bytes, deadline: Duration) -> Result<Bytes, ProposeError> {
+        let call = LeaderCall { is_proposal: false, message, deadline };
+        let result_of = |answer| match answer {
+            WireAnswer::LeaderAnswer { answer } => Ok(answer),
+            refusal => Err(error_of(refusal)),
+        };
+        if self.calls_leader() {
+            return result_of(self.send_on_route(FeedRequest::Direct(call), deadline).await);
+        }
+        let second = async {
+            Runtime::<G>::sleep(SECOND_ROUTE_AFTER).await;
+            let other = *self.other_feeders().first().ok_or(ProposeError::NoLeader)?;
+            result_of(self.send(other, Lane::Client, FeedRequest::Relay(call.clone()), deadline).await)
+        };
+        tokio::select! {
+            biased;
+            answer = self.send_on_route(FeedRequest::Relay(call.clone()), deadline) => result_of(answer),
+            Ok(answer) = second => Ok(answer),
+        }
+    }
+
+    /// Waits until this host has applied every write that was acknowledged before the call.
+    pub(crate) async fn read_barrier(&self, deadline: Duration) -> Result<u64, ProposeError> {
+        let until = Deadline::<G>::of(deadline);
+        let WireAnswer::ReadAt { index } = self.send_on_route(FeedRequest::ReadIndex, deadline).await else {
+            return Err(ProposeError::NoLeader);
+        };
+        loop {
+            let (applied, changed) = (self.applied.notified(), self.changed.notified());
+            {
+                let state = self.state();
+                // Until a feeder has confirmed the position, the saved state may be of a log that the masters have lost.
+                if state.index() >= index && state.mark.is_some() {
+                    return Ok(index);
+                }
+                if state.machine.applied().is_none() {
+                    return Err(ProposeError::NoLeader);
+                }
+            }
+            let (applied, changed) = (pin!(applied), pin!(changed));
+            Runtime::<G>::timeout(until.remaining(), futures_util::future::select(applied, changed))
+                .await
+                .map_err(|_| ProposeError::NoLeader)?;
+        }
+    }
+
+    /// Sends a request to a member of the group, or with [`NO_RAFT_ID`] to this host.
+    pub(crate) async fn request_member(
+        &self,
+        to: RaftId,
+        message: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, ProposeError> {
+        if to == NO_RAFT_ID {
+            let PeerIdentity { peer, incarnation, host, .. } = self.identity.clone();
+            let own = RaftMember { peer, incarnation, host };
+            let answer = Runtime::<G>::timeout(deadline, self.answer(&own, &message)).await;
+            return answer.map_err(|_| ProposeError::Unknown("this host has not answered in time".to_owned()));
+        }
+        let peer = self.state().peer_of(to).ok_or_else(|| ProposeError::Refused(format!("{to} is not a member")))?;
+        match self.send(peer, Lane::Client, FeedRequest::AskMember(message), deadline).await {
+            WireAnswer::MemberAnswer { answer } => Ok(answer),
+            WireAnswer::Unavailable { why } => Err(ProposeError::Unknown(why)),
+            refusal => Err(error_of(refusal)),
+        }
+    }
+
+    /// Tells the feeder that this host no longer follows it. Without that, the feeder notices the silence.
+    pub(crate) async fn leave(&self, has_ended: bool) {
+        let feeder = self.state().feeder;
+        if let Some(feeder) = feeder {
+            self.send(feeder, Lane::Append, FeedRequest::Leave { has_ended }, FORMER_ROUTE_TIMEOUT).await;
+        }
+    }
+}
+
+fn error_of(refusal: WireAnswer) -> ProposeError {
+    match refusal {
+        WireAnswer::Unknown { why } => ProposeError::Unknown(why),
+        WireAnswer::Refused { why } => ProposeError::Refused(why),
+        _ => ProposeError::NoLeader,
+    }
 }

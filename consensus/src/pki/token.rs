@@ -11,11 +11,12 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
+use data_encoding::{Encoding, Specification};
 use ring::signature::Ed25519KeyPair;
 
 use crate::identity::ClusterId;
-use crate::pki::base32;
 use crate::pki::certificate::sha256_of;
 use crate::pki::keys::{KeyError, public_key, random_bytes, sign};
 
@@ -28,11 +29,17 @@ const ID_BYTES: usize = 5;
 const TOKEN_CHECKSUM_BYTES: usize = 5;
 /// Characters in a token.
 const LENGTH: usize = PREFIX.len()
-    + base32::encoded_len(16)
-    + 2 * base32::encoded_len(32)
-    + base32::encoded_len(ID_BYTES)
-    + base32::encoded_len(TOKEN_CHECKSUM_BYTES)
+    + encoded_len(16)
+    + 2 * encoded_len(32)
+    + encoded_len(ID_BYTES)
+    + encoded_len(TOKEN_CHECKSUM_BYTES)
     + 5;
+
+/// Lower-case base 32 (RFC 4648, without padding). It can be read aloud, and a double click selects all of it.
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let lower_case = Specification { symbols: "abcdefghijklmnopqrstuvwxyz234567".to_owned(), ..Specification::new() };
+    lower_case.encoding().expect("the 32 symbols are distinct")
+});
 
 /// A join token, with its secret. `Display` prints all of it; `Debug` leaves the secret out.
 #[derive(Clone, PartialEq, Eq)]
@@ -78,7 +85,7 @@ impl JoinToken {
     /// # Errors
     /// Fails if the system provides no random bytes.
     pub fn generate(cluster: ClusterId, authority: [u8; 32]) -> Result<Self, KeyError> {
-        let id = base32::encode(&random_bytes::<ID_BYTES>()?);
+        let id = BASE32.encode(&random_bytes::<ID_BYTES>()?);
         Ok(Self { cluster, authority_key_hash: authority, id, secret: random_bytes()? })
     }
 
@@ -101,13 +108,13 @@ impl JoinToken {
     /// The text of the token without its checksum.
     fn body(&self) -> String {
         let (cluster, authority) =
-            (base32::encode(&self.cluster.0.to_be_bytes()), base32::encode(&self.authority_key_hash));
-        format!("{PREFIX}_{cluster}_{authority}_{}_{}", self.id, base32::encode(&self.secret))
+            (BASE32.encode(&self.cluster.0.to_be_bytes()), BASE32.encode(&self.authority_key_hash));
+        format!("{PREFIX}_{cluster}_{authority}_{}_{}", self.id, BASE32.encode(&self.secret))
     }
 }
 
 fn token_checksum(body: &str) -> String {
-    base32::encode(&sha256_of(body.as_bytes())[..TOKEN_CHECKSUM_BYTES])
+    BASE32.encode(&sha256_of(body.as_bytes())[..TOKEN_CHECKSUM_BYTES])
 }
 
 /// Prints the whole token with its secret, for the user who copies it.
@@ -159,11 +166,35 @@ fn parse_body(body: &str) -> Option<JoinToken> {
     let parts: Vec<&str> = body.split('_').collect();
     let [_, cluster, authority, id, secret] = parts[..] else { return None };
     // The id is kept as text. Decoding it first rejects any text that is not a valid id.
-    let id: [u8; ID_BYTES] = base32::decode(id)?;
+    let id: [u8; ID_BYTES] = decode(id)?;
     Some(JoinToken {
-        cluster: ClusterId(u128::from_be_bytes(base32::decode(cluster)?)),
-        authority_key_hash: base32::decode(authority)?,
-        id: base32::encode(&id),
-        secret: base32::decode(secret)?,
+        cluster: ClusterId(u128::from_be_bytes(decode(cluster)?)),
+        authority_key_hash: decode(authority)?,
+        id: BASE32.encode(&id),
+        secret: decode(secret)?,
     })
+}
+
+/// Characters in the encoding of this many bytes.
+const fn encoded_len(bytes: usize) -> usize {
+    (bytes * 8).div_ceil(5)
+}
+
+/// Decodes exactly what [`BASE32`] writes for `N` bytes. Any other spelling of the same bytes is rejected.
+fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+    BASE32.decode(text.as_bytes()).ok()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_have_one_spelling() {
+        assert_eq!(BASE32.encode(b"foobar"), "mzxw6ytboi");
+        assert_eq!(decode("mzxw6ytboi"), Some(*b"foobar"));
+        for other in ["MZXW6YTBOI", "mzxw6ytboj", "mzxw6ytboi======", "mzxw6ytb", "mzxw6ytboia", "mzxw1ytboi", ""] {
+            assert_eq!(decode::<6>(other), None, "{other}");
+        }
+    }
 }

@@ -1,27 +1,33 @@
 //! Answers the requests of attached hosts. The registry is consulted for each of them.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use openraft::AsyncRuntime as _;
 
+use crate::autopilot::{ClusterView, MastersPolicy, MembershipChange, spares};
+use crate::feeder::census::{AttachedHost, REPORT_INTERVAL_MS};
+use crate::feeder::hosts::HostStart;
 use crate::feeder::locked;
+use crate::feeder::mark::{MARK_AGE_MAX, MARK_INTERVAL, QuorumMark, Stopwatch};
 use crate::identity::{PeerId, RaftId};
-use crate::limits::{FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::limits::{APPEND_ENTRIES_MAX, BLOCK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::machine::StateMachine;
 use crate::mutant::{self, Mutant};
 use crate::platform::Platform;
-use crate::replica::Replica;
+use crate::replica::{Deadline, Replica, Runtime, ms};
 use crate::transport::Lane;
-use crate::types::RaftMember;
-use crate::wire::feed::{FeedAnswer, FeedRequest, GatherRequest, LeaderCall, PeerMessage};
-use crate::wire::{WireAnswer, WireRequest};
-
-mod leader;
-mod polls;
-mod rounds;
+use crate::types::{LogId, Payload, RaftMember};
+use crate::wire::feed::{
+    FedLog, FeedAnswer, FeedPoll, FeedRequest, FeedUpdate, GatherRequest, HostSighting, LeaderCall, PeerMessage,
+    PollPurpose,
+};
+use crate::wire::{self, WireAnswer, WireRequest};
 
 /// A request weighs 1, and 1 more for each piece of this size.
 const BYTES_PER_WEIGHT: usize = 16 << 10;
@@ -170,5 +176,326 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             }
         }
         WireAnswer::Feed(FeedAnswer::Gathered { answers, omitted })
+    }
+}
+
+/// Encoded answers that are kept. Hosts that keep pace are at one of the last few positions.
+const BLOCKS_KEPT: usize = 8;
+/// The weight of a poll that waits for the budget of its host.
+const DELAYED_POLL_WEIGHT: usize = 64;
+/// How long a probe waits for a new mark.
+const PROBE_WAIT: Duration = Duration::from_millis(700);
+
+/// Answers the polls of attached hosts from the applied log.
+impl<G: Platform, M: StateMachine> Replica<G, M> {
+    async fn answer_poll(&self, host: &RaftMember, poll: FeedPoll) -> WireAnswer {
+        let (start, feeder, held) = ((host.peer, host.incarnation), &self.0.feeder, Stopwatch::<G>::start());
+        let wait = || locked(&feeder.budget).wait(host.peer, self.now_ms());
+        while let Some(time) = wait() {
+            let Some(_load) = feeder.admit(host.peer, DELAYED_POLL_WEIGHT) else { return busy() };
+            self.sleep(time).await;
+        }
+        if !locked(&feeder.hosts).has_room_for(start) {
+            return WireAnswer::unavailable("this feeder has no room for more hosts");
+        }
+        let log = if poll.purpose == PollPurpose::Probe {
+            // A feeder without hosts does not keep its mark fresh.
+            if self.mark_age() > MARK_AGE_MAX / 2
+                && let Some(_load) = feeder.admit(host.peer, 1)
+            {
+                let _the_mark_has_the_result =
+                    Runtime::<G>::timeout(PROBE_WAIT, Box::pin(self.confirmed_index())).await;
+            }
+            self.log_after(start, &poll)
+        } else {
+            self.wait_for_news(start, poll).await
+        };
+        let bytes = if let Ok(FedLog::Entries(block)) = &log { block.len() } else { 0 };
+        locked(&feeder.budget).charge(host.peer, bytes, self.now_ms());
+        // The entries may include the removal of this host.
+        if let Some(refusal) = self.refusal_for(host).await {
+            return refusal;
+        }
+        match log {
+            Ok(log) => WireAnswer::Feed(FeedAnswer::Fed(Box::new(self.update_for(start, &poll, log, held.at_least())))),
+            Err(error) => WireAnswer::unavailable(format!("cannot read the log: {error}")),
+        }
+    }
+
+    async fn wait_for_news(&self, start: HostStart, poll: FeedPoll) -> io::Result<FedLog> {
+        let (wake, until) = {
+            let mut hosts = locked(&self.0.feeder.hosts);
+            if !hosts.contains(start) {
+                self.0.feeder.hosts_changed.notify_one();
+            }
+            if hosts.len() == 0 {
+                self.advance_round();
+            }
+            (hosts.record_poll(start, poll, self.now_ms()), Deadline::<G>::of(hosts.hold()))
+        };
+        let log = self.log_after(start, &poll)?;
+        if poll.purpose == PollPurpose::CatchUp || matches!(log, FedLog::Entries(_) | FedLog::Purged(..)) {
+            return Ok(log);
+        }
+        let _answered_with_or_without_news = Runtime::<G>::timeout(until.remaining(), wake.notified()).await;
+        self.log_after(start, &poll)
+    }
+
+    fn update_for(&self, start: HostStart, poll: &FeedPoll, log: FedLog, held: Duration) -> FeedUpdate {
+        let feeder = &self.0.feeder;
+        let leader = self.leader().map(|(id, _)| id);
+        let (leads, is_probe) = (leader == Some(self.id()), poll.purpose == PollPurpose::Probe);
+        let applied = self.0.applied.meta().last_log_id;
+        let mark = match mutant::is(Mutant::LeaderHeardIsFresh) {
+            true => applied.map(|id| (id.index, ms(self.time_without_leader()))),
+            false => locked(&feeder.mark).as_ref().map(|mark| (mark.index, ms(mark.age()).saturating_add(1))),
+        };
+        let mut hosts = locked(&feeder.hosts);
+        let has_too_many = if is_probe { hosts.is_full(leads) } else { hosts.sends_away(start, leads, self.now_ms()) };
+        FeedUpdate {
+            before: poll.position,
+            log,
+            mark,
+            held_ms: ms(held),
+            hold: hosts.hold(),
+            leader,
+            term: applied.map_or(0, |id| id.leader_id.term),
+            is_crowded: has_too_many || feeder.is_draining.load(Ordering::Relaxed),
+            is_invited: hosts.orders.invited.contains(&start.0),
+            questions: if is_probe { Vec::new() } else { hosts.take_questions(start) },
+        }
+    }
+
+    fn log_after(&self, start: HostStart, poll: &FeedPoll) -> io::Result<FedLog> {
+        let applied = self.0.applied.meta().last_log_id;
+        if let Some(position) = poll.position.filter(|position| Some(*position) != applied) {
+            if applied.is_none_or(|applied| applied.index < position.index) {
+                return Ok(if mutant::is(Mutant::OlderSnapshotTaken) {
+                    self.offer_snapshot(start, poll)
+                } else {
+                    FedLog::Behind
+                });
+            }
+            match self.0.log.id_at(position.index)? {
+                Some(own) if own == position || mutant::is(Mutant::PlaceByIndexOnly) => {}
+                Some(_) => return Ok(FedLog::Other),
+                None => return Ok(self.offer_snapshot(start, poll)),
+            }
+        }
+        let first = poll.position.map_or(0, |id| id.index + 1);
+        let end = match mutant::is(Mutant::LogEndFed) {
+            true => self.status().last.map_or(0, |last| last + 1),
+            false => self.0.feeder.round_end.load(Ordering::Relaxed),
+        };
+        let range = first..end.min(first + APPEND_ENTRIES_MAX);
+        if range.is_empty() || poll.purpose == PollPurpose::Probe {
+            return Ok(FedLog::Nothing);
+        }
+        let mut blocks = locked(&self.0.feeder.blocks);
+        if let Some((_, block)) = blocks.iter().find(|(known, _)| *known == range) {
+            return Ok(FedLog::Entries(block.clone()));
+        }
+        let entries = self.0.log.read(range.clone(), BLOCK_BYTES_MAX)?;
+        if entries.first().is_none_or(|entry| entry.log_id.index != first) {
+            return Ok(self.offer_snapshot(start, poll));
+        }
+        if mutant::is(Mutant::BlankNotFed) && entries.iter().all(|entry| entry.payload == Payload::Blank) {
+            return Ok(FedLog::Nothing);
+        }
+        let block = wire::encode_block(entries).map_err(io::Error::other)?;
+        blocks.truncate(BLOCKS_KEPT - 1);
+        blocks.push_front((range, block.clone()));
+        Ok(FedLog::Entries(block))
+    }
+
+    /// Offers the newest snapshot, if it takes the host further.
+    fn offer_snapshot(&self, start: HostStart, poll: &FeedPoll) -> FedLog {
+        let index = |id: Option<LogId>| id.map(|id| id.index);
+        let snapshot = self.0.applied.snapshot().filter(|snapshot| {
+            index(snapshot.meta().last_log_id) > index(poll.position) || mutant::is(Mutant::OlderSnapshotTaken)
+        });
+        let Some(snapshot) = snapshot else { return FedLog::Behind };
+        let offer = FedLog::Purged(snapshot.meta().clone(), snapshot.bytes());
+        // Any other poll may come from a host that is in the middle of an older snapshot.
+        let begins = poll.purpose == PollPurpose::Follow
+            && locked(&self.0.feeder.hosts).begin_transfer(start, snapshot, self.now_ms());
+        if begins { offer } else { FedLog::Nothing }
+    }
+}
+
+/// The pause after a round, for each host. It is about four times the work, so feeding takes a quarter of a core.
+const ROUND_PAUSE_PER_HOST: Duration = Duration::from_micros(400);
+/// The shortest pause that the timer can keep.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Time limit for a read at the leader, and for a report.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest pause between two reports, while hosts arrive.
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The regular work of a feeder while it has hosts: rounds of entries, reads at the leader, and reports to it.
+impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// Runs until the replica stops.
+    pub(super) async fn run_feeder(self) {
+        while self.until_stopped(self.0.feeder.hosts_changed.notified()).await.is_some() {
+            tokio::select! {
+                biased;
+                _ = self.until_stopped(self.report_hosts()) => {}
+                () = self.run_rounds() => {}
+                () = self.renew_mark() => {}
+                () = self.announce_old_mark() => {}
+            }
+            locked(&self.0.feeder.blocks).clear();
+        }
+    }
+
+    /// Lets hosts have all applied entries, and returns the index after them.
+    fn advance_round(&self) -> u64 {
+        let end = self.0.applied.meta().last_log_id.map_or(0, |id| id.index + 1);
+        self.0.feeder.round_end.store(end, Ordering::Relaxed);
+        end
+    }
+
+    async fn run_rounds(&self) {
+        loop {
+            let applied = self.0.applied.changed.notified();
+            let pause = {
+                let hosts = locked(&self.0.feeder.hosts);
+                hosts.wake_before(self.advance_round());
+                ROUND_PAUSE_PER_HOST.mul_f64(hosts.len() as f64)
+            };
+            if pause >= PAUSE_MIN {
+                self.sleep(pause).await;
+            }
+            applied.await;
+        }
+    }
+
+    fn mark_age(&self) -> Duration {
+        locked(&self.0.feeder.mark).as_ref().map_or(Duration::MAX, QuorumMark::age)
+    }
+
+    async fn renew_mark(&self) {
+        loop {
+            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(REPORT_PAUSE)).await;
+            if self.mark_age() >= MARK_INTERVAL {
+                self.confirmed_index().await;
+            }
+        }
+    }
+
+    /// Answers all polls when the mark gets too old, so that the hosts look for another feeder at once.
+    async fn announce_old_mark(&self) {
+        loop {
+            let left = MARK_AGE_MAX.saturating_sub(self.mark_age());
+            self.sleep(if left.is_zero() { MARK_INTERVAL } else { left }).await;
+            if !left.is_zero() && self.mark_age() >= MARK_AGE_MAX {
+                locked(&self.0.feeder.hosts).wake_before(u64::MAX);
+            }
+        }
+    }
+
+    /// An index that is applied here, and includes every write that was acknowledged before this call; `None` without a
+    /// quorum. Callers that wait for a read to begin share it.
+    async fn confirmed_index(&self) -> Option<u64> {
+        let feeder = &self.0.feeder;
+        let begun_before = feeder.reads_begun.load(Ordering::SeqCst);
+        let is_reading = mutant::is(Mutant::ReadRoundShared) && feeder.last_read.try_lock().is_err();
+        let mut last_read = feeder.last_read.lock().await;
+        if last_read.0 <= begun_before && !is_reading {
+            let (number, begun) = (feeder.reads_begun.fetch_add(1, Ordering::SeqCst) + 1, Stopwatch::<G>::start());
+            *last_read = match self.read_barrier(LEADER_TIMEOUT).await {
+                Ok(index) => {
+                    let before = locked(&feeder.mark).replace(QuorumMark::new(index, begun.at_most()));
+                    if before.is_none_or(|before| !before.is_fresh()) {
+                        locked(&feeder.hosts).wake_before(u64::MAX);
+                    }
+                    (number, Some(index))
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "no quorum confirms the state of this feeder");
+                    (number, None)
+                }
+            };
+        }
+        last_read.1
+    }
+
+    /// Reports to the leader and takes its orders, until there are no hosts.
+    async fn report_hosts(&self) {
+        let feeder = &self.0.feeder;
+        loop {
+            let hosts = locked(&feeder.hosts).report(self.now_ms());
+            if hosts.is_empty() {
+                return locked(&feeder.hosts).orders = Default::default();
+            }
+            let answer = match self.leader() {
+                Some((id, _)) if id == self.id() => self.record_report(hosts),
+                Some((id, leader)) => {
+                    self.send_to_leader(id, &leader, &WireRequest::FeederReport(hosts), LEADER_TIMEOUT).await
+                }
+                None => WireAnswer::NotLeader { leader: None },
+            };
+            if let WireAnswer::Feed(FeedAnswer::Orders(orders)) = answer {
+                locked(&feeder.hosts).orders = orders;
+            }
+            self.sleep(REPORT_PAUSE).await;
+            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - REPORT_PAUSE;
+            let _due_or_changed = Runtime::<G>::timeout(rest, feeder.hosts_changed.notified()).await;
+        }
+    }
+}
+
+/// The leader's part for attached hosts: it answers their requests, counts them, and chooses the spares.
+impl<G: Platform, M: StateMachine> Replica<G, M> {
+    /// The attached hosts that feeders have reported while this replica has led.
+    #[must_use]
+    pub fn attached_hosts(&self) -> BTreeMap<PeerId, AttachedHost> {
+        locked(&self.0.feeder.census).hosts(self.now_ms())
+    }
+
+    async fn answer_call(&self, host: &RaftMember, call: LeaderCall) -> WireAnswer {
+        match call.is_proposal {
+            _ if !self.0.raft.is_leader() => WireAnswer::NotLeader { leader: None },
+            true => self.propose_here(host, call.message, call.deadline).await,
+            false => self.answer_leader_request(host, &call.message).await,
+        }
+    }
+
+    pub(super) async fn answer_relayed(&self, feeder: RaftMember, host: RaftMember, call: LeaderCall) -> WireAnswer {
+        if !self.is_registered(&feeder) || !self.is_registered(&host) || self.voter_peers().contains(&host.peer) {
+            return WireAnswer::unavailable("this feeder cannot speak for that host");
+        }
+        self.answer_call(if mutant::is(Mutant::RelayAsFeeder) { &feeder } else { &host }, call).await
+    }
+
+    pub(super) fn record_report(&self, hosts: Vec<HostSighting>) -> WireAnswer {
+        if !self.0.raft.is_leader() {
+            return WireAnswer::NotLeader { leader: None };
+        }
+        let (now_ms, mut census) = (self.now_ms(), locked(&self.0.feeder.census));
+        for host in hosts.into_iter().filter(|host| self.0.request_handler.registration(host.peer).is_some()) {
+            census.record(host, now_ms);
+        }
+        WireAnswer::Feed(FeedAnswer::Orders(census.orders.clone()))
+    }
+
+    /// Renews the orders for the feeders. Returns a change if a learner should be attached instead.
+    pub(super) fn review_attached_hosts(&self, view: &ClusterView, policy: &MastersPolicy) -> Option<MembershipChange> {
+        let handler = &self.0.request_handler;
+        let size_max = handler.group_size_max()?;
+        let (now_ms, mut census) = (self.now_ms(), locked(&self.0.feeder.census));
+        census.review(|peer| handler.registration(peer).is_some(), now_ms);
+        let mut hosts = census.hosts(now_ms);
+        hosts.retain(|_, host| host.is_up());
+        let may_lead = |peer| handler.registration(peer).is_some_and(|host| host.may_lead);
+        let candidates = hosts.iter().filter(|(peer, host)| host.is_candidate && may_lead(**peer));
+        let candidates: Vec<_> = candidates.map(|(peer, _)| (*peer, handler.zone(*peer))).collect();
+        let feeders = view.members.iter().filter(|(id, health)| {
+            **id != view.leader && health.alive_ms.is_some() && !health.profile.draining && may_lead(health.member.peer)
+        });
+        (census.orders.hosts, census.orders.feeders) = (hosts.len() as u64, feeders.count() as u64);
+        census.orders.invited = spares::invitations(view, size_max, &candidates);
+        locked(&self.0.feeder.hosts).orders = census.orders.clone();
+        spares::release_learner(view, policy, size_max, &candidates)
     }
 }

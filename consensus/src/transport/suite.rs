@@ -5,7 +5,7 @@
 
 pub mod bench;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::marker::PhantomData;
 
 use openraft::async_runtime::AsyncRuntime;
@@ -17,14 +17,12 @@ mod answers;
 mod bounds;
 mod faults;
 
-/// Runs all cases. Returns the skipped ones with the reason, which the caller should print.
+/// Runs all cases.
 ///
 /// # Panics
 /// Panics if the transport fails a case.
-#[must_use = "skipped cases were not tested"]
-pub async fn test_all<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(fabric: &F) -> Vec<String> {
-    let bench =
-        SuiteContext::<R, T, F> { fabric, next: Cell::new(1000), skipped: RefCell::default(), types: PhantomData };
+pub async fn test_all<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(fabric: &F) {
+    let bench = SuiteContext::<R, T, F> { fabric, next: Cell::new(1000), types: PhantomData };
     answers::each_call_gets_its_answer(&bench).await;
     answers::calls_in_both_directions(&bench).await;
     answers::order_within_a_lane(&bench).await;
@@ -43,5 +41,4 @@ pub async fn test_all<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(fabric: 
     faults::a_restarted_peer(&bench).await;
     faults::a_cut_in_both_directions(&bench).await;
     faults::a_cut_in_one_direction(&bench).await;
-    bench.skipped.into_inner()
 }

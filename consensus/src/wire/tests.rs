@@ -3,7 +3,9 @@
 use crate::ClusterId;
 use crate::Incarnation;
 use bytes::Bytes;
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::limits::{APPEND_ENTRIES_MAX, COMMAND_BYTES_MAX, REASON_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
@@ -37,6 +39,8 @@ fn payload(frame: &[u8]) -> &[u8] {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
+
     #[test]
     fn requests_survive_a_round_trip(envelope in any::envelope(), request in any::request()) {
         let bytes = encode_request(&envelope, &request).unwrap();

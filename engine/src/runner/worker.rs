@@ -7,13 +7,16 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use crate::graph::id::Id;
+use crate::graph::meta::Semaphore;
 use crate::resource::{Fault, ResourceWatch, Signal, SignalReceiver, Urgency, VertexTicket};
 use crate::runner::EngineShared;
 use crate::runner::action_future::{PanicCatcher, action_future, panic_fault};
 use crate::runner::core::{ActiveWatch, EngineCore};
-use crate::runner::job::{ActionJob, ActionResult};
+use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
 use crate::runner::parked::ParkingPlace;
-use crate::schedule::{ActionKind, ScheduleEvent};
+use crate::schedule::vertex::SemaphoreRequestId;
+use crate::schedule::{ActionKind, ScheduleEvent, SemaphoreRequest};
 
 /// Maximum number of actions that a worker pulls at once.
 const BATCH_MAX: usize = 256;
@@ -260,7 +263,7 @@ impl EngineShared {
     }
 
     /// Passes an event to the schedule.
-    pub(super) fn step_schedule(&self, event: ScheduleEvent) {
+    fn step_schedule(&self, event: ScheduleEvent) {
         let now = self.clock.now();
         let mut core = self.lock();
         core.schedule.step(event, now);
@@ -305,6 +308,58 @@ impl SignalReceiver for EngineShared {
             self.publish_results(core);
             self.run_batch(&mut jobs, &mut results, HELP_MAX);
             core = self.lock();
+        }
+    }
+}
+
+/// Tasks that acquire cluster semaphores and hold them, as the schedule requests.
+impl EngineShared {
+    /// Carries out the schedule's requests for cluster semaphores.
+    pub(super) fn handle_semaphore_requests(&self, core: &mut EngineCore) {
+        for request in core.schedule.take_semaphore_requests() {
+            match request {
+                SemaphoreRequest::Acquire(ticket, request_id, wanted) => {
+                    let (Some(id), Some(shared)) = (core.schedule.id_of(ticket).cloned(), self.weak_self.upgrade())
+                    else {
+                        continue;
+                    };
+                    let task = self
+                        .runtime
+                        .spawn(async move { shared.hold_semaphores(ticket, request_id, &id, wanted).await });
+                    core.semaphore_tasks.insert(request_id, SemaphoreTask(task.abort_handle()));
+                }
+                SemaphoreRequest::Release(request_id) => drop(core.semaphore_tasks.remove(&request_id)),
+                SemaphoreRequest::CancelAction(ticket) => {
+                    let slot = &core.slots[ticket.slot as usize];
+                    if let Some(stop) = slot.stop.as_ref().filter(|_| slot.generation == ticket.generation) {
+                        stop.send_if_modified(|urgency| {
+                            std::mem::replace(urgency, (*urgency).max(Urgency::Cancel)) < Urgency::Cancel
+                        });
+                    }
+                }
+            }
+        }
+    }
+
+    /// Acquires the semaphores and holds them until they are lost. Dropped when they are no longer needed.
+    async fn hold_semaphores(
+        &self,
+        ticket: VertexTicket,
+        request_id: SemaphoreRequestId,
+        id: &Id,
+        wanted: Vec<Semaphore>,
+    ) {
+        let acquired = match self.cluster_semaphores.get() {
+            Some(source) => PanicCatcher(source.acquire(id, wanted)).await.and_then(|acquired| acquired),
+            None => Err(Fault::new("cluster semaphores are not available: this run has no mesh")),
+        };
+        match acquired {
+            Ok(mut guard) => {
+                self.step_schedule(ScheduleEvent::SemaphoresAcquired(ticket, request_id, guard.fence()));
+                let fault = guard.lost().await;
+                self.step_schedule(ScheduleEvent::SemaphoresLost(ticket, request_id, fault));
+            }
+            Err(fault) => self.step_schedule(ScheduleEvent::SemaphoresRefused(ticket, request_id, fault)),
         }
     }
 }

@@ -4,9 +4,6 @@
 //! which it was checked. Only when both are equal is there nothing left to check. So an event that arrives while the
 //! vertex is busy is not lost, and ten events at once cost one check. Pending refreshes are counted in the same way.
 
-mod brakes;
-mod states;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +11,12 @@ use crate::clock::Moment;
 use crate::graph::id::Id;
 use crate::graph::meta::{Meta, Semaphore};
 use crate::report::ReportKind;
-use crate::resource::{Applied, Cause, Fault};
+use crate::resource::{Applied, Cause, Fault, PackageOverlap};
 use crate::schedule::backoff::{
     ExponentialBackoff, FlapDetector, RECHECK_PAUSE_MAX, RECHECK_PAUSE_MIN, RepairDecision, TokenBucket,
 };
 use crate::schedule::convergence::Activity;
 use crate::schedule::repair_chain::RepairChain;
-
-pub use states::{ActionKind, CheckSummary};
-pub(crate) use states::{FollowUp, LastCheck, Phase, VertexPause};
 
 /// Identifies one request for cluster semaphores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -463,5 +457,121 @@ impl ScheduledVertex {
         }
         let was_set = std::mem::replace(&mut self.recheck_set, true);
         (!was_set).then(|| self.recheck.next_pause())
+    }
+}
+
+/// The kind of an action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ActionKind {
+    /// Arm the watch unless that has been done, then check.
+    Check,
+    /// Repair the drift that the check found.
+    Apply,
+    /// Refresh the vertex.
+    Refresh,
+}
+
+/// The phase that a vertex is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Idle,
+    /// Waits until this moment.
+    Delayed(Moment),
+    /// Waits for cluster semaphores.
+    AwaitingClusterSemaphores,
+    /// Waits for semaphores of this host.
+    AwaitingLocalSemaphores,
+    /// Cannot be checked yet. Waits for its watch to raise the signal.
+    AwaitingWatch,
+    /// Lacks something that a package may bring. Waits until the packages are settled.
+    AwaitingPackages,
+    Queued(ActionKind),
+    Running(ActionKind, Moment),
+}
+
+impl Phase {
+    /// Whether the vertex is at work, or will be without an event from outside.
+    pub(crate) const fn makes_progress(self) -> bool {
+        !matches!(self, Self::Idle | Self::Delayed(_) | Self::AwaitingWatch | Self::AwaitingPackages)
+    }
+}
+
+/// Result of the last check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastCheck {
+    Unchecked,
+    Clean,
+    WouldChange,
+    Held,
+    Failed,
+}
+
+/// The result of a check, as far as the schedule needs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CheckSummary {
+    /// As wanted.
+    Converged,
+    /// Not as wanted, with the drift in words.
+    Drifted(String, PackageOverlap),
+    /// It cannot be checked yet; the text names what it waits for.
+    NotReady(String),
+}
+
+/// What a vertex does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum FollowUp {
+    /// Wait for an event.
+    Idle,
+    /// Run this action at once.
+    Run(ActionKind),
+    /// Check again, but not before this moment.
+    Delay(Moment),
+    /// Check again when its watch raises the signal.
+    AwaitWatch,
+    /// Check again when the packages are settled.
+    AwaitPackages,
+}
+
+/// The pause of a vertex, with the work that has become due during it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct VertexPause {
+    pub(crate) refresh_due: bool,
+    pub(crate) tick_due: bool,
+}
+
+/// The results of a vertex that differs and may not be repaired now: it is paused, or it needs consent.
+impl ScheduledVertex {
+    /// Leaves a repair for the end of the pause. The same difference is reported once.
+    fn defer(&mut self, drift: String, report: &mut impl FnMut(ReportKind)) -> FollowUp {
+        if self.deferred_drift() != Some(&drift) {
+            report(ReportKind::Deferred { cause: self.cause, drift: drift.clone() });
+        }
+        self.drift = drift;
+        if let Some(pause) = &mut self.pause {
+            pause.refresh_due |= self.refresh_started != self.refresh_done;
+        }
+        self.refresh_done = self.refresh_started;
+        self.finish_check(LastCheck::WouldChange)
+    }
+
+    pub(crate) fn deferred_drift(&self) -> Option<&String> {
+        (self.pause.is_some() && self.last_check == LastCheck::WouldChange && !self.meta.noop).then_some(&self.drift)
+    }
+
+    /// Whether a refresh is due, now or after the pause.
+    pub(crate) fn owes_refresh(&self) -> bool {
+        self.has_pending_refresh() || self.pause.is_some_and(|pause| pause.refresh_due)
+    }
+
+    /// Handles a repair that needs consent. The kinds that ask for it do nothing at a refresh.
+    pub(crate) fn hold(&mut self, fault: &Fault, report: &mut impl FnMut(ReportKind)) -> FollowUp {
+        let reason = fault.to_string();
+        if self.fault.as_ref() != Some(&reason) {
+            report(ReportKind::Held { reason: reason.clone() });
+        }
+        self.refresh_done = self.refresh_started;
+        let next = self.finish_check(LastCheck::Held);
+        self.fault = Some(reason);
+        next
     }
 }

@@ -3,7 +3,6 @@
 //! A check reads the kernel and files, and never asks a daemon. Changes go through systemd-hostnamed where it exists,
 //! so that programs that follow it learn about them. Must not know what the names are used for.
 
-mod hostnamed;
 mod names;
 
 use std::fmt;
@@ -13,16 +12,16 @@ use std::sync::Arc;
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
 };
+use zbus::Connection;
 
 use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::PartlyManagedFile;
-use crate::kinds::hostname::names::STATIC;
+use crate::kinds::hostname::names::{HostnameDifference, HostnameFile, HostnameKind, STATIC};
+use crate::system::bus::{Bus, error_text};
 use crate::system::procfs;
-
-use names::{HostnameDifference, HostnameFile, HostnameKind};
 
 /// The kernel reports a change of its host name through this file.
 const KERNEL_HOSTNAME: &str = "/proc/sys/kernel/hostname";
@@ -124,7 +123,7 @@ impl Resource for Hostname {
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let bus = match hostnamed::connect(&self.host.bus).await {
+        let bus = match connect_hostnamed(&self.host.bus).await {
             Ok(bus) => Some(bus),
             Err(why) => {
                 tracing::info!("systemd-hostnamed is not available ({why}): mgmt sets the names itself");
@@ -136,7 +135,7 @@ impl Resource for Hostname {
             // Setting the static name may have set the transient one as well.
             if kind.current()? != wanted {
                 match &bus {
-                    Some(bus) => hostnamed::set_name(bus, kind, &wanted).await?,
+                    Some(bus) => set_name(bus, kind, &wanted).await?,
                     None => self.set(kind, &wanted, context).await?,
                 }
                 // hostnamed accepts a transient name, but does not use it while there is a static one.
@@ -207,4 +206,37 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     let resource = Hostname { wanted, host: HostRef(Arc::clone(context.host)) };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
+}
+
+/// systemd-hostnamed on the system bus. The bus starts it on demand, and it ends by itself when it is idle.
+const HOSTNAMED: &str = "org.freedesktop.hostname1";
+const HOSTNAMED_PATH: &str = "/org/freedesktop/hostname1";
+
+/// Returns a connection on which hostnamed answers.
+///
+/// # Errors
+/// There is no bus, or hostnamed does not answer on it.
+async fn connect_hostnamed(bus: &Bus) -> Result<Connection, Fault> {
+    let connection = bus.connection().await?;
+    let reply =
+        connection.call_method(Some(HOSTNAMED), HOSTNAMED_PATH, Some("org.freedesktop.DBus.Peer"), "Ping", &()).await;
+    reply.map_err(|error| Fault::new(error_text(&error)))?;
+    Ok(connection)
+}
+
+/// Sets one name.
+///
+/// # Errors
+/// hostnamed refused the change.
+async fn set_name(bus: &Connection, kind: HostnameKind, wanted: &str) -> Result<(), Fault> {
+    let method = match kind {
+        HostnameKind::Static => "SetStaticHostname",
+        HostnameKind::Pretty => "SetPrettyHostname",
+        HostnameKind::Transient => "SetHostname",
+    };
+    // The last argument forbids asking for a password: there is no terminal.
+    let reply = bus.call_method(Some(HOSTNAMED), HOSTNAMED_PATH, Some(HOSTNAMED), method, &(wanted, false)).await;
+    reply
+        .map(drop)
+        .map_err(|error| Fault::new(format!("systemd-hostnamed cannot set the {kind}: {}", error_text(&error))))
 }

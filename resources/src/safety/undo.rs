@@ -5,23 +5,25 @@
 //! made, it is a copy. There is no index, so several processes need no lock. A failure here never stops a repair.
 
 pub(super) mod copy;
-mod prune;
-pub(super) mod restore;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
-use rustix::fs::{AtFlags, CWD, FileType, linkat, statat};
+use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, linkat, statat};
 
+use crate::safety::undo::copy::copy_entry;
 use crate::system::checksum::short_digest;
 use crate::system::files::{create_private_directories, if_present, ignore_missing, paths_in};
 
@@ -237,4 +239,174 @@ fn remove_stored(stored: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::IsADirectory => std::fs::remove_dir(stored),
         result => ignore_missing(result),
     }
+}
+
+/// The part of the disk that versions must leave free, in percent.
+const FREE_PERCENT_MIN: u64 = 5;
+/// After this time without a change, no process is about to put a version into a folder.
+const UNUSED_AFTER: Duration = Duration::from_secs(3600);
+
+/// Keeps the undo store within its limits. The oldest versions go first.
+impl UndoStore {
+    /// Whether this process has added versions since it last pruned.
+    pub fn has_grown(&self) -> bool {
+        self.has_grown.load(Ordering::Relaxed)
+    }
+
+    /// Removes the versions beyond the limits.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune(&self, now: SystemTime) -> io::Result<()> {
+        self.prune_while(now, &|| true)
+    }
+
+    /// Like [`UndoStore::prune`], but leaves the rest to the next call once `has_time` is false. A busy disk needs
+    /// milliseconds for each removal.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune_while(&self, now: SystemTime, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+        self.has_grown.store(false, Ordering::Relaxed);
+        let (limits, mut folders) = (self.limits(), paths_in(&self.directory)?);
+        folders.retain(|folder| folder.is_dir());
+        folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions, has_time))?;
+        if !has_time() {
+            return Ok(());
+        }
+        let versions = self.versions()?;
+        let (mut total, mut kept) = (0_u64, Vec::new());
+        for version in versions.iter().rev().take_while(|_| has_time()) {
+            let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
+            let size = file.len().max(VERSION_BYTES_MIN);
+            let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
+            // A program that had the file open may have written more since.
+            let fits = !is_old && (file.is_dir() || file.len() <= limits.file_size);
+            total = total.saturating_add(if fits { size } else { 0 });
+            if fits && total <= limits.size { kept.push((version, size)) } else { version.forget()? }
+        }
+        let mut shortage = if kept.is_empty() { 0 } else { self.shortage()? };
+        while shortage > 0
+            && has_time()
+            && let Some((oldest, size)) = kept.pop()
+        {
+            oldest.forget()?;
+            shortage = shortage.saturating_sub(size);
+        }
+        folders.iter().take_while(|_| has_time()).try_for_each(|folder| remove_if_unused(folder, now))
+    }
+
+    /// Frees space for a repair in `directory` that has found its disk full. Returns whether there is more room now.
+    pub(crate) fn make_room(&self, directory: &Path) -> io::Result<bool> {
+        if if_present(self.directory.metadata())?.map(|store| store.dev()) != Some(directory.metadata()?.dev()) {
+            return Ok(false);
+        }
+        let versions = self.versions()?;
+        versions[..versions.len().div_ceil(2)].iter().try_for_each(KeptVersion::forget)?;
+        Ok(!versions.is_empty())
+    }
+
+    /// The bytes that the disk lacks to have enough free.
+    fn shortage(&self) -> io::Result<u64> {
+        let disk = rustix::fs::statvfs(&self.directory)?;
+        // As df(1) counts: without reserved blocks.
+        let usable = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
+        Ok((usable.saturating_mul(FREE_PERCENT_MIN) / 100).saturating_sub(disk.f_bavail).saturating_mul(disk.f_frsize))
+    }
+}
+
+/// Keeps the newest versions of each path. Others are removed as they are read, so that a burst of repairs costs no memory.
+fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+    let mut newest: HashMap<_, BTreeSet<_>> = HashMap::new();
+    for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
+        let Some(version) = parse_version(Path::new(""), entry?.path()) else { continue };
+        let kept = newest.entry(version.path).or_default();
+        kept.insert((version.replaced_at, version.stored));
+        if kept.len() as u64 > versions_max
+            && let Some((_, oldest)) = kept.pop_first()
+        {
+            remove_stored(&oldest)?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
+    if !now.duration_since(folder.metadata()?.modified()?).is_ok_and(|age| age > UNUSED_AFTER) {
+        return Ok(());
+    }
+    let members = paths_in(folder)?;
+    if members.iter().any(|member| parse_version(folder, member.clone()).is_some()) {
+        return Ok(());
+    }
+    members.iter().try_for_each(|member| remove_stored(member))?;
+    std::fs::remove_dir(folder)
+}
+
+/// The kernel's limit for symbolic links in one path.
+const FOLLOWED_LINKS_MAX: u32 = 40;
+
+/// Puts an earlier version back, atomically and durably.
+impl KeptVersion {
+    /// Restores the version. The present entry is kept as a part of `change`. A present directory stays as it is.
+    ///
+    /// # Errors
+    /// Its directory is missing or behind a link of another user, a directory with members is in the way, or the disk
+    /// fails.
+    pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
+        let (directory, name) = open_parent(&self.path)?;
+        let directory = directory.as_fd();
+        let present = if_present(fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))?;
+        let is_directory = present.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
+        let was_directory = self.stored.symlink_metadata()?.is_dir();
+        if was_directory && is_directory == Some(true) {
+            return Ok(());
+        }
+        // Purges leave such a name alone.
+        let temporary = PathBuf::from(format!(".mgmt~{}-{}", std::process::id(), change.micros));
+        let copy = copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?;
+        let removal = |is_directory| if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let result = copy.map_or(Ok(()), fs::fsync).and_then(|()| {
+            change.replacing(directory, name, &self.path, || {
+                if is_directory == Some(!was_directory) {
+                    fs::unlinkat(directory, name, removal(!was_directory))?;
+                }
+                fs::renameat(directory, &temporary, directory, name)
+            })
+        });
+        if result.is_err() {
+            fs::unlinkat(directory, &temporary, removal(was_directory))?;
+        }
+        result?;
+        Ok(fs::fsync(fs::openat(directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
+    }
+}
+
+/// Opens the directory of a path with [`open_trusted`], and returns the name in it.
+pub(super) fn open_parent(path: &Path) -> io::Result<(OwnedFd, &Path)> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok((open_trusted(File::open("/")?.into(), parent, &mut 0)?, Path::new(name)))
+}
+
+/// Opens a directory, and follows only the links of root and of this user. Another user could have a file of their
+/// own restored anywhere.
+fn open_trusted(mut directory: OwnedFd, path: &Path, links: &mut u32) -> io::Result<OwnedFd> {
+    for name in path {
+        let entry = fs::openat(&directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        let stat = fs::fstat(&entry)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::Symlink {
+            directory = entry;
+            continue;
+        }
+        *links += 1;
+        if *links > FOLLOWED_LINKS_MAX {
+            return Err(rustix::io::Errno::LOOP.into());
+        } else if ![0, rustix::process::geteuid().as_raw()].contains(&stat.st_uid) {
+            return Err(io::Error::other(format!("{name:?} is a symbolic link of user {}", stat.st_uid)));
+        }
+        let target: std::ffi::OsString =
+            std::os::unix::ffi::OsStringExt::from_vec(fs::readlinkat(&entry, "", Vec::new())?.into_bytes());
+        directory = open_trusted(directory, Path::new(&target), links)?;
+    }
+    Ok(directory)
 }

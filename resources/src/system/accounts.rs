@@ -477,12 +477,9 @@ mod tests {
 
     #[test]
     fn getent_is_used_for_names_that_the_files_lack() {
-        if getent::find().is_none() {
-            println!("skipped: no getent here");
-            return;
-        }
+        let getent = getent::find().expect("getent is part of the C library");
         let root = tempfile::tempdir().unwrap();
-        let accounts = Accounts { getent: getent::find(), ..Accounts::with_root(root.path()) };
+        let accounts = Accounts { getent: Some(getent), ..Accounts::with_root(root.path()) };
         assert_eq!(accounts.cached_uid("root"), Ok(None), "this would start a child");
         assert_eq!(accounts.uid("root"), Ok(0));
         assert_eq!(accounts.cached_uid("root"), Ok(Some(0)), "the answer is kept");

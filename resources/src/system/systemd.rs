@@ -8,7 +8,6 @@
 mod calls;
 mod follow;
 mod init_script;
-mod jobs;
 mod manager;
 mod registry;
 mod reloads;
@@ -22,7 +21,7 @@ use crate::system::watches::FileWatches;
 
 pub use calls::LinkChange;
 pub use init_script::InitScript;
-pub use jobs::JobType;
+pub use manager::JobType;
 pub use manager::{ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};
 pub use unit::{ActiveState, JobResult, LoadState, SystemdUnit, UnitActivity};

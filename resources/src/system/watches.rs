@@ -9,16 +9,12 @@
 //! memory mapping before the file is closed, and `truncate(2)` by path. This module must not know what a resource is,
 //! nor the schedule. It only stores signals and raises them.
 
-mod followed;
-mod followed_paths;
 mod kernel;
 mod mounts;
 mod reader;
 mod registry;
-mod slab;
 mod trie;
 
-mod polling;
 #[cfg(test)]
 mod tests;
 
@@ -27,20 +23,17 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use inotify::Inotify;
+use mgmt_engine::resource::{Fault, Signal};
 use rustix::event::EventfdFlags;
 
-use mgmt_engine::resource::{Fault, Signal};
-
 use crate::system::paths::{is_normalized, normalize_path, split_path};
+use crate::system::watches::kernel::KernelWatches;
+use crate::system::watches::mounts::MountWatch;
+use crate::system::watches::reader::{EventReader, WatchShared};
+use crate::system::watches::registry::{FollowedId, WatchRegistry};
+use crate::system::watches::trie::SubscriptionId;
 
-use followed_paths::FollowedId;
-use kernel::KernelWatches;
-use mounts::MountWatch;
-use reader::{EventReader, WatchShared};
-use registry::WatchRegistry;
-use trie::SubscriptionId;
-
-pub use polling::WatchCounts;
+pub use registry::WatchCounts;
 
 /// The interval at which a subscription is raised if the kernel's events are not enough.
 const POLL_SECONDS: u64 = 30;

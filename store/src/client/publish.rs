@@ -14,7 +14,7 @@ use crate::model::key::Key;
 use crate::model::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Denied, Missing};
 use crate::model::revision::Revision;
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 
 /// Maximum number of attempts. Another writer may interfere, such as an admin who removes the exports of this host.
 const ATTEMPTS_MAX: u32 = 16;

@@ -164,7 +164,9 @@ fn insert_with_step<T>(page: &mut Vec<T>, index: usize, item: T) {
 mod tests {
     use std::collections::BTreeMap;
 
+    use mgmt_testkit::random::first_seed;
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -186,7 +188,8 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::with_cases(64) })]
+
         #[test]
         fn it_equals_a_btreemap_and_copies_do_not_change(ops in prop::collection::vec((0u8..8, 0u16..1200, any::<u32>()), 0..4000)) {
             let (mut pages, mut model) = (CowMap::default(), BTreeMap::new());

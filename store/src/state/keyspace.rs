@@ -9,34 +9,38 @@
 //! again.
 
 mod authority;
-pub mod command_context;
 mod derived;
 mod exports;
-mod leases;
-mod locks;
-mod policy;
-mod quota;
 mod read;
 mod registry;
-mod sessions;
 mod shares;
 pub mod tables;
-mod tokens;
-mod write;
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-
 use mgmt_consensus::machine::ApplyError;
 use mgmt_consensus::mutant::{self, Mutant};
 
-use crate::command::{Command, CommandBody, DecodeError, Origin, StoreRequest, TxnOp};
-use crate::model::event::KeyEvent;
-use crate::model::limits::LEVEL_SHARES;
-use crate::model::outcome::{CommandEffect, CommandError, CommandOutcome, Denied, PeerRole};
+use crate::command::{
+    Command, CommandBody, Compare, DecodeError, IdempotencyKey, Origin, StoreRequest, StoredRecord, Test, Txn, TxnOp,
+};
+use crate::model::event::{KeyChange, KeyEntry, KeyEvent, LeaseId, ValueBytes};
+use crate::model::host::HostName;
+use crate::model::key::{Key, Space};
+use crate::model::limits::{
+    CHANGES_MAX, LEASE_KEYS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_EXPIRED_MAX, LEASES_MAX, LEASES_PER_HOST_MAX,
+    LEVEL_ATTACHED, LEVEL_SHARES, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, PROPOSALS_BURST, PROPOSALS_PER_SECOND, RULES_MAX,
+    SESSION_AGE_MS_MAX, SESSIONS_MAX, SESSIONS_PER_HOST_MAX, SESSIONS_PER_HOST_MIN, STAGED_AGE_MS_MAX, STORE_BYTES_MAX,
+    TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
+};
+use crate::model::outcome::{
+    Clash, CommandEffect, CommandError, CommandOutcome, Denied, Large, Missing, PeerRole, Quota,
+};
+use crate::model::record::{LockClaim, LockRecord};
 use crate::model::revision::Revision;
-use crate::state::keyspace::command_context::{CommandContext, Keyspace};
+use crate::state::keyspace::derived::{Derived, entry_bytes};
+use crate::state::keyspace::tables::Tables;
 
 pub(crate) use tables::{RateBucket, Session, StagedExports};
 
@@ -192,4 +196,530 @@ fn defect_clock() -> u64 {
         static READ: Cell<u64> = const { Cell::new(0) };
     }
     READ.replace(READ.get() + 1)
+}
+
+/// The complete state.
+#[derive(Debug, Default)]
+pub struct Keyspace {
+    pub(crate) tables: Tables,
+    pub(crate) derived: Derived,
+}
+
+/// One command while it is applied.
+pub(crate) struct CommandContext<'a> {
+    pub(crate) tables: &'a mut Tables,
+    pub(crate) derived: &'a mut Derived,
+    pub(crate) events: &'a mut Vec<KeyEvent>,
+    pub(crate) origin: &'a Origin,
+    /// The role of the sender, by its certificate and the registry.
+    pub(crate) role: PeerRole,
+    /// The feature level before this command.
+    pub(crate) level: u32,
+}
+
+/// Writes keys: put, delete and transactions. All other modules write through
+/// `write_key` and `delete_key`.
+impl CommandContext<'_> {
+    fn put(&mut self, key: Key, value: ValueBytes, lease: Option<LeaseId>) -> Result<CommandEffect, CommandError> {
+        let op = TxnOp::Put { key, value, lease };
+        self.check_ops(std::slice::from_ref(&op))?;
+        let TxnOp::Put { key, value, lease } = op else { unreachable!("it was made above") };
+        Ok(CommandEffect::Put { version: self.write_own_key(&key, value, lease) })
+    }
+
+    fn delete(&mut self, op: TxnOp) -> Result<CommandEffect, CommandError> {
+        self.check_ops(std::slice::from_ref(&op))?;
+        Ok(CommandEffect::Deleted { count: self.apply_op(op) })
+    }
+
+    fn txn(&mut self, txn: Txn) -> Result<CommandEffect, CommandError> {
+        let Txn { compare, then, otherwise } = txn;
+        if [compare.len(), then.len(), otherwise.len()].into_iter().any(|ops| ops > TXN_OPS_MAX) {
+            return Err(CommandError::TooLarge(Large::Ops));
+        }
+        let bytes: usize = compare.iter().map(compare_bytes).chain(then.iter().chain(&otherwise).map(op_bytes)).sum();
+        if bytes > TXN_BYTES_MAX {
+            return Err(CommandError::TooLarge(Large::Bytes));
+        }
+        let held = compare.iter().all(|compare| self.holds(compare));
+        let (selected, unselected) = if held { (then, otherwise) } else { (otherwise, then) };
+        // Both lists need permission. Otherwise a refusal would reveal which of the two applies.
+        unselected.iter().try_for_each(|op| self.check_permission(op))?;
+        self.check_ops(&selected)?;
+        let deleted = selected.into_iter().map(|op| self.apply_op(op)).sum();
+        Ok(CommandEffect::Txn { held, deleted })
+    }
+
+    fn holds(&self, compare: &Compare) -> bool {
+        let (key, test) = match compare {
+            Compare::Key(key, test) => (key, test),
+            Compare::Empty(prefix) => {
+                let mut keys = self.tables.keys.iter_from(prefix.as_str());
+                return !keys.next().is_some_and(|(key, _)| key.as_str().starts_with(prefix.as_str()));
+            }
+        };
+        let entry = self.tables.keys.get(key.as_str());
+        let number = |number_of: fn(&KeyEntry) -> u64| entry.map_or(0, number_of);
+        match test {
+            Test::Value(expected, value) => entry.is_some_and(|entry| entry.value == *value) == *expected,
+            Test::Version(relation, version) => relation.holds(number(|entry| entry.version), *version),
+            Test::Modify(relation, revision) => relation.holds(number(|entry| entry.mod_revision.0), revision.0),
+            Test::Create(relation, revision) => relation.holds(number(|entry| entry.create_revision.0), revision.0),
+            Test::Lease(relation, lease) => {
+                relation.holds(number(|entry| entry.lease.map_or(0, |lease| lease.0)), *lease)
+            }
+            Test::Present(expected) => entry.is_some() == *expected,
+        }
+    }
+
+    /// Checks that all these changes are possible, before any of them is made.
+    fn check_ops(&self, ops: &[TxnOp]) -> Result<(), CommandError> {
+        let (mut bytes, mut changes, mut lease_keys) = (0, 0, 0);
+        for op in ops {
+            self.check_permission(op)?;
+            changes += match op {
+                TxnOp::DeletePrefix { prefix } => self.keys_with_prefix(prefix.as_str()).take(CHANGES_MAX + 1).count(),
+                TxnOp::Put { .. } | TxnOp::Delete { .. } => 1,
+            };
+            let TxnOp::Put { key, value, lease } = op else { continue };
+            if value.len() > VALUE_BYTES_MAX {
+                return Err(CommandError::TooLarge(Large::Value));
+            }
+            bytes += entry_bytes(key, value);
+            if let Some(lease) = lease {
+                lease_keys += 1;
+                self.check_lease(*lease, lease_keys)?;
+            }
+        }
+        if changes > CHANGES_MAX {
+            return Err(CommandError::TooLarge(Large::Changes));
+        }
+        self.check_share(ops.iter().filter_map(|op| match op {
+            TxnOp::Put { key, value, .. } => Some((key, &**value)),
+            _ => None,
+        }))?;
+        // Existing entries are only looked up if the store may be full.
+        if self.check_space(bytes).is_ok() {
+            return Ok(());
+        }
+        let growth = |op: &TxnOp| if let TxnOp::Put { key, value, .. } = op { self.growth(key, value) } else { 0 };
+        self.check_space(ops.iter().map(growth).sum())
+    }
+
+    /// Checks that a lease exists, belongs to the sender, and has room for this many more keys.
+    fn check_lease(&self, lease: LeaseId, more_keys: usize) -> Result<(), CommandError> {
+        let record = self.tables.leases.get(&lease.0).ok_or(CommandError::NotFound(Missing::Lease))?;
+        self.check_owner(record.host.as_str())?;
+        let keys = self.derived.lease_keys.get(&lease).map_or(0, |keys| keys.len());
+        if keys + more_keys > LEASE_KEYS_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::LeaseKeys));
+        }
+        Ok(())
+    }
+
+    /// How much the entry of a key grows with this value.
+    fn growth(&self, key: &Key, value: &[u8]) -> u64 {
+        let current = self.tables.keys.get(key.as_str()).map_or(0, |entry| entry_bytes(key, &entry.value));
+        entry_bytes(key, value).saturating_sub(current)
+    }
+
+    /// Checks that the store may grow by this much. Without growth, a command is never refused.
+    fn check_space(&self, growth: u64) -> Result<(), CommandError> {
+        if growth > 0 && self.derived.bytes + growth > STORE_BYTES_MAX {
+            return Err(CommandError::NoSpace);
+        }
+        Ok(())
+    }
+
+    /// Applies a change that was checked. Returns the number of deleted keys.
+    fn apply_op(&mut self, op: TxnOp) -> u32 {
+        match op {
+            TxnOp::Put { key, value, lease } => {
+                self.write_own_key(&key, value, lease);
+                0
+            }
+            TxnOp::Delete { key } => u32::from(self.delete_key(key.as_str())),
+            TxnOp::DeletePrefix { prefix } => self.delete_keys(prefix.as_str()),
+        }
+    }
+
+    /// Writes a key that counts to the sender's share, and returns its new version.
+    fn write_own_key(&mut self, key: &Key, value: ValueBytes, lease: Option<LeaseId>) -> u64 {
+        let version = self.write_key(key.clone(), value, lease);
+        self.add_to_share(key, self.writer());
+        version
+    }
+
+    /// Writes a key, and returns its new version.
+    fn write_key(&mut self, key: Key, value: ValueBytes, lease: Option<LeaseId>) -> u64 {
+        let revision = self.revision();
+        self.remove_from_share(&key);
+        let mut entry = KeyEntry { value, create_revision: revision, mod_revision: revision, version: 1, lease };
+        if let Some(existing) = self.tables.keys.get_mut(key.as_str()) {
+            entry.create_revision = existing.create_revision;
+            entry.version = existing.version.saturating_add(1);
+            self.derived.remove_entry(&key, existing);
+            *existing = entry.clone();
+        } else {
+            self.tables.keys.insert(key.clone(), entry.clone());
+        }
+        self.derived.add_entry(&key, &entry);
+        let version = entry.version;
+        self.events.push(KeyEvent { revision, key, change: KeyChange::Put(entry) });
+        version
+    }
+
+    /// Writes a record.
+    fn write_record(&mut self, key: Key, record: &impl StoredRecord) {
+        self.write_key(key, record.encode(), None);
+    }
+
+    /// Deletes a key, and returns whether it existed.
+    fn delete_key(&mut self, key: &str) -> bool {
+        let found = self.tables.keys.iter_from(key).next().filter(|(found, _)| found.as_str() == key);
+        let Some(key) = found.map(|(key, _)| key.clone()) else { return false };
+        self.remove_from_share(&key);
+        if let Some(entry) = self.tables.keys.remove(key.as_str()) {
+            self.derived.remove_entry(&key, &entry);
+        }
+        let revision: Revision = self.revision();
+        self.events.push(KeyEvent { revision, key, change: KeyChange::Delete });
+        true
+    }
+
+    /// Deletes all keys with this prefix, and returns their number.
+    fn delete_keys(&mut self, prefix: &str) -> u32 {
+        let keys: Vec<Key> = self.keys_with_prefix(prefix).cloned().collect();
+        keys.iter().map(|key| u32::from(self.delete_key(key.as_str()))).sum()
+    }
+
+    /// All keys with this prefix.
+    fn keys_with_prefix<'b>(&'b self, prefix: &'b str) -> impl Iterator<Item = &'b Key> {
+        self.tables.keys.iter_from(prefix).map(|(key, _)| key).take_while(move |key| key.as_str().starts_with(prefix))
+    }
+}
+
+fn op_bytes(op: &TxnOp) -> usize {
+    match op {
+        TxnOp::Put { key, value, .. } => key.as_str().len() + value.len(),
+        TxnOp::Delete { key } => key.as_str().len(),
+        TxnOp::DeletePrefix { prefix } => prefix.as_str().len(),
+    }
+}
+
+fn compare_bytes(compare: &Compare) -> usize {
+    match compare {
+        Compare::Key(key, Test::Value(_, value)) => key.as_str().len() + value.len(),
+        Compare::Key(key, _) => key.as_str().len(),
+        Compare::Empty(prefix) => prefix.as_str().len(),
+    }
+}
+
+/// Leases. The end of a lease deletes the keys on it. Renewals are not part of this state: the leader keeps them in
+/// memory, and only proposes the end of expired leases.
+impl CommandContext<'_> {
+    fn lease_grant(&mut self, ttl_s: u32) -> Result<CommandEffect, CommandError> {
+        let host = &self.origin.host;
+        let host_leases = self.derived.usage.get(host).map_or(0, |usage| usage.leases);
+        if self.tables.leases.len() >= LEASES_MAX || host_leases >= LEASES_PER_HOST_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::Leases));
+        }
+        let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
+        let lease = LeaseId(self.revision().0);
+        self.tables.leases.insert(lease.0, LeaseRecord { host: host.clone(), ttl_s });
+        self.derived.update_usage(host, |usage| usage.leases += 1);
+        Ok(CommandEffect::Leased { lease, ttl_s })
+    }
+
+    fn lease_revoke(&mut self, lease: LeaseId) -> Result<CommandEffect, CommandError> {
+        self.check_lease(lease, 0)?;
+        self.end_lease(lease);
+        Ok(CommandEffect::Applied)
+    }
+
+    /// Ends leases in their order, until there would be too many changes under one revision.
+    fn lease_expire(&mut self, leases: &[LeaseId]) -> CommandEffect {
+        let mut through = 0;
+        for lease in leases.iter().take(LEASES_EXPIRED_MAX) {
+            let keys = self.derived.lease_keys.get(lease).map_or(0, |keys| keys.len());
+            if self.events.len() + keys > CHANGES_MAX {
+                break;
+            }
+            self.end_lease(*lease);
+            through += 1;
+        }
+        CommandEffect::Expired { through }
+    }
+
+    fn end_lease(&mut self, lease: LeaseId) {
+        let Some(LeaseRecord { host, .. }) = self.tables.leases.remove(&lease.0) else { return };
+        self.derived.update_usage(&host, |usage| usage.leases -= 1);
+        for key in self.derived.lease_keys.get(&lease).cloned().unwrap_or_default() {
+            match key.space() {
+                Space::Locks => self.remove_claim(&key, lease),
+                _ => _ = self.delete_key(key.as_str()),
+            }
+        }
+    }
+}
+
+/// Locks, and semaphores, which are locks with several holders.
+///
+/// Requests are queued in the order of the log. A claim on a lock ends with its lease, but that does not prove that the
+/// holder has noticed. So every holder gets a fencing token that is higher than all earlier ones, and the protected
+/// resource must reject lower ones.
+impl CommandContext<'_> {
+    fn acquire(&mut self, key: &Key, lease: LeaseId, count: u32, wait: bool) -> Result<CommandEffect, CommandError> {
+        if key.space() != Space::Locks || !(1..=LOCK_HOLDERS_MAX).contains(&count) {
+            return Err(CommandError::Malformed);
+        }
+        self.check_lease(lease, 0)?;
+        let mut lock = self.lock(key).unwrap_or(LockRecord { count, holders: Vec::new(), waiters: Vec::new() });
+        if lock.count != count {
+            return Err(CommandError::Conflict(Clash::LockCount));
+        }
+        if let Some(claim) = lock.holders.iter().find(|claim| claim.lease == lease) {
+            return Ok(CommandEffect::Held { fence: claim.fence });
+        }
+        if let Some(before) = lock.waiters.iter().position(|claim| claim.lease == lease) {
+            return Ok(CommandEffect::Waiting { before: saturating_u32(before) });
+        }
+        let is_free = lock.holders.len() < lock.count as usize;
+        if !is_free && !wait {
+            return Err(CommandError::Conflict(Clash::Held));
+        }
+        if !is_free && lock.waiters.len() >= LOCK_WAITERS_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::Waiters));
+        }
+        self.check_waiters(&lock)?;
+        self.check_lease(lease, 1)?;
+        let (revision, before) = (self.revision(), lock.waiters.len());
+        lock.waiters.push(LockClaim {
+            lease,
+            host: self.origin.host.clone(),
+            requested_at: revision,
+            fence: Revision::ZERO,
+        });
+        promote_waiters(&mut lock, revision);
+        let record = lock.encode();
+        self.check_space(self.growth(key, &record))?;
+        self.check_share(std::iter::once((key, &*record)))?;
+        self.write_own_key(key, record, None);
+        self.derived.attach(lease, key);
+        Ok(if is_free {
+            CommandEffect::Held { fence: revision }
+        } else {
+            CommandEffect::Waiting { before: saturating_u32(before) }
+        })
+    }
+
+    fn release(&mut self, key: &Key, lease: LeaseId) -> Result<CommandEffect, CommandError> {
+        let lock = self.lock(key).ok_or(CommandError::NotFound(Missing::Lock))?;
+        let mut claims = lock.holders.iter().chain(&lock.waiters);
+        let claim = claims.find(|claim| claim.lease == lease).ok_or(CommandError::NotFound(Missing::Lock))?;
+        self.check_owner(claim.host.as_str())?;
+        self.remove_claim(key, lease);
+        Ok(CommandEffect::Applied)
+    }
+
+    /// Removes the claim of a lease on a lock. The next waiter then holds the lock.
+    fn remove_claim(&mut self, key: &Key, lease: LeaseId) {
+        self.derived.detach(lease, key);
+        let Some(mut lock) = self.lock(key) else { return };
+        lock.holders.retain(|claim| claim.lease != lease);
+        lock.waiters.retain(|claim| claim.lease != lease);
+        promote_waiters(&mut lock, self.revision());
+        if lock.holders.is_empty() {
+            self.delete_key(key.as_str());
+        } else {
+            let writer = self.tables.writers.get(key.as_str()).cloned();
+            self.write_record(key.clone(), &lock);
+            self.add_to_share(key, writer);
+        }
+    }
+
+    fn lock(&self, key: &Key) -> Option<LockRecord> {
+        let entry = self.tables.keys.get(key.as_str()).filter(|_| key.space() == Space::Locks)?;
+        Some(
+            LockRecord::decode(&entry.value)
+                .expect("records are written by this crate and checked when they are restored"),
+        )
+    }
+}
+
+/// Makes waiters holders while fewer hold the lock than may, in the order of their requests.
+fn promote_waiters(lock: &mut LockRecord, revision: Revision) {
+    let free_places = (lock.count as usize).saturating_sub(lock.holders.len()).min(lock.waiters.len());
+    lock.holders.extend(lock.waiters.drain(..free_places).map(|claim| LockClaim { fence: revision, ..claim }));
+}
+
+fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+impl Keyspace {
+    /// The outcome of a command that was sent before; `None` if the command is new.
+    fn repeated_outcome(&self, host: &HostName, key: IdempotencyKey) -> Result<Option<CommandOutcome>, CommandError> {
+        let session = self.tables.sessions.get(&key.session).ok_or(CommandError::NotFound(Missing::Session))?;
+        if session.host != *host {
+            return Err(CommandError::NotAllowed(Denied::Owner));
+        }
+        match &session.last {
+            Some((sequence, outcome)) if *sequence == key.sequence => {
+                let apply_again = mutant::is(Mutant::RetryAppliedTwice);
+                Ok((!apply_again).then(|| outcome.clone()))
+            }
+            Some((sequence, _)) if *sequence > key.sequence => Err(CommandError::Conflict(Clash::Sequence)),
+            _ => Ok(None),
+        }
+    }
+
+    fn store_outcome(&mut self, key: IdempotencyKey, outcome: &CommandOutcome) {
+        let used_ms = self.tables.now_ms;
+        if let Some(session) = self.tables.sessions.get_mut(&key.session) {
+            (session.used_ms, session.last) = (used_ms, Some((key.sequence, outcome.clone())));
+        }
+    }
+}
+
+/// Sessions. Each keeps the outcome of its last command, so that a repeated command is not applied again.
+impl CommandContext<'_> {
+    fn session_open(&mut self) -> Result<CommandEffect, CommandError> {
+        let host = &self.origin.host;
+        let host_sessions = self.derived.usage.get(host).map_or(0, |usage| usage.sessions);
+        if host_sessions >= SESSIONS_PER_HOST_MAX {
+            // A host that has crashed several times has left them behind. A refusal would lock it out until they
+            // expire.
+            self.close_oldest();
+        } else if self.tables.sessions.len() >= SESSIONS_MAX {
+            if self.tables.feature_level() < LEVEL_ATTACHED {
+                return Err(CommandError::QuotaExceeded(Quota::Sessions));
+            }
+            // Thousands of hosts fill the table by one restart.
+            if host_sessions >= SESSIONS_PER_HOST_MIN {
+                self.close_oldest();
+            }
+        }
+        let session = self.revision().0;
+        let record = Session { host: host.clone(), used_ms: self.tables.now_ms, last: None };
+        self.tables.sessions.insert(session, record);
+        self.derived.update_usage(host, |usage| usage.sessions += 1);
+        Ok(CommandEffect::Session { session })
+    }
+
+    /// Closes the least recently used session of the sender's host.
+    fn close_oldest(&mut self) {
+        let host = &self.origin.host;
+        let host_sessions = self.tables.sessions.iter().filter(|(_, session)| session.host == *host);
+        if let Some(oldest) = host_sessions.min_by_key(|(id, session)| (session.used_ms, **id)).map(|(id, _)| *id) {
+            self.tables.sessions.remove(&oldest);
+            self.derived.update_usage(host, |usage| usage.sessions -= 1);
+        }
+    }
+
+    fn session_close(&mut self, session: u64) -> Result<CommandEffect, CommandError> {
+        let open_session = self.tables.sessions.get(&session).ok_or(CommandError::NotFound(Missing::Session))?;
+        self.check_owner(open_session.host.as_str())?;
+        if let Some(closed) = self.tables.sessions.remove(&session) {
+            self.derived.update_usage(&closed.host, |usage| usage.sessions -= 1);
+        }
+        Ok(CommandEffect::Applied)
+    }
+}
+
+/// One command, in thousandths, so that each millisecond refills a whole number.
+const COMMAND_UNITS: u64 = 1_000;
+/// A full bucket.
+const BUCKET_UNITS_MAX: u64 = PROPOSALS_BURST * COMMAND_UNITS;
+/// Time between two removals of expired data.
+const SWEEP_INTERVAL_MS: u64 = 60_000;
+
+impl RateBucket {
+    fn level_at(self, now_ms: u64) -> u64 {
+        let elapsed = now_ms.saturating_sub(self.at_ms);
+        elapsed
+            .saturating_mul(PROPOSALS_PER_SECOND * COMMAND_UNITS / 1_000)
+            .saturating_add(self.level)
+            .min(BUCKET_UNITS_MAX)
+    }
+}
+
+/// Rate limits of hosts, and the removal of expired sessions and staged exports. Both use the leaders' time.
+impl Keyspace {
+    /// What a host may propose at this time, in thousandths. An error if that is less than one command.
+    fn available_units(&self, host: &HostName, now_ms: u64) -> Result<u64, CommandError> {
+        let level = self.tables.rates.get(host).map_or(BUCKET_UNITS_MAX, |bucket| bucket.level_at(now_ms));
+        if level >= COMMAND_UNITS {
+            return Ok(level);
+        }
+        let wait = (COMMAND_UNITS - level).div_ceil(PROPOSALS_PER_SECOND * COMMAND_UNITS / 1_000);
+        Err(CommandError::Busy { wait_ms: u32::try_from(wait).unwrap_or(u32::MAX) })
+    }
+
+    /// Takes one command from the bucket of a host.
+    fn take_command_units(&mut self, host: &HostName) -> Result<(), CommandError> {
+        let at_ms = self.tables.now_ms;
+        let level = self.available_units(host, at_ms)? - COMMAND_UNITS;
+        self.tables.rates.insert(host.clone(), RateBucket { level, at_ms });
+        Ok(())
+    }
+
+    /// Removes expired sessions and staged exports, from time to time.
+    fn remove_expired(&mut self) {
+        let now_ms = self.tables.now_ms;
+        if now_ms.saturating_sub(self.tables.swept_ms) < SWEEP_INTERVAL_MS {
+            return;
+        }
+        self.tables.swept_ms = now_ms;
+        let is_expired = |at_ms: u64, age_max: u64| now_ms.saturating_sub(at_ms) > age_max;
+        let sessions =
+            self.tables.sessions.iter().filter(|(_, session)| is_expired(session.used_ms, SESSION_AGE_MS_MAX));
+        let sessions: Vec<(u64, HostName)> = sessions.map(|(id, session)| (*id, session.host.clone())).collect();
+        for (id, host) in sessions {
+            self.tables.sessions.remove(&id);
+            self.derived.update_usage(&host, |usage| usage.sessions -= 1);
+        }
+        self.tables.staged.retain(|_, staged| {
+            let is_kept = !is_expired(staged.at_ms, STAGED_AGE_MS_MAX);
+            self.derived.bytes -= if is_kept { 0 } else { staged.bytes };
+            is_kept
+        });
+        self.tables.rates.retain(|_, bucket| bucket.level_at(now_ms) < BUCKET_UNITS_MAX);
+    }
+}
+
+/// Settings of the mesh that admins change.
+impl CommandContext<'_> {
+    fn ideal_size(&mut self, masters: u8) -> Result<CommandEffect, CommandError> {
+        if !matches!(masters, 1 | 3 | 5 | 7) {
+            return Err(CommandError::Malformed);
+        }
+        if self.tables.ideal_size() == masters && self.tables.keys.get(Key::ideal_size().as_str()).is_some() {
+            return Ok(CommandEffect::Unchanged);
+        }
+        self.write_record(Key::ideal_size(), &u32::from(masters));
+        Ok(CommandEffect::Applied)
+    }
+
+    fn allow(&mut self, hosts: &str, prefix: &str) -> Result<CommandEffect, CommandError> {
+        let key = Key::rule(hosts, prefix).map_err(|_| CommandError::Malformed)?;
+        if self.tables.keys.get(key.as_str()).is_some() {
+            return Ok(CommandEffect::Unchanged);
+        }
+        if self.keys_with_prefix(Key::RULES).count() >= RULES_MAX {
+            return Err(CommandError::QuotaExceeded(Quota::Rules));
+        }
+        // The key contains the whole rule, so the value is empty.
+        self.write_key(key, [].into(), None);
+        Ok(CommandEffect::Applied)
+    }
+
+    fn disallow(&mut self, hosts: &str, prefix: &str) -> Result<CommandEffect, CommandError> {
+        let key = Key::rule(hosts, prefix).map_err(|_| CommandError::Malformed)?;
+        if self.delete_key(key.as_str()) {
+            Ok(CommandEffect::Applied)
+        } else {
+            Err(CommandError::NotFound(Missing::Rule))
+        }
+    }
 }

@@ -17,9 +17,8 @@ impl<R: AsyncRuntime> TestNetwork<MemoryTransport<R>> for MemoryNetwork<R> {
         Self::join(self, peer)
     }
 
-    fn cut(&self, from: PeerId, to: PeerId) -> bool {
+    fn cut(&self, from: PeerId, to: PeerId) {
         Self::cut(self, from, to);
-        true
     }
 
     fn heal(&self, from: PeerId, to: PeerId) {
@@ -42,8 +41,7 @@ async fn whole_suite<R: AsyncRuntime>(delay: u64, jitter: u64) {
     let network = MemoryNetwork::<R>::new(1);
     let [delay, jitter] = [delay, jitter].map(Duration::from_millis);
     network.set_paths(PathProperties { delay, jitter, ..PathProperties::default() });
-    let skipped = test_all::<R, _, _>(&network).await;
-    assert!(skipped.is_empty(), "this network supports all faults: {skipped:?}");
+    test_all::<R, _, _>(&network).await;
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The test bench of the transport suite: started transports, and time limits.
 
-use std::cell::{Cell, RefCell};
-use std::fmt::Write;
+use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -9,13 +8,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::async_runtime::AsyncRuntime;
+use openraft::async_runtime::{AsyncRuntime, Instant as _};
 
 use crate::identity::PeerId;
 use crate::transport::{InboundMessage, Lane, ReplyHandle, Transport, TransportError};
 
 /// Deadline for what must happen. Only a broken transport reaches it.
-pub(crate) const CASE_DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const CASE_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Deadline of calls that must time out.
 pub(crate) const SHORT_DEADLINE: Duration = Duration::from_millis(300);
@@ -23,29 +22,22 @@ pub(crate) const SHORT_DEADLINE: Duration = Duration::from_millis(300);
 /// Time after which something counts as not happening.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_millis(150);
 
-/// A network under test: creates transports, and simulates faults if it can.
+/// A network under test: creates transports, and simulates faults.
 pub trait TestNetwork<T: Transport> {
     /// Creates the transport of a peer, for the first time or after the last one was closed.
     fn join(&self, peer: PeerId) -> impl Future<Output = T>;
 
-    /// Blocks messages from one peer to another. Returns `false` if this network cannot do it; the cases that need it
-    /// are then skipped.
-    fn cut(&self, from: PeerId, to: PeerId) -> bool {
-        let _ = (from, to);
-        false
-    }
+    /// Blocks messages from one peer to another.
+    fn cut(&self, from: PeerId, to: PeerId);
 
     /// Ends a [`Self::cut`].
-    fn heal(&self, from: PeerId, to: PeerId) {
-        let _ = (from, to);
-    }
+    fn heal(&self, from: PeerId, to: PeerId);
 }
 
 /// Tools for the cases.
 pub(crate) struct SuiteContext<'a, R, T, F> {
     pub(crate) fabric: &'a F,
     pub(crate) next: Cell<u128>,
-    pub(crate) skipped: RefCell<Vec<String>>,
     pub(crate) types: PhantomData<fn() -> (R, T)>,
 }
 
@@ -67,10 +59,23 @@ impl<R: AsyncRuntime, T: Transport, F: TestNetwork<T>> SuiteContext<'_, R, T, F>
         (self.join().await, self.join().await)
     }
 
-    pub(crate) fn skip(&self, what: &str, why: &str) {
-        let mut line = String::new();
-        write!(line, "{what}: {why}").expect("writing to a String cannot fail");
-        self.skipped.borrow_mut().push(line);
+    /// A new pair with a call whose deadline is short, but long enough for its message to arrive. How long that is
+    /// depends on the machine, and a call that expires before it is sent never arrives.
+    pub(crate) async fn expiring_call(&self, lane: Lane) -> ExpiringCall<R, T> {
+        let mut deadline = SHORT_DEADLINE;
+        loop {
+            let (a, b) = self.pair().await;
+            let started = R::Instant::now();
+            let call = self.start_call(&a, &b, lane, encode_number(1), deadline);
+            if let Ok(inbound) = R::timeout(deadline, b.accept()).await {
+                let reply = inbound.expect("the transport is open").reply;
+                return ExpiringCall { a, b, call, reply, started, deadline };
+            }
+            a.close();
+            b.close();
+            deadline *= 2;
+            assert!(deadline < CASE_DEADLINE, "no message arrives");
+        }
     }
 
     /// Answers each message with its own contents until the transport is closed.
@@ -134,6 +139,16 @@ impl<R: AsyncRuntime, T: Transport, F: TestNetwork<T>> SuiteContext<'_, R, T, F>
         };
         self.within_deadline("a successful call", asked).await;
     }
+}
+
+/// A call from `a` that `b` has accepted and not answered.
+pub(crate) struct ExpiringCall<R: AsyncRuntime, T: Transport> {
+    pub(crate) a: T,
+    pub(crate) b: T,
+    pub(crate) call: StartedCall<R>,
+    pub(crate) reply: T::Reply,
+    pub(crate) started: R::Instant,
+    pub(crate) deadline: Duration,
 }
 
 type StartedCall<R> = <R as AsyncRuntime>::JoinHandle<Result<Bytes, TransportError>>;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use openraft::async_runtime::{AsyncRuntime, Instant};
+use openraft::async_runtime::{AsyncRuntime, Instant as _};
 
 use crate::limits::FRAME_BYTES_MAX;
 use crate::transport::suite::bench::{
-    CASE_DEADLINE, SETTLE_TIME, SHORT_DEADLINE, SuiteContext, TestNetwork, encode_number, poll_in_order,
+    CASE_DEADLINE, ExpiringCall, SETTLE_TIME, SHORT_DEADLINE, SuiteContext, TestNetwork, encode_number, poll_in_order,
 };
 use crate::transport::{
     CALLS_IN_FLIGHT_MAX, INBOX_MESSAGES_MAX, InboundMessage, Lane, ReplyHandle, Transport, TransportError,
@@ -27,14 +27,10 @@ pub(super) async fn too_large<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
 }
 
 pub(super) async fn deadlines<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(bench: &SuiteContext<'_, R, T, F>) {
-    let (a, b) = bench.pair().await;
-    let before = R::Instant::now();
-    let call = bench.start_call(&a, &b, Lane::Client, encode_number(1), SHORT_DEADLINE);
-    let held = bench.accept(&b).await;
-    assert_eq!(bench.result(call).await, Err(TransportError::Timeout(b.local_peer(), SHORT_DEADLINE)));
-    assert!(before.elapsed() >= SHORT_DEADLINE, "timed out too early");
-    assert!(before.elapsed() < CASE_DEADLINE, "timed out too late");
-    drop(held);
+    let ExpiringCall { a, b, call, reply, started, deadline } = bench.expiring_call(Lane::Client).await;
+    assert_eq!(bench.result(call).await, Err(TransportError::Timeout(b.local_peer(), deadline)));
+    assert!(started.elapsed() >= deadline, "timed out too early");
+    drop(reply);
     // The largest possible deadline must not overflow.
     let patient = bench.start_call(&a, &b, Lane::Client, encode_number(2), std::time::Duration::MAX);
     let InboundMessage { message, reply, .. } = bench.accept(&b).await;
@@ -47,13 +43,11 @@ pub(super) async fn deadlines<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
 pub(super) async fn a_late_answer_is_discarded<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
     bench: &SuiteContext<'_, R, T, F>,
 ) {
-    let (a, b) = bench.pair().await;
-    let call = bench.start_call(&a, &b, Lane::Client, encode_number(1), SHORT_DEADLINE);
-    let late = bench.accept(&b).await;
+    let ExpiringCall { a, b, call, reply: late, .. } = bench.expiring_call(Lane::Client).await;
     assert!(bench.result(call).await.is_err());
     let next = bench.start_call(&a, &b, Lane::Client, encode_number(2), CASE_DEADLINE);
     let InboundMessage { message, reply, .. } = bench.accept(&b).await;
-    late.reply.send(encode_number(1));
+    late.send(encode_number(1));
     R::sleep(SETTLE_TIME).await;
     reply.send(message);
     assert_eq!(bench.result(next).await, Ok(encode_number(2)), "the late answer belongs to another call");

@@ -3,7 +3,7 @@
 use openraft::async_runtime::AsyncRuntime;
 
 use crate::transport::suite::bench::{
-    CASE_DEADLINE, SETTLE_TIME, SHORT_DEADLINE, SuiteContext, TestNetwork, encode_number,
+    CASE_DEADLINE, ExpiringCall, SETTLE_TIME, SHORT_DEADLINE, SuiteContext, TestNetwork, encode_number,
 };
 use crate::transport::{CALLS_IN_FLIGHT_MAX, InboundMessage, Lane, ReplyHandle, Transport, TransportError};
 
@@ -28,9 +28,8 @@ pub(super) async fn a_missing_peer<R: AsyncRuntime, T: Transport, F: TestNetwork
 pub(super) async fn a_dropped_reply<R: AsyncRuntime, T: Transport, F: TestNetwork<T>>(
     bench: &SuiteContext<'_, R, T, F>,
 ) {
-    let (a, b) = bench.pair().await;
-    let call = bench.start_call(&a, &b, Lane::Control, encode_number(1), SHORT_DEADLINE);
-    drop(bench.accept(&b).await);
+    let ExpiringCall { a, b, call, reply, .. } = bench.expiring_call(Lane::Control).await;
+    drop(reply);
     let error = bench.result(call).await.expect_err("there was no answer");
     assert!(no_answer(&error), "{error}");
     bench.echo(&b);
@@ -109,10 +108,8 @@ pub(super) async fn a_cut_in_both_directions<R: AsyncRuntime, T: Transport, F: T
     bench.echo(&a);
     bench.echo(&b);
     bench.wait_until_reachable(&a, &b).await;
-    if !(bench.fabric.cut(a.local_peer(), b.local_peer()) && bench.fabric.cut(b.local_peer(), a.local_peer())) {
-        bench.skip("a cut in both directions", "this network cannot be cut");
-        return;
-    }
+    bench.fabric.cut(a.local_peer(), b.local_peer());
+    bench.fabric.cut(b.local_peer(), a.local_peer());
     for lane in Lane::ALL {
         let call =
             bench.within_deadline("an error", a.call(b.local_peer(), lane, encode_number(1), SHORT_DEADLINE)).await;
@@ -134,10 +131,7 @@ pub(super) async fn a_cut_in_one_direction<R: AsyncRuntime, T: Transport, F: Tes
     bench.echo(&a);
     bench.echo(&b);
     bench.wait_until_reachable(&a, &b).await;
-    if !bench.fabric.cut(a.local_peer(), b.local_peer()) {
-        bench.skip("a cut in one direction", "this network cannot be cut");
-        return;
-    }
+    bench.fabric.cut(a.local_peer(), b.local_peer());
     R::sleep(SETTLE_TIME).await;
     for (from, to) in [(&a, &b), (&b, &a)] {
         let call = bench

@@ -263,10 +263,8 @@ mod tests {
 
     #[tokio::test]
     async fn without_systemd_a_check_fails() {
-        let bed = TestBed::new();
-        if bed.host.system_info.has_systemd() {
-            return;
-        }
+        let mut bed = TestBed::new();
+        Arc::get_mut(&mut bed.host).unwrap().system_info.init = Some("openrc".to_owned());
         let cron = bed.build(&INFO, &build, &[("schedule", "hourly"), ("cmd", "x")]).unwrap().resource;
         let message = bed::check_text(&cron).await.unwrap_err();
         assert!(message.contains("needs systemd"), "{message}");

@@ -3,19 +3,16 @@
 //! A check writes nothing. It finds everything that would make the repair fail, so that a plan can be trusted. Checking
 //! a file that is as desired costs one open, one `fstat` and one read, and allocates nothing.
 
-mod absent;
-
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use mgmt_engine::resource::{CheckResult, Fault};
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use rustix::thread::CapabilitySet;
-
-use mgmt_engine::resource::{CheckResult, Fault};
 
 use crate::host::HostServices;
 use crate::kinds::file::attributes::{self, OwnerIds, file_type};
@@ -26,7 +23,7 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
-use crate::kinds::file::remove::contains_mount;
+use crate::kinds::file::remove::{self, contains_mount};
 use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
@@ -483,5 +480,46 @@ impl FileCheck<'_> {
             return Ok(0);
         }
         parent_dir::count_missing_parents(self.desired)
+    }
+}
+
+/// The check of a path that must not exist.
+impl FileCheck<'_> {
+    fn check_absent(&self, wants_directory: bool) -> FileCheckResult {
+        let Some(stat) = self.present_entry()? else { return Ok(CheckResult::Converged) };
+        let path = self.path();
+        let is_directory = file_type(&stat) == FileType::Directory;
+        if is_directory && self.desired.options.keep_directories {
+            if !self.kept_directory_logged.swap(true, Ordering::Relaxed) {
+                tracing::warn!("{} is not removed: it is a directory, and keep_directories is set", path.display());
+            }
+            return Ok(CheckResult::Converged);
+        }
+        if is_directory != wants_directory && !self.desired.force {
+            let why = match is_directory {
+                true => "it is a directory; end path with a slash, or set force",
+                false => "it is not a directory, although path ends with a slash; remove the slash, or set force",
+            };
+            return Err(Fault::path("remove", path, why).into());
+        }
+        self.check_removable()?;
+        if is_directory {
+            self.check_removable_directory()?;
+        }
+        self.check_replaceable(&stat)?;
+        self.drifted(vec![FileDifference::Unwanted], FileRepair::Remove, Some(stat))
+    }
+
+    fn check_removable_directory(&self) -> Result<(), FileCheckError> {
+        let path = self.path();
+        let fault = |error| Fault::path("read", path, error);
+        let directory = self.entry_ref()?.open_directory().map_err(fault)?;
+        if remove::entry_names(&directory).map_err(fault)?.is_empty() {
+            return Ok(());
+        }
+        if !(self.desired.recurse && self.desired.force) {
+            return Err(Fault::path("remove", path, "it is not empty; set recurse and force to remove it").into());
+        }
+        self.check_no_mounts()
     }
 }

@@ -4,7 +4,6 @@
 //! managed directory alone. This module must not know about the managed directory itself; the check handles it.
 
 pub(super) mod purge_limit;
-mod spared;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -12,10 +11,9 @@ use std::fs::File;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use mgmt_engine::resource::Fault;
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, Stat, accessat, openat, readlinkat, statat};
 use rustix::io::Errno;
-
-use mgmt_engine::resource::Fault;
 
 use crate::kinds::file::attributes::{
     OwnerIds, check_chown, check_repairable, executable_as, file_type, kept_bits, permission_bits,
@@ -367,7 +365,7 @@ impl TreeComparison<'_> {
         if self.options.ignore.has_path_below(relative) {
             return Ok(true);
         }
-        spared::contains_spared(self.options, target_dir, name, relative.iter().count())
+        contains_spared(self.options, target_dir, name, relative.iter().count())
             .map_err(|error| Fault::path("look below", &self.root.join(relative), error))
     }
 
@@ -476,4 +474,34 @@ impl TreeComparison<'_> {
 fn link_target(directory: &OwnedFd, name: &OsStr) -> Result<PathBuf, Errno> {
     let text = readlinkat(directory, name, Vec::new())?;
     Ok(PathBuf::from(<OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(text.to_bytes())))
+}
+
+/// Whether the entry `name`, which is at this level below the managed directory, contains an ignored name or anything
+/// beyond `depth`.
+fn contains_spared(options: &FileOptions, parent: &OwnedFd, name: &OsStr, level: usize) -> Result<bool, Errno> {
+    if !options.ignore.has_globs() && options.depth.is_none() {
+        return Ok(false);
+    }
+    match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Ok(stat) if file_type(&stat) == FileType::Directory => {}
+        Ok(_) | Err(Errno::NOENT) => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    if level > DEPTH_MAX {
+        return Err(Errno::NAMETOOLONG);
+    }
+    let directory = match open_subdirectory(parent, Path::new(name)) {
+        // Another file system is never removed either.
+        Err(Errno::XDEV) => return Ok(true),
+        other => other?,
+    };
+    for member in entry_names(&directory)? {
+        if !options.enters_level(level)
+            || options.ignore.matches_name(&member)
+            || contains_spared(options, &directory, &member, level + 1)?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -1,6 +1,8 @@
 //! Tests of the `ini` kind: the edit of a text, its properties, and real files.
 
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::bed::{self, TestBed};
@@ -123,7 +125,7 @@ fn other_lines(text: &str) -> Vec<&str> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
 
     #[test]
     fn an_edit_is_idempotent_and_keeps_other_lines(

@@ -10,14 +10,12 @@ use mgmt_engine::resource::Fault;
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
-use crate::safety::undo::restore::open_parent;
-use crate::safety::undo::{KeptVersion, UndoChange};
+use crate::safety::restore_point::LIST_FILE;
+use crate::safety::restore_point::entry::{EarlierState, EarlierUnit, read_list};
+use crate::safety::undo::{KeptVersion, UndoChange, open_parent};
 use crate::system::blocking::run_blocking;
 use crate::system::files::ignore_missing;
 use crate::system::tools::Tool;
-
-use super::LIST_FILE;
-use super::entry::{EarlierState, EarlierUnit, read_list};
 
 /// Longer than systemd waits for a unit to stop and to start.
 const TOOL_TIMEOUT: Duration = Duration::from_secs(200);

@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -72,7 +74,7 @@ async fn paused_paths_and_the_data_of_other_programs_stay() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
 
     #[test]
     fn lines_keep_any_text(name in any::<String>(), text in any::<String>(), line in "(copy|unit|mounted|attributes)( [0-9a-f]{0,4}){0,5}") {

@@ -4,7 +4,7 @@
 use crate::system::packages::backend::PackageBackend;
 use crate::system::packages::change::{PackageAction, PackageChange};
 use crate::system::packages::model::ForecastError;
-use crate::system::packages::transaction::forecast::forecast_transaction;
+use crate::system::packages::transaction::forecast_transaction;
 use crate::system::packages::wanted::WantedPackages;
 
 /// The forecast of each change.

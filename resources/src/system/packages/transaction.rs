@@ -8,24 +8,20 @@
 //! Before each run the tool is asked what it would do. A transaction that would remove a package that the graph wants
 //! installed is refused: the two would replace each other forever. Other removed packages are reported.
 
-pub(super) mod forecast;
-mod impact;
-
 use std::collections::BTreeMap;
 
 use mgmt_engine::resource::Fault;
 
-use super::change::RemovalAllowances;
 use crate::system::packages::backend::PackageBackend;
-use crate::system::packages::change::{KnownPackageState, PackageAction, PackageChange, StatesByPackage};
+use crate::system::packages::change::{
+    KnownPackageState, PackageAction, PackageChange, RemovalAllowances, StatesByPackage, TransactionPreview,
+};
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{
-    AvailableVersions, CurrentPackageState, DesiredPackageState, PackageDrift, PackageResult, VersionsByPackage,
-    list_packages, same_version,
+    AvailableVersions, CurrentPackageState, DesiredPackageState, ForecastError, PackageDrift, PackageResult,
+    VersionsByPackage, list_packages, same_version,
 };
 use crate::system::packages::wanted::WantedPackages;
-
-use impact::{TransactionImpact, judge};
 
 /// The limit for runs of the tool in one transaction: enough to find three failing packages among a thousand by
 /// halving.
@@ -341,6 +337,119 @@ impl Exclusion {
 
     fn temporary(message: String) -> Self {
         Self { message, temporary: true }
+    }
+}
+
+/// What follows from the preview of a transaction.
+#[derive(Debug, PartialEq, Eq)]
+enum TransactionImpact {
+    /// Run it. It also removes these packages.
+    Run(Vec<String>),
+    /// Some of its members exclude each other or a wanted package: find them by running parts.
+    Split,
+    /// Its only member cannot be changed without removing a wanted package.
+    Refuse(String),
+}
+
+/// Judges a preview. Pure.
+fn judge(
+    action: PackageAction,
+    group: &[PackageChange],
+    preview: Result<TransactionPreview, TransactionError>,
+    wanted: &WantedPackages,
+) -> TransactionImpact {
+    let removed = match preview {
+        Ok(preview) => preview.removed,
+        Err(error) if group.len() > 1 && error.is_conflict() => return TransactionImpact::Split,
+        Err(_) => Vec::new(),
+    };
+    let plain = |name: &str| name.split(':').next().unwrap_or_default().to_owned();
+    let is_member =
+        |name: &String| group.iter().any(|member| member.name == *name || plain(&member.name) == plain(name));
+    let removed: Vec<_> = removed.into_iter().filter(|name| !is_member(name)).collect();
+    let (endangered, others): (Vec<_>, Vec<_>) = removed.into_iter().partition(|name| wanted.wants_installed(name));
+    match (endangered.is_empty(), group) {
+        (true, _) => TransactionImpact::Run(others),
+        (false, [_]) => {
+            let (endangered, name) = (list_packages(&endangered), &group[0].name);
+            TransactionImpact::Refuse(match action {
+                PackageAction::Install => format!(
+                    "{name} and {endangered} exclude each other, and the graph wants both: installing {name} would remove \
+                     {endangered}"
+                ),
+                PackageAction::Remove => format!(
+                    "removing {name} would also remove {endangered}, which the graph wants installed and which needs it"
+                ),
+            })
+        }
+        (false, _) => TransactionImpact::Split,
+    }
+}
+
+type Forecast = Result<Vec<String>, ForecastError>;
+
+/// For each member, the other packages that its change would remove, or why it would fail.
+pub(super) async fn forecast_transaction(
+    backend: &PackageBackend,
+    members: &[PackageChange],
+    wanted: &WantedPackages,
+) -> Vec<Forecast> {
+    let (transaction, possible) = match PackageTransaction::begin(backend, members, wanted, ListRefresh::Never).await {
+        Ok(begun) => begun,
+        Err(fault) => return members.iter().map(|_| Err(permanent(fault.clone()))).collect(),
+    };
+    let mut forecasts = transaction.preview_all(possible).await;
+    let forecast = |member: &PackageChange| {
+        if let Some(exclusion) = transaction.exclusion(member, None) {
+            let lists_missing = exclusion.temporary && backend.lacks_lists();
+            let fault = Fault::new(exclusion.message);
+            return Err(ForecastError { fault, depends_on_sources: exclusion.temporary, lists_missing });
+        }
+        forecasts.remove(&member.name).unwrap_or(Ok(Vec::new()))
+    };
+    members.iter().map(forecast).collect()
+}
+
+fn permanent(fault: Fault) -> ForecastError {
+    ForecastError { fault, depends_on_sources: false, lists_missing: false }
+}
+
+/// Forecasts the result of a transaction without running it.
+impl PackageTransaction<'_> {
+    /// Previews packages together. Those that would fail, or remove others, are found by previews of smaller groups.
+    async fn preview_all(&self, members: Vec<PackageChange>) -> BTreeMap<String, Forecast> {
+        let (mut forecasts, mut accepted, mut groups) = (BTreeMap::new(), Vec::new(), vec![members]);
+        let (mut runs, mut known) = (0, Vec::new());
+        while let Some(group) = groups.pop() {
+            if group.is_empty() {
+                continue;
+            }
+            runs += 1;
+            let together: Vec<PackageChange> = accepted.iter().chain(&group).cloned().collect();
+            let preview = self.backend.preview(self.action, &together).await;
+            let error = preview.as_ref().err().map(|error| error.message_for(&group[0].name).to_owned());
+            let forecast = match (error, judge(self.action, &group, preview, self.wanted)) {
+                (Some(message), _) => Some(Err(permanent(Fault::new(message)))),
+                (None, TransactionImpact::Refuse(why)) => Some(Err(permanent(Fault::new(why)))),
+                (None, TransactionImpact::Run(removed)) => {
+                    Some(Ok(removed.into_iter().filter(|name| !known.contains(name)).collect::<Vec<_>>()))
+                }
+                (None, TransactionImpact::Split) => None,
+            };
+            let is_clear = matches!(&forecast, Some(Ok(removed)) if removed.is_empty());
+            if group.len() > 1 && !is_clear && runs < RUNS_MAX {
+                groups.extend(halves(&group));
+                continue;
+            }
+            // Without a preview of its own, a package is expected to succeed.
+            let forecast = forecast.filter(|_| group.len() == 1).unwrap_or(Ok(Vec::new()));
+            if let Ok(removed) = &forecast {
+                known.extend(removed.iter().cloned());
+                accepted = together;
+            }
+            forecasts.extend(group.into_iter().map(|member| (member.name, forecast.clone())));
+        }
+        forecasts
     }
 }
 

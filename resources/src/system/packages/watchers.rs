@@ -275,7 +275,7 @@ mod tests {
             timeout(limit, raised.1.notified()).await.ok();
             std::mem::take(&mut *raised.0.lock().unwrap()).len()
         };
-        let (long, short) = (Duration::from_secs(10), Duration::from_millis(50));
+        let (long, short) = (mgmt_testkit::wait::WAIT_MAX, Duration::from_millis(50));
         notifier.notify();
         assert_eq!(raised_count(long).await, 2, "no state was known yet");
         script.put("a", "1");

@@ -5,15 +5,14 @@
 //! subscriptions. A path may therefore be replaced while it is being armed, because the event that reports it is
 //! already in the queue.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use inotify::Inotify;
-
 use mgmt_engine::resource::Signal;
 
-use crate::system::watches::followed_paths::FollowedPaths;
 use crate::system::watches::kernel::{self, AddWatchResult, KernelWatches, NameEvent, WatchDescriptor, WatchMode};
 use crate::system::watches::trie::{NodeId, ROOT, SubscriptionId, Trie, WatchProblem, WatchTurn};
 
@@ -454,4 +453,251 @@ impl WatchRegistry {
     pub(super) fn kernel_mut(&mut self) -> &mut KernelWatches {
         &mut self.kernel
     }
+}
+
+/// Counters for `mgmt status` and for tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WatchCounts {
+    /// Present kernel watches.
+    pub watches: usize,
+    /// Present subscriptions.
+    pub subscriptions: usize,
+    /// Subscriptions that are also raised at intervals, because the kernel's events are not enough.
+    pub polled: usize,
+    /// How often the kernel's queue has overflowed.
+    pub overflows: u64,
+    /// Why the kernel watches fewer directories than needed, with the remedy.
+    pub shortage: Option<&'static str>,
+}
+
+const NO_WATCH_LEFT: &str = "out of inotify watches; raise fs.inotify.max_user_watches";
+const NO_INSTANCE_LEFT: &str =
+    "no inotify instance is left; raise fs.inotify.max_user_instances, or stop other programs that watch files";
+
+/// Directories for which the kernel's events are not enough: no watch left, no permission to read, or changes by other
+/// hosts. Decides which subscriptions are polled, and logs why.
+impl WatchRegistry {
+    pub(super) fn counts(&self) -> WatchCounts {
+        let mut turn = WatchTurn::default();
+        for id in self.problem_nodes.iter().filter(|id| self.needs_poll(**id)) {
+            self.trie.collect_below(*id, &mut turn);
+        }
+        WatchCounts {
+            watches: self.kernel_watches.len(),
+            subscriptions: self.trie.subs_count(),
+            polled: self.trie.signals(&mut turn).len(),
+            overflows: self.overflows,
+            shortage: self.problem_nodes.iter().filter(|id| self.needs_poll(**id)).find_map(|id| self.shortage(*id)),
+        }
+    }
+
+    /// Which limit of the kernel the directory suffers from.
+    fn shortage(&self, id: NodeId) -> Option<&'static str> {
+        match self.trie.node(id).problem? {
+            WatchProblem::Limit => Some(NO_WATCH_LEFT),
+            WatchProblem::NoInstance => Some(NO_INSTANCE_LEFT),
+            WatchProblem::Denied | WatchProblem::Remote => None,
+        }
+    }
+
+    /// Whether any subscription has to be polled.
+    pub(super) fn has_polled(&self) -> bool {
+        self.problem_nodes.iter().any(|id| self.needs_poll(*id))
+    }
+
+    /// Schedules a check of all polled directories.
+    pub(super) fn add_polled(&self, turn: &mut WatchTurn) {
+        turn.nodes.extend(self.problem_nodes.iter().filter(|id| self.needs_poll(**id)));
+    }
+
+    /// Whether a subscription at or below this node has to be polled.
+    fn needs_poll(&self, id: NodeId) -> bool {
+        let node = self.trie.node(id);
+        let needed = node.use_count > 0 || self.trie.is_in_tree(id);
+        match node.problem {
+            None => false,
+            Some(WatchProblem::Limit | WatchProblem::NoInstance | WatchProblem::Remote) => needed,
+            // An unreadable directory on the way matters only if the next name does not exist yet.
+            Some(WatchProblem::Denied) => {
+                let is_waiting = |child: NodeId| self.trie.node(child).use_count > 0 && !self.trie.node(child).present;
+                needed && (self.trie.needs_entry_events_now(id) || self.trie.children(id).any(is_waiting))
+            }
+        }
+    }
+
+    /// Logs once for each reason why subscriptions are polled. Called after new problems may have appeared.
+    pub(super) fn log_problems(&mut self, seconds: u64) {
+        for id in std::mem::take(&mut self.unlogged) {
+            if !self.trie.contains(id) || !self.needs_poll(id) {
+                continue;
+            }
+            let text = match (self.shortage(id), self.trie.node(id).problem) {
+                (Some(shortage), _) => shortage.to_owned(),
+                (None, Some(WatchProblem::Denied)) => format!("cannot read {}", self.trie.path(id).display()),
+                _ => continue,
+            };
+            if self.logged.insert(text.clone()) {
+                tracing::warn!("{text}; checking every {seconds} s instead");
+            }
+        }
+    }
+
+    fn log_remote(&mut self, id: NodeId, path: &Path, name: &str) -> WatchProblem {
+        // Logged only for the topmost directory, which is the mount point.
+        let parent_is_remote =
+            id != ROOT && self.trie.node(self.trie.node(id).parent).problem == Some(WatchProblem::Remote);
+        if !parent_is_remote && self.logged.insert(format!("{name} {}", path.display())) {
+            tracing::warn!(
+                "{} is on {name}, where other hosts can change files without an event; also checking at intervals",
+                path.display()
+            );
+        }
+        WatchProblem::Remote
+    }
+}
+
+pub(super) type FollowedId = u64;
+
+/// A path that is followed.
+#[derive(Debug)]
+pub(super) struct FollowedPath {
+    pub(super) path: PathBuf,
+    /// Whether the links directly inside a directory at the path are followed too.
+    pub(super) parts: bool,
+    pub(super) signal: Signal,
+    /// The subscription to each name on the way.
+    pub(super) names: BTreeMap<PathBuf, SubscriptionId>,
+    /// The directory at the end of the way, with its subscription.
+    pub(super) directory: Option<(PathBuf, SubscriptionId)>,
+}
+
+/// All paths that are followed.
+#[derive(Debug, Default)]
+pub(super) struct FollowedPaths {
+    pub(super) paths: BTreeMap<FollowedId, FollowedPath>,
+    /// The path that each subscription belongs to.
+    pub(super) owners: BTreeMap<SubscriptionId, FollowedId>,
+    pub(super) next_id: FollowedId,
+}
+
+impl FollowedPaths {
+    /// The paths on whose way something has happened in this turn.
+    fn changed_in(&self, turn: &WatchTurn) -> BTreeSet<FollowedId> {
+        turn.subscriptions.iter().filter_map(|subscription| self.owners.get(subscription)).copied().collect()
+    }
+}
+
+/// The most links on the way to a file, as in the kernel.
+const LINKS_MAX: usize = 40;
+/// The most links directly inside a directory that are followed.
+const PARTS_MAX: usize = 65_536;
+
+/// Paths that are followed through symbolic links to the file that they lead to.
+///
+/// Each name on the way has a subscription of its own. After an event on one of them, the way is looked up again. A name
+/// is subscribed before its link is read, so no change is missed.
+impl WatchRegistry {
+    /// Subscribes to a path and to what it leads to. With `parts`, the same holds for everything directly inside a
+    /// directory at the path.
+    pub(super) fn follow(&mut self, path: &Path, parts: bool, signal: &Signal) -> FollowedId {
+        let id = self.followed.next_id;
+        self.followed.next_id += 1;
+        let (names, directory) = (BTreeMap::new(), None);
+        let followed = FollowedPath { path: path.to_path_buf(), parts, signal: signal.clone(), names, directory };
+        self.followed.paths.insert(id, followed);
+        self.look_up_way(id);
+        id
+    }
+
+    /// Ends these subscriptions. The signals are returned, because dropping the last one may run other code.
+    pub(super) fn unfollow(&mut self, id: FollowedId) -> Vec<Signal> {
+        let Some(followed) = self.followed.paths.remove(&id) else { return Vec::new() };
+        let subscriptions =
+            followed.names.into_values().chain(followed.directory.map(|(_, subscription)| subscription));
+        let mut signals: Vec<Signal> = subscriptions.map(|subscription| self.end_followed(subscription)).collect();
+        signals.push(followed.signal);
+        signals
+    }
+
+    /// Looks up again what a path leads to.
+    fn look_up_way(&mut self, id: FollowedId) {
+        let Some(mut followed) = self.followed.paths.remove(&id) else { return };
+        let mut old_names = std::mem::take(&mut followed.names);
+        let path = followed.path.clone();
+        let end = self.follow_names(id, &mut followed, &mut old_names, path);
+        let old_directory = followed.directory.take();
+        if followed.parts && end.is_dir() {
+            followed.directory = match &old_directory {
+                Some((path, subscription)) if *path == end => Some((end.clone(), *subscription)),
+                _ => {
+                    let subscription = self.subscribe(&end, None, &followed.signal);
+                    self.followed.owners.insert(subscription, id);
+                    Some((end.clone(), subscription))
+                }
+            };
+            let entries = std::fs::read_dir(&end).into_iter().flatten().flatten();
+            let links = entries.filter(|entry| entry.file_type().is_ok_and(|file_type| file_type.is_symlink()));
+            for link in links.take(PARTS_MAX) {
+                self.follow_names(id, &mut followed, &mut old_names, link.path());
+            }
+        }
+        let mut ended: Vec<SubscriptionId> = old_names.into_values().collect();
+        let is_kept = |old: &SubscriptionId| followed.directory.as_ref().is_some_and(|(_, kept)| kept == old);
+        ended.extend(old_directory.map(|(_, subscription)| subscription).filter(|old| !is_kept(old)));
+        for subscription in ended {
+            // Not the last one: `followed` has the same signal.
+            drop(self.end_followed(subscription));
+        }
+        self.followed.paths.insert(id, followed);
+    }
+
+    /// Subscribes to `path` and to each name that its links lead to. Returns the last one.
+    fn follow_names(
+        &mut self,
+        id: FollowedId,
+        followed: &mut FollowedPath,
+        old_names: &mut BTreeMap<PathBuf, SubscriptionId>,
+        mut path: PathBuf,
+    ) -> PathBuf {
+        for _ in 0..LINKS_MAX {
+            if followed.names.contains_key(&path) {
+                break;
+            }
+            let subscription = old_names.remove(&path).unwrap_or_else(|| {
+                let subscription = {
+                    let name = path.file_name().unwrap_or_else(|| OsStr::new(""));
+                    self.subscribe(path.parent().unwrap_or(&path), Some(name), &followed.signal)
+                };
+                self.followed.owners.insert(subscription, id);
+                subscription
+            });
+            followed.names.insert(path.clone(), subscription);
+            let Some(target) = kernel::read_link(&path) else { break };
+            path = join_target(&path, &target);
+        }
+        path
+    }
+
+    fn end_followed(&mut self, subscription: SubscriptionId) -> Signal {
+        self.followed.owners.remove(&subscription);
+        self.unsubscribe(subscription)
+    }
+}
+
+/// The path that the link at `link` names. Links on the way stay in it, so that their changes are noticed.
+fn join_target(link: &Path, target: &Path) -> PathBuf {
+    let mut path = link.parent().unwrap_or(link).to_path_buf();
+    for part in target.components() {
+        match part {
+            Component::RootDir => path = PathBuf::from("/"),
+            Component::Normal(name) => path.push(name),
+            Component::ParentDir => {
+                // Leads up from the real directory, which a link may have reached.
+                path = path.canonicalize().unwrap_or(path);
+                path.pop();
+            }
+            Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    path
 }

@@ -10,13 +10,16 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt as _};
 use mgmt_engine::resource::Signal;
+use slab::Slab;
 
 use crate::system::watches::kernel::NameEvent;
-use crate::system::watches::slab::{NO_INDEX, Slab};
 
 pub(super) type Name = Arc<OsStr>;
-pub(super) type NodeId = u32;
-pub(super) type SubscriptionId = u32;
+pub(super) type NodeId = usize;
+pub(super) type SubscriptionId = usize;
+
+/// No node or subscription. Saves the space that an `Option` would take.
+const NO_INDEX: usize = usize::MAX;
 
 /// The root directory, which always has a node.
 pub(super) const ROOT: NodeId = 0;
@@ -128,7 +131,7 @@ impl Trie {
     }
 
     pub(super) fn contains(&self, id: NodeId) -> bool {
-        self.nodes.get(id).is_some()
+        self.nodes.contains(id)
     }
 
     /// The node of `name` in `parent`, if there is one.
@@ -421,7 +424,7 @@ impl Trie {
 
     /// The signals of all subscriptions.
     pub(super) fn all_signals(&self) -> Vec<Signal> {
-        self.subscriptions.values().map(|subscription| subscription.signal.clone()).collect()
+        self.subscriptions.iter().map(|(_, subscription)| subscription.signal.clone()).collect()
     }
 
     /// All nodes that lead to the directory at `path`, which has no symbolic links on the way.

@@ -4,15 +4,14 @@
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use mgmt_consensus::{PeerId, StateMachine};
 use tokio::time::Instant;
 
-use mgmt_consensus::{PeerId, StateMachine};
-
-use super::*;
+use crate::client::tests::*;
 use crate::command::{Command, Origin, StoreRequest};
 use crate::leader::lease_tracker::LeaseTracker;
 use crate::model::outcome::{CommandOutcome, PeerRole};
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreMachine;
 
 /// How often each fault happens, in thousandths.

@@ -1,6 +1,8 @@
 //! Views that are read from the state, and views that are updated by events.
 
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -41,6 +43,8 @@ fn event(revision: u64, key: &str, value: Option<u8>) -> KeyEvent {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::default() })]
+
     #[test]
     fn events_lead_to_the_same_view_as_the_state(
         changes in prop::collection::vec((0..KEYS.len(), prop::option::weighted(0.7, 0u8..3)), 0..60),

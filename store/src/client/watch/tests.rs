@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use mgmt_consensus::machine::FrozenState;
 use mgmt_consensus::{PeerId, StateMachine, mutant};
@@ -183,8 +185,7 @@ impl Watcher {
                 }
                 Err(WatchError::Compacted { oldest }) => {
                     assert!(oldest > self.position.revision, "only events that are gone are reported as gone");
-                    let revision =
-                        shared.read(crate::state::keyspace::command_context::Keyspace::revision).max(shared.revision());
+                    let revision = shared.read(crate::state::keyspace::Keyspace::revision).max(shared.revision());
                     *self = Self::at(store, self.filter.clone(), revision.0);
                 }
                 Err(WatchError::TooMany) => panic!("there are only a few watches"),
@@ -272,8 +273,13 @@ fn run(steps: Vec<Step>) {
     }
 }
 
+fn cases() -> u32 {
+    if mgmt_testkit::is_slow_run() { 3000 } else { 300 }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 300 } else { 3000 }))]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(first_seed()), ..ProptestConfig::with_cases(cases()) })]
+
     #[test]
     fn a_watch_returns_each_change_once_and_in_order(steps in prop::collection::vec(step(), 1..150)) {
         run(steps);

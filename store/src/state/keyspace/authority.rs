@@ -7,7 +7,7 @@ use crate::model::host::pattern_matches;
 use crate::model::key::{Key, Space};
 use crate::model::limits::LEVEL_SHARES;
 use crate::model::outcome::{Clash, CommandError, Denied, PeerRole};
-use crate::state::keyspace::command_context::CommandContext;
+use crate::state::keyspace::CommandContext;
 use crate::state::keyspace::tables::Tables;
 
 /// Whether leaders send this command on behalf of the mesh. It then does not count against the rate limit of their

@@ -10,7 +10,7 @@ use crate::model::outcome::{Clash, CommandEffect, CommandError, Large, Missing, 
 use crate::model::record::ExportManifest;
 use crate::model::revision::Revision;
 use crate::state::digest::StateDigest;
-use crate::state::keyspace::command_context::CommandContext;
+use crate::state::keyspace::CommandContext;
 use crate::state::keyspace::derived::entry_bytes;
 use crate::state::keyspace::tables::{StagedChanges, StagedExports};
 

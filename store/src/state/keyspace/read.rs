@@ -11,7 +11,7 @@ use crate::model::limits::STORE_BYTES_SOFT;
 use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
 use crate::state::digest::StateDigest;
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::derived::Derived;
 use crate::state::keyspace::tables::{LeaseRecord, Tables};
 

@@ -11,8 +11,8 @@ use crate::model::key::{Key, Space};
 use crate::model::limits::{HOST_BYTES_MAX, HOST_WAITERS_MAX, LEVEL_SHARES};
 use crate::model::outcome::{CommandError, Quota};
 use crate::model::record::LockRecord;
-use crate::state::keyspace::command_context::{CommandContext, Keyspace};
 use crate::state::keyspace::derived::entry_bytes;
+use crate::state::keyspace::{CommandContext, Keyspace};
 
 /// What one host uses of the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@
 #![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 #![expect(clippy::unwrap_used, reason = "a bench stops when something is wrong")]
 
-#[path = "../tests/log_support/mod.rs"]
+#[path = "../tests/consensus/log_support.rs"]
 mod log_support;
 
 use std::fs::{File, OpenOptions};

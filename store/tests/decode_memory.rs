@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
+#[path = "store/support.rs"]
 mod support;
 
 use mgmt_store::command::{Command, ExportChange, StoreRequest, Txn, TxnOp};

@@ -17,8 +17,6 @@
 //! - `quiet N COMMAND`: sends it N times, and prints only the last outcome; `%` is the number.
 //! - `show PREFIX`: prints the entries. `events AFTER`: prints the history. `snapshot`: continues from a snapshot.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::sync::Arc;

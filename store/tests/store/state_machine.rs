@@ -1,9 +1,5 @@
 //! The state machine as the replica drives it and as readers see it, and limits that need too much data for a script.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod support;
-
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -19,7 +15,8 @@ use mgmt_store::{
     CommandBody, CommandEffect, CommandError, CommandOutcome, HistoryCompacted, Keyspace, LeaseId, Revision,
     StoreHandle, StoreMachine, ValueBytes,
 };
-use support::{admin, command, key, prefix, value};
+
+use crate::support::{self, admin, command, key, prefix, value};
 
 fn put(machine: &mut StoreMachine, index: u64) {
     let body = CommandBody::Put { key: key("k/a"), value: value("1"), lease: None };

@@ -2,19 +2,17 @@
 //! return the original state, or the state before the last frame, or reject the journal.
 //!
 //! `MGMT_SLOW=1 cargo test --release -p mgmt-consensus --test log_damage` flips every bit; without it only some.
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
-mod log_support;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use log_support::{Disk, Log, ME, append, entry, log_id, run, say, small, vote};
 use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::index::memory::MemoryIndexOpener;
 use mgmt_consensus::log_store::inspect::{JournalSummary, recover};
 use mgmt_consensus::log_store::{LogOpenError, LogStoreOptions};
 use openraft::storage::RaftLogStorage as _;
+
+use crate::log_support::{Disk, Log, ME, append, entry, log_id, run, say, small, vote};
 
 const SEGMENT_BYTES: usize = 16 << 10;
 /// One flip in this many is tried. Not a multiple of 8, so that all bit positions occur.

@@ -13,10 +13,6 @@
 //!
 //! With `UPDATE_EXPECT=1` the files are rewritten. The difference must contain only added lines.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod support;
-
 use std::fmt::Write as _;
 
 use mgmt_consensus::PeerId;
@@ -28,7 +24,8 @@ use mgmt_store::{
     CommandBody, CommandEffect, CommandError, CommandOutcome, IdempotencyKey, Keyspace, LeaseId, Origin, PeerRole,
     Revision,
 };
-use support::{admin, bodies, command, host, key};
+
+use crate::support::{self, admin, bodies, command, host, key};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -1,7 +1,5 @@
 //! A group on the real platform: tokio, files and QUIC. Each host has its own runtime, and is killed by dropping it.
 
-#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a test that measures")]
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -27,9 +25,7 @@ use mgmt_consensus::wire::{self, AppendMessage, WireAnswer, WireRequest};
 use mgmt_consensus::{PeerId, RaftId, RaftMember, RaftSettings, Replica};
 use tokio::runtime::{Builder, Runtime};
 
-mod quic_support;
-
-use quic_support::{CLUSTER, Mesh, loopback};
+use crate::quic_support::{CLUSTER, Mesh, loopback};
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -1,15 +1,11 @@
 //! Thousands of runs of a log that each end with a crash, compared with a model of what was acknowledged.
 //!
 //! `MGMT_SEED` repeats one seed.
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
-mod log_support;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log_support::{Disk, Log, ME, append, begin, entry, log_id, run, say, small, vote};
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
 use mgmt_consensus::random::SeededRandom;
@@ -17,6 +13,8 @@ use mgmt_consensus::types::{LogEntry, Vote};
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use openraft_rt_sim::SimRuntime;
+
+use crate::log_support::{Disk, Log, ME, append, begin, entry, log_id, run, say, small, vote};
 
 const SEEDS: u64 = 1500;
 const LIVES: u64 = 4;

@@ -1,7 +1,5 @@
 //! The QUIC transport over real sockets: the common transport suite, and cases that only QUIC has.
 
-#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a test that measures")]
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -17,9 +15,7 @@ use mgmt_consensus::transport::suite::bench::TestNetwork;
 use mgmt_consensus::transport::{Lane, ReplyHandle, Transport, TransportError};
 use openraft::impls::TokioRuntime;
 
-mod quic_support;
-
-use quic_support::{CLUSTER, Cuts, Mesh, PeerList, loopback, name, start_relay};
+use crate::quic_support::{self, CLUSTER, Cuts, Mesh, PeerList, loopback, name, start_relay};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

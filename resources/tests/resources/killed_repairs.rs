@@ -1,6 +1,5 @@
 //! Kills a repair at each of its system calls, and checks what is left: the old version or the new one, complete. After
 //! the next run, no temporary file may be left. Needs strace, which can kill a process at a chosen system call.
-#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test without the harness")]
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

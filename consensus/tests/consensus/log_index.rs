@@ -1,12 +1,5 @@
 //! The index behind the journal. The log returns what is in the journal, whatever happens to the index, and the index
 //! is rebuilt.
-#![expect(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "helpers of tests are tests, and one test measures time"
-)]
-
-mod log_support;
 
 use std::fs;
 use std::io;
@@ -17,9 +10,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use log_support::{
-    ME, RealDiskPlatform, SimulatedPlatform, append, commands, disk, entry, idle, last, log_id, run, small,
-};
 use mgmt_consensus::Platform;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::log_store::index::memory::{MemoryIndex, MemoryIndexOpener};
@@ -30,6 +20,10 @@ use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use openraft::storage::RaftLogStorage as _;
 use openraft_rt_sim::SimRuntime;
+
+use crate::log_support::{
+    ME, RealDiskPlatform, SimulatedPlatform, append, commands, disk, entry, idle, last, log_id, run, small,
+};
 
 const ENTRIES: u64 = 300;
 

@@ -1,9 +1,5 @@
 //! What one host can do to the others: roles, shares, feature levels. A deliberate defect shows that a test can fail.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod support;
-
 use mgmt_consensus::PeerId;
 use mgmt_consensus::machine::{FrozenState as _, StateMachine as _};
 use mgmt_consensus::mutant::{self, Mutant};
@@ -16,7 +12,8 @@ use mgmt_store::model::limits::{
 use mgmt_store::model::outcome::{Clash, CommandOutcome, Denied, Quota};
 use mgmt_store::model::record::{FeatureLevels, PeerRecord, TokenRecord};
 use mgmt_store::{CommandEffect, CommandError, Keyspace, PeerRole, StoreMachine};
-use support::{command, host, key, peer};
+
+use crate::support::{self, command, host, key, peer};
 
 const HOSTS: [(&str, PeerRole); 3] = [("boss", PeerRole::Admin), ("web1", PeerRole::Master), ("web2", PeerRole::Agent)];
 const ADMIN: usize = 0;

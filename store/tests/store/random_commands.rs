@@ -1,10 +1,6 @@
 //! The state of the store, compared with a simple model and with a second replica. After any commands, replicas agree,
 //! a snapshot is complete, and the events report every change.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -21,7 +17,8 @@ use mgmt_store::{
 use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use support::{Dice, admin, bodies, command, key, value};
+
+use crate::support::{self, Dice, admin, bodies, command, key, value};
 
 /// A simple model of the state. Its registry is empty, and every sender is an admin.
 #[derive(Default)]

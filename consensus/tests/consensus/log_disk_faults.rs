@@ -1,17 +1,10 @@
 //! A log whose disk fails, is full, is damaged, or belongs to another incarnation. Also checks that deliberate defects
 //! are caught.
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
-mod log_support;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log_support::{
-    Disk, Log, ME, append, begin, commands, create, disk, entry, idle, last, log_id, open, options, read, run, small,
-    vote,
-};
 use mgmt_consensus::Incarnation;
 use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
@@ -21,6 +14,11 @@ use mgmt_consensus::random::SeededRandom;
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use openraft_rt_sim::SimRuntime;
+
+use crate::log_support::{
+    self, Disk, Log, ME, append, begin, commands, create, disk, entry, idle, last, log_id, open, options, read, run,
+    small, vote,
+};
 
 /// Whether a test passes with this defect, which must make it fail.
 fn passes(mutant: Option<Mutant>, test: impl FnOnce() + std::panic::UnwindSafe) -> bool {

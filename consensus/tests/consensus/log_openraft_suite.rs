@@ -1,14 +1,10 @@
 //! openraft's own test suite for logs, on each disk and each index.
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
-mod log_support;
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{Stream, TryStreamExt as _};
-use log_support::{ME, RealDiskPlatform, SimulatedPlatform, options, small};
 use mgmt_consensus::Platform;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::disk::simulated::SimulatedDisk;
@@ -24,6 +20,8 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AsyncRuntime, OptionalSend, StorageError};
 use openraft_rt_sim::SimRuntime;
+
+use crate::log_support::{ME, RealDiskPlatform, SimulatedPlatform, options, small};
 
 type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, RaftMember, ()>;
 

@@ -1,5 +1,4 @@
 //! A whole group in one thread: hosts create it, join, lose connections, restart, and lose their disks.
-#![expect(clippy::unwrap_used, reason = "a test")]
 
 mod forged_votes;
 mod guards;

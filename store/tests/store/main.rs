@@ -1,0 +1,10 @@
+//! Tests of the commands, the state and their stored forms, through the public interface.
+
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod golden;
+mod keyspace;
+mod random_commands;
+mod state_machine;
+mod support;
+mod trust;

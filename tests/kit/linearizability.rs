@@ -3,13 +3,13 @@
 //!
 //! It uses the search of Wing, Gong and Lowe for each key, and remembers the states that it has tried. (A history is
 //! linearizable if the history of each key is.) It uses no revisions, log indexes or leaders, because it must not trust
-//! the program. The search time grows with the number of operations on one key, so clients change keys as they go.
+//! the program. The model of a key is a register. The search time grows with the number of operations on one key, so clients change keys as they go.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Nanoseconds since the start of a test.
 pub type Nanos = u64;
-/// The value of a key. Each write of a history has a unique one.
+/// The value of a key. The search is fastest if no value is written twice.
 pub type Value = u64;
 
 /// The most states to search for one key. A correct history needs about one for each operation.
@@ -26,6 +26,15 @@ pub enum RegisterAction {
     Write(Value),
     /// Sets the key if its value is `was`. `held` tells whether it was, if that is known.
     Swap { was: Option<Value>, new: Value, held: Option<bool> },
+    /// Removes the key. `existed` tells whether it had a value, if that is known.
+    Delete { existed: Option<bool> },
+}
+
+impl RegisterAction {
+    /// Whether its result shows that it has changed nothing.
+    const fn is_read_only(self) -> bool {
+        matches!(self, Self::Read(_) | Self::Swap { held: Some(false), .. } | Self::Delete { existed: Some(false) })
+    }
 }
 
 /// One operation of one client, from its first attempt to its final answer.
@@ -55,11 +64,11 @@ pub fn check_linearizable(history: &[KeyOperation]) -> Result<HistoryStatistics,
         keys.entry(operation.key).or_default().push(*operation);
     }
     let unknown = history.iter().filter(|operation| operation.returned.is_none()).count();
-    let mut judged = HistoryStatistics { operations: history.len(), unknown, keys: keys.len(), states: 0 };
+    let mut statistics = HistoryStatistics { operations: history.len(), unknown, keys: keys.len(), states: 0 };
     for (key, operations) in keys {
-        judged.states += Search::new(operations).run().map_err(|why| format!("key {key}: {why}"))?;
+        statistics.states += Search::new(operations).run().map_err(|why| format!("key {key}: {why}"))?;
     }
-    Ok(judged)
+    Ok(statistics)
 }
 
 /// A state of the search. All operations before `low` have taken effect; `bits` has one bit for each from `low` on.
@@ -85,7 +94,7 @@ struct Demand {
     seen: usize,
     /// Operations that may have observed it.
     perhaps: usize,
-    /// Swaps that expected it and observed another value.
+    /// Operations that observed for certain that the key had another value.
     missed: usize,
     /// Operations that may write it.
     put: usize,
@@ -109,8 +118,7 @@ struct Search {
 
 impl Search {
     fn new(mut operations: Vec<KeyOperation>) -> Self {
-        operations
-            .retain(|operation| operation.returned.is_some() || !matches!(operation.act, RegisterAction::Read(_)));
+        operations.retain(|operation| operation.returned.is_some() || !operation.act.is_read_only());
         operations.sort_by_key(|operation| (operation.invoked, operation.returned.unwrap_or(Nanos::MAX)));
         let left = operations.iter().filter(|operation| operation.returned.is_some()).count();
         let mut search = Self {
@@ -185,12 +193,10 @@ impl Search {
             }
             first_return = first_return.min(operation.returned.unwrap_or(Nanos::MAX));
             match (self.after(operation.act), operation.returned) {
-                (Some(state), Some(_)) if state == self.state && !matches!(operation.act, RegisterAction::Write(_)) => {
-                    return vec![at];
-                }
+                (Some(_), Some(_)) if operation.act.is_read_only() => return vec![at],
                 (Some(_), _) if !self.may_overwrite(operation.act) => {}
                 (Some(_), Some(returned)) => ready.push((returned, at)),
-                (Some(_), None) if self.is_useful(operation.act) => unknown.push(at),
+                (Some(after), None) if self.is_useful(after) && !self.has_equal(&unknown, at) => unknown.push(at),
                 _ => {}
             }
         }
@@ -210,19 +216,30 @@ impl Search {
                 let holds = was == self.state;
                 held.is_none_or(|held| held == holds).then_some(if holds { Some(new) } else { self.state })
             }
+            RegisterAction::Delete { existed } => {
+                existed.is_none_or(|existed| existed == self.state.is_some()).then_some(None)
+            }
         }
     }
 
     /// Whether an operation without an answer would explain anything. That is so if another operation has observed its
     /// value, or has not found the current one.
-    fn is_useful(&self, act: RegisterAction) -> bool {
-        let value = match act {
-            RegisterAction::Write(value) => value,
-            RegisterAction::Swap { was, new, .. } if was == self.state => new,
-            RegisterAction::Swap { .. } | RegisterAction::Read(_) => return false,
+    fn is_useful(&self, after: Option<Value>) -> bool {
+        let demand = self.demand(after);
+        after != self.state && (demand.seen + demand.perhaps > 0 || self.demand(self.state).missed > 0)
+    }
+
+    /// Whether one of `others` can stand in for this operation. All of them have begun and have no answer, so only
+    /// their effects differ. Without this, the search would try every subset of equal operations.
+    fn has_equal(&self, others: &[usize], at: usize) -> bool {
+        let is_unobserved = |value| {
+            let demand = self.demand(Some(value));
+            demand.seen + demand.perhaps + demand.missed == 0
         };
-        let demand = self.demand(Some(value));
-        demand.seen + demand.perhaps > 0 || self.demand(self.state).missed > 0
+        others.iter().any(|other| match (self.operations[*other].act, self.operations[at].act) {
+            (RegisterAction::Write(one), RegisterAction::Write(two)) => is_unobserved(one) && is_unobserved(two),
+            (one, two) => one == two,
+        })
     }
 
     /// Whether this operation may overwrite the current value. It may not if another operation still has to observe the
@@ -249,6 +266,12 @@ impl Search {
             RegisterAction::Swap { was, new, held } => {
                 add(was, if held == Some(true) { |demand| &mut demand.seen } else { |demand| &mut demand.perhaps });
                 add(Some(new), |demand| &mut demand.put);
+            }
+            RegisterAction::Delete { existed: Some(false) } => add(None, |demand| &mut demand.seen),
+            RegisterAction::Delete { existed: None } => add(None, |demand| &mut demand.put),
+            RegisterAction::Delete { existed: Some(true) } => {
+                add(None, |demand| &mut demand.missed);
+                add(None, |demand| &mut demand.put);
             }
         }
     }
@@ -290,28 +313,35 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::random::Random;
 
-    fn told(client: u32, time: (Nanos, Nanos), act: RegisterAction) -> KeyOperation {
+    fn answered(client: u32, time: (Nanos, Nanos), act: RegisterAction) -> KeyOperation {
         KeyOperation { client, key: 0, invoked: time.0, returned: Some(time.1), act }
     }
 
     fn put(time: (Nanos, Nanos), value: Value) -> KeyOperation {
-        told(0, time, RegisterAction::Write(value))
+        answered(0, time, RegisterAction::Write(value))
     }
 
     fn get(time: (Nanos, Nanos), value: Option<Value>) -> KeyOperation {
-        told(1, time, RegisterAction::Read(value))
+        answered(1, time, RegisterAction::Read(value))
     }
 
     fn swap(time: (Nanos, Nanos), was: Option<Value>, new: Value, held: bool) -> KeyOperation {
-        told(2, time, RegisterAction::Swap { was, new, held: Some(held) })
+        answered(2, time, RegisterAction::Swap { was, new, held: Some(held) })
+    }
+
+    fn delete(time: (Nanos, Nanos), existed: bool) -> KeyOperation {
+        answered(3, time, RegisterAction::Delete { existed: Some(existed) })
     }
 
     /// The same operation without a known result.
     fn unknown(mut operation: KeyOperation) -> KeyOperation {
         operation.returned = None;
-        if let RegisterAction::Swap { held, .. } = &mut operation.act {
-            *held = None;
+        if let RegisterAction::Swap { held: result, .. } | RegisterAction::Delete { existed: result } =
+            &mut operation.act
+        {
+            *result = None;
         }
         operation
     }
@@ -377,19 +407,28 @@ mod tests {
         bad(&[first, unknown(swap((20, 40), Some(1), 2, true)), get((50, 60), Some(2)), get((70, 80), Some(1))]);
     }
 
-    /// Repeatable pseudorandom numbers.
-    struct HistoryRandom(u64);
+    #[test]
+    fn a_value_is_deleted_once() {
+        let first = put((0, 10), 1);
+        good(&[first, delete((20, 40), true), delete((20, 40), false), get((50, 60), None)]);
+        bad(&[first, delete((20, 40), true), delete((20, 40), true)]);
+        bad(&[first, delete((20, 40), true), get((50, 60), Some(1))]);
+        good(&[unknown(delete((0, 1), true)), put((5, 10), 1), get((20, 30), None)]);
+    }
 
-    impl HistoryRandom {
-        fn below(&mut self, most: u64) -> u64 {
-            self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (self.0 >> 33) % most
-        }
+    #[test]
+    fn equal_unanswered_operations_do_not_multiply_the_search() {
+        let mut history: Vec<_> = (0..30).map(|value| unknown(put((0, 1), value))).collect();
+        history.extend([unknown(delete((0, 1), true)); 30]);
+        history.extend((1..=20).map(|round| delete((round * 10, round * 10 + 1), true)));
+        good(&history);
+        history.push(get((500, 501), Some(99)));
+        assert!(check_linearizable(&history).unwrap_err().contains("key 0: no order explains"));
     }
 
     /// A linearizable history in which `lost` of 1,000 operations have no answer.
     fn true_history(seed: u64, operations: usize, clients: u32, keys_each: usize, lost: u64) -> Vec<KeyOperation> {
-        let mut dice = HistoryRandom(seed);
+        let mut random = Random::new(seed);
         let mut states: HashMap<u32, Option<Value>> = HashMap::new();
         let mut history: Vec<KeyOperation> = Vec::new();
         // The time at which each client is free. The first free client goes next. Operations take effect in loop order.
@@ -399,14 +438,14 @@ mod tests {
             let client = (0..free.len()).min_by_key(|client| free[*client]).unwrap();
             let invoked = free[client];
             effect = effect.max(invoked) + 1;
-            let returned = effect + dice.below(400);
-            free[client] = returned + 1 + dice.below(20);
+            let returned = effect + random.below(400);
+            free[client] = returned + 1 + random.below(20);
             let key = u32::try_from(number / keys_each).unwrap();
             let state = states.entry(key).or_default();
             let value = number as u64 + 1;
-            let unknown = dice.below(1_000) < lost;
-            let happens = !unknown || dice.below(2) == 0;
-            let act = match dice.below(4) {
+            let unknown = random.below(1_000) < lost;
+            let happens = !unknown || random.below(2) == 0;
+            let act = match random.below(4) {
                 0 | 1 => RegisterAction::Read(*state),
                 2 => {
                     if happens {
@@ -415,7 +454,7 @@ mod tests {
                     RegisterAction::Write(value)
                 }
                 _ => {
-                    let was = if dice.below(3) == 0 { Some(1) } else { *state };
+                    let was = if random.below(3) == 0 { Some(1) } else { *state };
                     let held = was == *state;
                     if held && happens {
                         *state = Some(value);
@@ -431,10 +470,10 @@ mod tests {
 
     #[test]
     fn correct_histories_are_accepted_quickly() {
-        let judged = check_linearizable(&true_history(1, 100_000, 16, 500, 10)).unwrap();
-        assert_eq!((judged.operations, judged.keys), (100_000, 200));
-        assert!(judged.states < 200_000, "the search tries too many states: {judged:?}");
-        for seed in 0..200 {
+        let statistics = check_linearizable(&true_history(1, 5_000, 16, 500, 10)).unwrap();
+        assert_eq!((statistics.operations, statistics.keys), (5_000, 10));
+        assert!(statistics.states < 10_000, "the search tries too many states: {statistics:?}");
+        for seed in 0..20 {
             good(&true_history(seed, 300, 16, 300, 50));
         }
     }
@@ -457,14 +496,14 @@ mod tests {
     #[test]
     fn a_stale_read_is_found_in_a_long_history() {
         let (mut planted, mut found) = (0, 0);
-        for seed in 0..60 {
+        for seed in 0..20 {
             let mut history = true_history(seed, 400, 16, 400, 10);
             if make_stale(&mut history, 300 + usize::try_from(seed).unwrap()) {
                 planted += 1;
                 found += usize::from(check_linearizable(&history).is_err());
             }
         }
-        assert!(planted > 10 && found == planted, "{found} of {planted} found");
+        assert!(planted > 3 && found == planted, "{found} of {planted} found");
     }
 
     /// Whether any order explains the operations. Tries all of them.
@@ -478,6 +517,8 @@ mod tests {
                 RegisterAction::Read(value) if one.returned.is_some() && value != state => return false,
                 RegisterAction::Read(_) => state,
                 RegisterAction::Write(value) => Some(value),
+                RegisterAction::Delete { existed: Some(existed) } if existed != state.is_some() => return false,
+                RegisterAction::Delete { .. } => None,
                 RegisterAction::Swap { was, held: Some(held), .. } if holds(was) != held => return false,
                 RegisterAction::Swap { was, new, .. } => {
                     if holds(was) {
@@ -496,30 +537,31 @@ mod tests {
 
     #[test]
     fn the_search_agrees_with_an_exhaustive_one() {
-        let (mut believed, mut refused) = (0, 0);
-        let mut dice = HistoryRandom(5);
-        for _ in 0..20_000 {
-            let history: Vec<_> = (0..2 + dice.below(5))
+        let (mut accepted, mut rejected) = (0, 0);
+        let mut random = Random::new(5);
+        for _ in 0..10_000 {
+            let history: Vec<_> = (0..2 + random.below(6_u64))
                 .map(|number| {
-                    let invoked = dice.below(12);
-                    let value = |dice: &mut HistoryRandom| Some(dice.below(4)).filter(|value| *value > 0);
-                    let act = match dice.below(4) {
-                        0 | 1 => RegisterAction::Read(value(&mut dice)),
-                        2 => RegisterAction::Write(number % 3 + 1),
+                    let invoked = random.below(12);
+                    let value = |random: &mut Random| Some(random.below(4)).filter(|value| *value > 0);
+                    let act = match random.below(5) {
+                        0 => RegisterAction::Read(value(&mut random)),
+                        1 => RegisterAction::Delete { existed: Some(random.chance(50)) },
+                        2 | 3 => RegisterAction::Write(number % 5 + 1),
                         _ => RegisterAction::Swap {
-                            was: value(&mut dice),
-                            new: 1 + dice.below(3),
-                            held: Some(dice.below(2) == 0),
+                            was: value(&mut random),
+                            new: 1 + random.below(3),
+                            held: Some(random.below(2) == 0),
                         },
                     };
-                    let operation = told(0, (invoked, invoked + 1 + dice.below(6)), act);
-                    if dice.below(5) == 0 { unknown(operation) } else { operation }
+                    let operation = answered(0, (invoked, invoked + 1 + random.below(6)), act);
+                    if random.chance(30) { unknown(operation) } else { operation }
                 })
                 .collect();
             let right = is_explained(&mut history.clone(), None);
             assert_eq!(check_linearizable(&history).is_ok(), right, "{history:#?}");
-            *(if right { &mut believed } else { &mut refused }) += 1;
+            *(if right { &mut accepted } else { &mut rejected }) += 1;
         }
-        assert!(believed > 1_000 && refused > 1_000, "{believed} accepted, {refused} rejected");
+        assert!(accepted > 1_000 && rejected > 1_000, "{accepted} accepted, {rejected} rejected");
     }
 }

@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use mgmt::exchange::state::VersionedExports;
-use mgmt::exchange::{ExchangeState, ExchangeSync, ExportCache, PublishState, persist_changes};
-use mgmt::graph::assemble::KnownExports;
+use mgmt_agent::exchange::state::VersionedExports;
+use mgmt_agent::exchange::{ExchangeState, ExchangeSync, ExportCache, PublishState, persist_changes};
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_site::assemble::KnownExports;
 use mgmt_store::{ExportView, HostName, ReplicaProposer, ReplicatedStoreClient, StoreHandle, StoreWatches};
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 
 use crate::checks::{RuleResult, Violation};
 use crate::host::{CLUSTER, SimReplica, name_of};
 use crate::host_runtime::SimHostRuntime;
-use crate::plan::SimRandom;
 use crate::run::SimulationRun;
 use crate::run_record::RunRecord;
 use export_ledger::{ExportLedger, PublishedSet, UsedSets};
@@ -45,7 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) struct SimAgents {
     ledger: Arc<ExportLedger>,
     estates: Mutex<BTreeMap<usize, Arc<SimAgentState>>>,
-    chance: Mutex<SimRandom>,
+    random: Mutex<Random>,
 }
 
 /// What a host has besides its replica: graph file, export cache, and managed files.
@@ -85,13 +85,13 @@ struct SimExportCache {
 }
 
 impl SimAgents {
-    pub(crate) fn new(book: RunRecord, chance: SimRandom) -> Arc<Self> {
+    pub(crate) fn new(book: RunRecord, random: Random) -> Arc<Self> {
         let ledger = Arc::new(ExportLedger::new(book));
-        Arc::new(Self { ledger, estates: Mutex::default(), chance: Mutex::new(chance) })
+        Arc::new(Self { ledger, estates: Mutex::default(), random: Mutex::new(random) })
     }
 
-    fn chance(&self) -> MutexGuard<'_, SimRandom> {
-        self.chance.lock().expect("held for a moment only")
+    fn random(&self) -> MutexGuard<'_, Random> {
+        self.random.lock().expect("held for a moment only")
     }
 
     /// What this host has besides its replica.
@@ -110,7 +110,7 @@ impl SimAgents {
             known.view = ExportView::from_entries(known.view.revision(), BTreeSet::new(), entries);
         }
         let board = ExchangeState::new(Arc::new(known));
-        drop(SimHostRuntime::spawn(SimAgent::new(estate.clone(), board.clone(), self.chance().fork()).run()));
+        drop(SimHostRuntime::spawn(SimAgent::new(estate.clone(), board.clone(), self.random().fork()).run()));
         let (shelf, met) = (estate.clone(), board.clone());
         drop(SimHostRuntime::spawn(async move { persist_changes(met, &*shelf).await }));
         drop(SimHostRuntime::spawn(estate.require_cached_exports(board.clone())));
@@ -229,11 +229,11 @@ impl SimAgentState {
     fn new(number: usize, whole: &SimAgents) -> Self {
         let (name, ledger) = (name_of(number), whole.ledger.clone());
         let files = SimFiles::new(number, ledger.clone());
-        let mut chance = whole.chance();
-        let purges = chance.percent(60);
+        let mut random = whole.random();
+        let purges = random.chance(60);
         let (state, changed) = Default::default();
         let estate = Self { number, name, files, ledger, purges, state, changed };
-        let count = 1 + chance.below(4);
+        let count = 1 + random.below(4);
         estate.edit(|exports, edition| exports.extend((0..count).map(|name| (name, edition))));
         estate
     }

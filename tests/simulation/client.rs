@@ -11,12 +11,13 @@ use mgmt_store::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Relation, StoreRequest, Test, Txn, TxnOp,
 };
 use mgmt_store::{HostName, Key, LeaseId, PeerRole, Revision};
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::checks::Violation;
 use crate::checks::history::{OperationId, SimKeyValue, SimOperation, SimOperationCall, SimOperationEnd, SimReply};
-use crate::plan::{OperationWeights, SimRandom};
+use crate::plan::OperationWeights;
 use crate::run::{RunningHost, SimulationRun};
 use crate::translate;
 
@@ -34,7 +35,7 @@ const EXPORT: &str = "e";
 pub(crate) struct SimClient {
     number: usize,
     stage: SimulationRun,
-    chance: SimRandom,
+    random: Random,
     /// The host that receives its requests until one fails.
     host: usize,
     /// The session and its last sequence number.
@@ -58,9 +59,9 @@ enum AttemptResult {
 }
 
 impl SimClient {
-    pub(crate) fn new(number: usize, stage: SimulationRun, chance: SimRandom) -> Self {
+    pub(crate) fn new(number: usize, stage: SimulationRun, random: Random) -> Self {
         let host = number % stage.hosts();
-        Self { number, stage, chance, host, session: None, lease: None, generation: 0, known: BTreeMap::new() }
+        Self { number, stage, random, host, session: None, lease: None, generation: 0, known: BTreeMap::new() }
     }
 
     /// Runs random operations until the workload ends.
@@ -74,7 +75,7 @@ impl SimClient {
             if done == self.stage.plan().fast_operations {
                 pause_max = pause_max.max(Duration::from_millis(500));
             }
-            let pause = self.chance.millis(1, pause_max.as_millis() as u64);
+            let pause = self.random.millis(1, pause_max.as_millis() as u64);
             SimRuntime::sleep(pause).await;
         }
         self.stage.client(false);
@@ -83,7 +84,7 @@ impl SimClient {
     /// Runs one random operation.
     async fn run_operation(&mut self, mix: &OperationWeights) {
         let weights = [mix.put, mix.swap, mix.delete, mix.transaction, mix.lease, mix.lock, mix.read, mix.read_local];
-        let mut drawn = self.chance.below(weights.iter().sum());
+        let mut drawn = self.random.below(weights.iter().sum());
         let kind = weights.iter().position(|weight| {
             let here = drawn < *weight;
             drawn = drawn.wrapping_sub(*weight);
@@ -100,7 +101,7 @@ impl SimClient {
             Some(6) => self.read(&key, true).await,
             Some(8) => self.publish().await,
             _ => {
-                let prefix = self.chance.pick(&["k/", "k/t", "k/l"]);
+                let prefix = self.random.pick(&["k/", "k/t", "k/l"]);
                 self.read(prefix, false).await;
             }
         }
@@ -114,13 +115,13 @@ impl SimClient {
 
     /// A key that is used only in operations on a single key, so that its history can be checked alone.
     fn key(&mut self) -> String {
-        format!("k/p{}", self.chance.below(self.stage.plan().keys))
+        format!("k/p{}", self.random.below(self.stage.plan().keys))
     }
 
     fn value(&mut self) -> std::sync::Arc<[u8]> {
         let (session, sequence) = self.session.unwrap_or_default();
         let most = self.stage.plan().value_bytes_max as u64;
-        let length = usize::try_from(self.chance.between(1, most + 1)).expect("short");
+        let length = usize::try_from(self.random.range(1..most + 1)).expect("short");
         format!("{}.{session}.{} {}", self.number, sequence + 1, "v".repeat(length)).into_bytes().into()
     }
 
@@ -140,10 +141,10 @@ impl SimClient {
     }
 
     async fn transaction(&mut self) {
-        let some: Vec<String> = (0..1 + self.chance.below(3)).map(|_| format!("k/t{}", self.chance.below(5))).collect();
+        let some: Vec<String> = (0..1 + self.random.below(3)).map(|_| format!("k/t{}", self.random.below(5))).collect();
         let compare = some.iter().map(|key| {
             let test = match self.known.get(key) {
-                Some(found) if self.chance.percent(50) => Test::Modify(Relation::Equal, Revision(found.modified)),
+                Some(found) if self.random.chance(50) => Test::Modify(Relation::Equal, Revision(found.modified)),
                 Some(found) => Test::Value(true, found.value.clone().into_bytes().into()),
                 None => Test::Present(false),
             };
@@ -151,9 +152,9 @@ impl SimClient {
         });
         let compare = compare.collect();
         let ops = |client: &mut Self| -> Vec<TxnOp> {
-            let first = client.chance.below(5);
-            let keys = (0..client.chance.below(4)).map(|n| key_of(&format!("k/t{}", (first + n) % 5)));
-            let op = |key: Key| match client.chance.percent(70) {
+            let first = client.random.below(5);
+            let keys = (0..client.random.below(4)).map(|n| key_of(&format!("k/t{}", (first + n) % 5)));
+            let op = |key: Key| match client.random.chance(70) {
                 true => TxnOp::Put { key, value: client.value(), lease: None },
                 false => TxnOp::Delete { key },
             };
@@ -171,7 +172,7 @@ impl SimClient {
             }
             return;
         };
-        match self.chance.below(4) {
+        match self.random.below(4) {
             0 => {
                 self.lease = None;
                 drop(self.write(CommandBody::LeaseRevoke { lease: LeaseId(lease) }).await);
@@ -181,7 +182,7 @@ impl SimClient {
                 drop(self.write(CommandBody::LeaseExpire { leases: vec![LeaseId(lease)] }).await);
             }
             _ => {
-                let key = format!("k/l{}", self.chance.below(6));
+                let key = format!("k/l{}", self.random.below(6));
                 drop(self.put(&key, Some(LeaseId(lease))).await);
             }
         }
@@ -189,10 +190,10 @@ impl SimClient {
 
     async fn lock(&mut self) {
         let Some(lease) = self.lease else { return self.lease().await };
-        let lock = Key::lock(self.chance.pick(&["a", "b"])).expect("it is a name");
+        let lock = Key::lock(self.random.pick(&["a", "b"])).expect("it is a name");
         let lease = LeaseId(lease);
-        let body = match self.chance.percent(60) {
-            true => CommandBody::Acquire { lock, lease, count: 1, wait: self.chance.percent(70) },
+        let body = match self.random.chance(60) {
+            true => CommandBody::Acquire { lock, lease, count: 1, wait: self.random.chance(70) },
             false => CommandBody::Release { lock, lease },
         };
         drop(self.write(body).await);
@@ -209,7 +210,7 @@ impl SimClient {
         let (_, before) = translate::read(&shared, &prefix);
         let base = Revision(before.get(&prefix).map_or(0, |manifest| manifest.modified));
         self.generation += 1;
-        let (generation, count) = (self.generation, 1 + self.chance.below(4));
+        let (generation, count) = (self.generation, 1 + self.random.below(4));
         let value = format!("generation {generation} of {count}").into_bytes();
         let name = |n: usize| format!("{EXPORT}{n}");
         let gone = (0..5).filter(|n| *n >= count && before.contains_key(&format!("{prefix}/file/{}", name(*n))));
@@ -220,7 +221,7 @@ impl SimClient {
         };
         let changes = (0..count).map(|n| change(n, Some(&value))).chain(gone.map(|n| change(n, None))).collect();
         drop(self.write(CommandBody::ExportPublish { generation, base, staged: 0, changes }).await);
-        let (host, whose) = (self.chance.below(self.stage.hosts()), self.chance.below(self.stage.plan().clients));
+        let (host, whose) = (self.random.below(self.stage.hosts()), self.random.below(self.stage.plan().clients));
         let Some(asked) = self.stage.running_host(host) else { return };
         let prefix = format!("x/{}/", name_of(whose));
         let (revision, found) = translate::read(&asked.shared, &prefix);
@@ -293,7 +294,7 @@ impl SimClient {
             if self.stage.is_broken() || (perhaps && id.is_none()) {
                 break;
             }
-            let pause = self.chance.millis(5, 200);
+            let pause = self.random.millis(5, 200);
             SimRuntime::sleep(pause).await;
         }
         if perhaps { SimOperationEnd::Unknown } else { SimOperationEnd::NotDone }
@@ -337,7 +338,7 @@ impl SimClient {
         F: Future<Output = T> + Send + 'static,
         T: Send + 'static,
     {
-        let Some(asked) = self.stage.running_host(self.host).filter(|_| !self.chance.percent(5)) else {
+        let Some(asked) = self.stage.running_host(self.host).filter(|_| !self.random.chance(5)) else {
             self.change_host();
             return HostAnswer::NotSent;
         };
@@ -352,7 +353,7 @@ impl SimClient {
     }
 
     fn change_host(&mut self) {
-        self.host = self.chance.below(self.stage.hosts());
+        self.host = self.random.below(self.stage.hosts());
     }
 }
 

@@ -10,12 +10,13 @@ use mgmt_consensus::log_store::inspect::{self, JournalSummary};
 use mgmt_consensus::mutant;
 use mgmt_consensus::transport::memory::PathProperties;
 use mgmt_consensus::wire::RaftRole;
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::checks::history::Nanos;
 use crate::host::SimHost;
-use crate::plan::{FaultKind, SimRandom};
+use crate::plan::FaultKind;
 use crate::platform::Disk;
 use crate::run::SimulationRun;
 
@@ -57,7 +58,7 @@ enum PathFault {
 /// Injects the faults of a plan.
 pub(crate) struct FaultInjector {
     stage: SimulationRun,
-    chance: SimRandom,
+    random: Random,
     undos: Vec<(Nanos, ScheduledStep)>,
     /// Ids whose logs were destroyed.
     destroyed: BTreeSet<RaftId>,
@@ -65,8 +66,8 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    pub(crate) fn new(stage: SimulationRun, chance: SimRandom) -> Self {
-        Self { stage, chance, undos: Vec::new(), destroyed: BTreeSet::new(), destroyed_last: None }
+    pub(crate) fn new(stage: SimulationRun, random: Random) -> Self {
+        Self { stage, random, undos: Vec::new(), destroyed: BTreeSet::new(), destroyed_last: None }
     }
 
     /// Injects all faults of the plan. Each starts after the one before it, but they overlap.
@@ -74,10 +75,10 @@ impl FaultInjector {
         let plan = self.stage.plan().clone();
         let (mut done, mut missed) = (0, 0);
         while done < plan.fault_count && !self.stage.is_broken() {
-            let gap = self.chance.millis(10, plan.fault_gap_max.as_millis() as u64);
+            let gap = self.random.millis(10, plan.fault_gap_max.as_millis() as u64);
             self.wait(gap).await;
             // A fault may be impossible now, or always with this plan. A crash is always possible.
-            let fault = if missed < MISSES_MAX { self.chance.pick(&plan.faults) } else { FaultKind::Crash };
+            let fault = if missed < MISSES_MAX { self.random.pick(&plan.faults) } else { FaultKind::Crash };
             if self.inject(fault) {
                 (done, missed) = (done + 1, 0);
                 self.stage.book().fault(fault);
@@ -131,7 +132,7 @@ impl FaultInjector {
 
     fn schedule(&mut self, undo: ScheduledStep) {
         let most = self.stage.plan().fault_length_max.as_millis() as u64;
-        let at = self.stage.now() + nanos(self.chance.millis(50, most.max(51)));
+        let at = self.stage.now() + nanos(self.random.millis(50, most.max(51)));
         self.undos.push((at, undo));
     }
 
@@ -219,7 +220,7 @@ impl FaultInjector {
     fn pick(&mut self, wanted: impl Fn(&SimHost) -> bool) -> Option<usize> {
         let hosts: Vec<_> =
             self.stage.all().iter().filter(|host| !host.gone && wanted(host)).map(|host| host.number).collect();
-        if hosts.is_empty() { None } else { Some(self.chance.pick(&hosts)) }
+        if hosts.is_empty() { None } else { Some(self.random.pick(&hosts)) }
     }
 
     fn crash(&mut self, all: bool) -> bool {
@@ -228,9 +229,9 @@ impl FaultInjector {
         if running.is_empty() {
             return false;
         }
-        let struck = if all { running } else { vec![self.chance.pick(&running)] };
+        let struck = if all { running } else { vec![self.random.pick(&running)] };
         // After the death of a process, the system still has its unsynced writes. After a power failure they are lost.
-        let power = self.chance.percent(70);
+        let power = self.random.chance(70);
         for host in struck {
             self.kill(host, power);
             self.schedule(ScheduledStep::Start(host));
@@ -259,9 +260,9 @@ impl FaultInjector {
             return false;
         }
         let leader = self.leader();
-        let one = self.chance.pick(&hosts);
-        let sides: Vec<bool> = hosts.iter().map(|_| self.chance.percent(50)).collect();
-        let hears = self.chance.percent(50);
+        let one = self.random.pick(&hosts);
+        let sides: Vec<bool> = hosts.iter().map(|_| self.random.chance(50)).collect();
+        let hears = self.random.chance(50);
         let mut cuts = Vec::new();
         for (at, from) in hosts.iter().enumerate() {
             for (to_at, to) in hosts.iter().enumerate().filter(|(_, to)| *to != from) {
@@ -291,9 +292,9 @@ impl FaultInjector {
 
     fn paths(&mut self, fault: FaultKind) -> bool {
         let fault = match fault {
-            FaultKind::Loss => PathFault::Loss(self.chance.between(10_000, 300_000) as u32),
-            FaultKind::Delay => PathFault::Delay(self.chance.millis(5, 200)),
-            _ => PathFault::Duplicates(self.chance.between(10_000, 300_000) as u32),
+            FaultKind::Loss => PathFault::Loss(self.random.range(10_000..300_000) as u32),
+            FaultKind::Delay => PathFault::Delay(self.random.millis(5, 200)),
+            _ => PathFault::Duplicates(self.random.range(10_000..300_000) as u32),
         };
         self.say(None, format_args!("{fault:?}"));
         self.schedule(ScheduledStep::Path(fault));
@@ -303,7 +304,7 @@ impl FaultInjector {
 
     fn slow(&mut self) -> bool {
         let Some(host) = self.pick(|_| true) else { return false };
-        let latency = self.chance.pick(&[30, 100, 400, 1_500]);
+        let latency = self.random.pick(&[30, 100, 400, 1_500]);
         self.say(Some(host), format_args!("syncs take up to {latency} ms"));
         let disk = self.stage.all()[host].disk.clone();
         disk.set_sync_latency(Duration::from_millis(latency / 2), Duration::from_millis(latency));
@@ -344,7 +345,7 @@ impl FaultInjector {
             disk.set_capacity(CAPACITY - disk.reopen().free_bytes().expect("it is there"));
             self.schedule(ScheduledStep::Capacity(host));
         } else {
-            let nth = self.chance.between(0, 6);
+            let nth = self.random.range(0..6);
             self.say(Some(host), format_args!("sync {nth} from now fails"));
             disk.fail_sync(nth);
             self.undos.push((self.stage.now() + FAILING_SYNC_TIME, ScheduledStep::Disarm(host)));
@@ -416,7 +417,7 @@ impl FaultInjector {
             return false;
         }
         let number = hosts.len();
-        let mut host = SimHost::new(number, &mut self.chance, CAPACITY);
+        let mut host = SimHost::new(number, &mut self.random, CAPACITY);
         let most = self.stage.plan().sync_max;
         host.disk.set_sync_latency(most / 10, most);
         host.start(self.stage.site(), false);
@@ -453,13 +454,13 @@ impl FaultInjector {
             if others.is_empty() {
                 break;
             }
-            let host = others.swap_remove(self.chance.below(others.len()));
+            let host = others.swap_remove(self.random.below(others.len()));
             self.kill(host, true);
-            let at = self.stage.now() + nanos(self.chance.millis(4_000, 7_000));
+            let at = self.stage.now() + nanos(self.random.millis(4_000, 7_000));
             self.undos.push((at, ScheduledStep::Start(host)));
         }
-        let at = self.stage.now() + nanos(self.chance.millis(1_400, 2_900));
-        let fewer = self.chance.percent(80);
+        let at = self.stage.now() + nanos(self.random.millis(1_400, 2_900));
+        let fewer = self.random.chance(80);
         self.undos.push((
             at,
             if fewer { ScheduledStep::SetIdeal(voters.len().saturating_sub(2).max(1)) } else { ScheduledStep::Leave },
@@ -471,7 +472,7 @@ impl FaultInjector {
         if !self.is_settled() {
             return false;
         }
-        let ideal = self.chance.pick(&[1, 3, 5, 7]);
+        let ideal = self.random.pick(&[1, 3, 5, 7]);
         self.set_ideal(ideal);
         true
     }
@@ -497,7 +498,7 @@ impl FaultInjector {
     fn transfer(&mut self) -> bool {
         let Some(asked) = self.leader().and_then(|host| self.stage.running_host(host)) else { return false };
         let voters: Vec<RaftId> = asked.replica.status().voters().into_iter().flatten().collect();
-        let to = self.chance.pick(&voters);
+        let to = self.random.pick(&voters);
         self.say(None, format_args!("{to} is asked to lead"));
         drop(asked.life.run(async move { Some(asked.replica.group()?.transfer_leadership(to).await) }));
         true

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mgmt::exchange::ExchangeState;
+use mgmt_agent::exchange::ExchangeState;
 use mgmt_consensus::autopilot::{ChangeKind, ClusterView, MasterProfile, MastersPolicy, MembershipChange, check_ready};
 use mgmt_consensus::disk::simulated::DiskImage;
 use mgmt_consensus::identity::RaftId;
@@ -24,6 +24,7 @@ use mgmt_consensus::types::RaftMember;
 use mgmt_consensus::{ClusterId, Participant, PeerId};
 use mgmt_store::command::{Command, Origin};
 use mgmt_store::{HostName, PeerRole, StoreHandle, StoreMachine};
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
@@ -33,7 +34,7 @@ use crate::checks::history::Nanos;
 use crate::checks::invariants::{SimObservation, VoterChange as Decided};
 use crate::host_runtime::{SimHostRuntime, SimProcessTasks};
 use crate::observed_transport::{MessageObserver, ObservedTransport};
-use crate::plan::{SimRandom, SimulationPlan};
+use crate::plan::SimulationPlan;
 use crate::platform::{Disk, ReportingStateMachine, SimHostPlatform};
 use crate::run::InterruptedLinks;
 use crate::run_record::RunRecord;
@@ -202,10 +203,10 @@ pub(crate) fn name_of(number: usize) -> String {
 }
 
 impl SimHost {
-    pub(crate) fn new(number: usize, chance: &mut SimRandom, capacity: u64) -> Self {
-        let peer = PeerId(u128::from(chance.next()) << 64 | number as u128);
-        let disk = Disk::new(chance.next(), capacity);
-        let (face, index) = (Arc::default(), UnreliableIndexOpener::new(chance.next()));
+    pub(crate) fn new(number: usize, random: &mut Random, capacity: u64) -> Self {
+        let peer = PeerId(u128::from(random.next_u64()) << 64 | number as u128);
+        let disk = Disk::new(random.next_u64(), capacity);
+        let (face, index) = (Arc::default(), UnreliableIndexOpener::new(random.next_u64()));
         Self { number, peer, disk, lives: 0, life: None, face, gone: false, image: None, index, past: Vec::new() }
     }
 

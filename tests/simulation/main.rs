@@ -1,22 +1,31 @@
 //! Simulation of the whole group in one thread, with all choices from a seed: disks that lose unsynced writes, a
-//! network that loses messages, and checks of every answer. docs/reliability.md lists the rules that it checks.
+//! network that loses messages, and checks of every answer. docs/reference/reliability.md lists the rules.
 //!
 //! ```text
-//! cargo test --test simulation                                          a few seeds, each twice with the same trace
-//! cargo test --release --test simulation -- --seed 17 [--mutant NAME]   one seed, with its trace
-//! cargo test --release --test simulation -- campaign --seeds 500 [--from 0]
-//! cargo test --release --test simulation -- campaign --whole --seeds 150     hosts with exports, collects and engines
-//! cargo test --release --test simulation -- campaign --attached --seeds 150  a small group with attached hosts
-//! cargo test --release --test simulation -- scripts [--seeds 10]        attached hosts in situations that chance seldom gives
-//! cargo test --release --test simulation -- mutants [--limit 600]       every deliberate defect must be caught
+//! cargo test --test simulation -- ARGUMENTS
+//!
+//! (none)                              a short selection, with the seeds that once failed
+//! each-commit                         new seeds of all modes and scripts, seeds that once failed, all defects
+//! campaign [MODE] [--seeds 500]       many seeds of one mode
+//! scripts [--seeds 10]                attached hosts in situations that random faults seldom give, with their defects
+//! mutants [--mutant NAME]             every deliberate defect must be caught
+//! --seed 17 [MODE] [--mutant NAME]    one seed, with its trace
+//!
+//! MODE: none for the group alone, --whole for hosts with exports, collects and engines, --attached for a small group
+//! with attached hosts, or --script NAME
 //! ```
+//!
+//! New seeds begin at `--from`, `MGMT_SEED` or 0. A defect that its recorded seed misses is searched for in `--limit`
+//! seeds. Filters, `--exact`, `--skip`, `--list` and `--test-threads` work as in other tests.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test program prints its results")]
 
 mod agents;
+mod arguments;
 mod attached;
 mod campaign;
-#[allow(unused_imports, reason = "tests/checkers.rs runs its tests")]
+mod case;
+#[allow(unused_imports, reason = "checkers.rs runs its tests")]
 mod checks;
 mod client;
 mod faults;
@@ -24,7 +33,7 @@ mod host;
 mod host_runtime;
 mod observed_transport;
 mod phases;
-#[allow(unused_imports, reason = "tests/checkers.rs runs its tests")]
+#[allow(unused_imports, reason = "checkers.rs runs its tests")]
 mod plan;
 mod platform;
 mod run;
@@ -37,10 +46,8 @@ mod watcher;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    host_runtime::capture_panics();
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match campaign::parse_arguments(&arguments) {
-        Ok(order) => order.execute(),
+    match arguments::Arguments::parse(std::env::args().skip(1)).and_then(|arguments| campaign::execute(&arguments)) {
+        Ok(code) => code,
         Err(why) => {
             eprintln!("{why}");
             ExitCode::from(64)

@@ -10,6 +10,7 @@ use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::replica::settings::RaftSettings;
 use mgmt_consensus::transport::memory::{MemoryNetwork, PathProperties};
 use mgmt_consensus::wire::{NO_RAFT_ID, RaftRole};
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
@@ -22,7 +23,7 @@ use crate::faults::{CAPACITY, FaultInjector};
 use crate::host::{SimEnvironment, SimHost};
 use crate::host_runtime::last_panic;
 use crate::observed_transport::MessageFact;
-use crate::plan::{SimRandom, SimulationPlan};
+use crate::plan::SimulationPlan;
 use crate::run::SimulationRun;
 use crate::run_record::{RunRecord, RunStatistics};
 use crate::trace::RunTrace;
@@ -39,6 +40,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(20);
 const FINAL_OPERATIONS: usize = 10;
 
 /// The result of a run.
+#[derive(Default)]
 pub(crate) struct RunResult {
     /// The first rule that was broken, if any.
     pub(crate) broken: Option<Violation>,
@@ -102,8 +104,8 @@ fn settings(plan: &SimulationPlan) -> RaftSettings {
 }
 
 async fn simulate(plan: SimulationPlan, book: RunRecord) -> (Option<Violation>, RunStatistics) {
-    let mut chance = SimRandom::from_seed(plan.seed ^ 0x5eed);
-    let network = MemoryNetwork::new(chance.next());
+    let mut random = Random::new(plan.seed ^ 0x5eed);
+    let network = MemoryNetwork::new(random.next_u64());
     network.set_paths(PathProperties { delay: plan.hop, jitter: plan.hop, ..PathProperties::default() });
     let ear = {
         let book = book.clone();
@@ -121,18 +123,18 @@ async fn simulate(plan: SimulationPlan, book: RunRecord) -> (Option<Violation>, 
             }
         })
     };
-    let whole = plan.edit_pause_max.map(|_| SimAgents::new(book.clone(), chance.fork()));
+    let whole = plan.edit_pause_max.map(|_| SimAgents::new(book.clone(), random.fork()));
     let site = SimEnvironment::new(book.clone(), network, settings(&plan), policy(), &plan, ear, whole);
     let mut hosts = Vec::new();
     for number in 0..plan.hosts {
-        let mut host = SimHost::new(number, &mut chance, CAPACITY);
+        let mut host = SimHost::new(number, &mut random, CAPACITY);
         host.disk.set_sync_latency(plan.sync_max / 10, plan.sync_max);
         host.start(&site, number == 0);
         hosts.push(host);
     }
     let stage = SimulationRun::new(site, plan, hosts);
     drop(SimRuntime::spawn(monitor(stage.clone())));
-    let until = match run_phases(&stage, &mut chance).await {
+    let until = match run_phases(&stage, &mut random).await {
         Ok(until) => until,
         Err(stuck) => {
             // Unless the group is stuck because a rule was broken before.
@@ -177,7 +179,7 @@ fn not_reached(law: &'static str, stage: &SimulationRun) -> Violation {
 }
 
 /// The whole run, from the first election to the last answer. Returns the index that all hosts have applied.
-async fn run_phases(stage: &SimulationRun, chance: &mut SimRandom) -> Result<u64, Violation> {
+async fn run_phases(stage: &SimulationRun, random: &mut Random) -> Result<u64, Violation> {
     let plan = stage.plan().clone();
     let led = |stage: &SimulationRun| {
         stage.running_host(0).is_some_and(|asked| asked.replica.status().role == RaftRole::Leader)
@@ -186,19 +188,19 @@ async fn run_phases(stage: &SimulationRun, chance: &mut SimRandom) -> Result<u64
         return Err(not_reached("a group is founded", stage));
     }
     // In some runs the faults begin before the group is complete.
-    if chance.percent(60) && !stage.wait(STABLE_TIME_MAX, is_stable).await {
+    if random.chance(60) && !stage.wait(STABLE_TIME_MAX, is_stable).await {
         return Err(not_reached("a group is completed", stage));
     }
     for number in 0..plan.clients {
-        drop(SimRuntime::spawn(SimClient::new(number, stage.clone(), chance.fork()).run()));
+        drop(SimRuntime::spawn(SimClient::new(number, stage.clone(), random.fork()).run()));
     }
     for _ in 0..plan.watchers {
-        drop(SimRuntime::spawn(SimWatcher::new(stage.clone(), chance.fork()).run()));
+        drop(SimRuntime::spawn(SimWatcher::new(stage.clone(), random.fork()).run()));
     }
     if let Some(pause_max) = plan.edit_pause_max {
-        drop(SimRuntime::spawn(GraphEditor::new(stage.clone(), chance.fork(), pause_max).run()));
+        drop(SimRuntime::spawn(GraphEditor::new(stage.clone(), random.fork(), pause_max).run()));
     }
-    let mut nemesis = FaultInjector::new(stage.clone(), chance.fork());
+    let mut nemesis = FaultInjector::new(stage.clone(), random.fork());
     nemesis.run().await;
     nemesis.end_all();
     if !stage.wait(STABLE_TIME_MAX, is_stable).await {
@@ -207,7 +209,7 @@ async fn run_phases(stage: &SimulationRun, chance: &mut SimRandom) -> Result<u64
     stage.end_workload();
     let begun = stage.now();
     let mut served = 0;
-    let mut client = SimClient::new(plan.clients, stage.clone(), chance.fork());
+    let mut client = SimClient::new(plan.clients, stage.clone(), random.fork());
     while served < FINAL_OPERATIONS && !stage.is_broken() {
         served += usize::from(client.write_and_read().await);
         if u128::from(stage.now() - begun) > SERVE_TIME_MAX.as_nanos() {

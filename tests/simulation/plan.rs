@@ -2,57 +2,9 @@
 //! and the operations of clients. In half of the seeds more than half of the fault kinds are off, because a fault that
 //! is always on can hide bugs that show only without it (swarm testing).
 
-#![allow(dead_code, reason = "each of two test programs uses a part")]
-
 use std::time::Duration;
 
-/// Repeatable pseudorandom numbers (SplitMix64).
-#[derive(Debug, Clone)]
-pub(crate) struct SimRandom(u64);
-
-impl SimRandom {
-    pub(crate) fn from_seed(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
-    }
-
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A new generator, which later numbers of this one do not affect.
-    pub(crate) fn fork(&mut self) -> Self {
-        Self(self.next())
-    }
-
-    /// A number from `from` to below `to`.
-    pub(crate) fn between(&mut self, from: u64, to: u64) -> u64 {
-        from + self.next() % (to - from)
-    }
-
-    /// A number below `bound`.
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).expect("less than a usize")
-    }
-
-    /// True with this probability, in percent.
-    pub(crate) fn percent(&mut self, percent: usize) -> bool {
-        self.below(100) < percent
-    }
-
-    /// One of these values.
-    pub(crate) fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.below(of.len())]
-    }
-
-    /// A time from `from` to below `to`, in milliseconds.
-    pub(crate) fn millis(&mut self, from: u64, to: u64) -> Duration {
-        Duration::from_micros(self.between(from * 1_000, to * 1_000))
-    }
-}
+use mgmt_testkit::random::Random;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,18 +164,18 @@ pub(crate) struct SimulationPlan {
 impl SimulationPlan {
     /// The plan of a seed.
     pub(crate) fn from_seed(seed: u64) -> Self {
-        let mut chance = SimRandom::from_seed(seed);
-        let hosts = chance.pick(&[1, 3, 3, 3, 4, 5, 5, 6, 7]);
-        let few = chance.percent(50);
-        let on = |chance: &mut SimRandom, _: &FaultKind| !few || chance.percent(40);
-        let mut faults: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(|fault| on(&mut chance, fault)).collect();
+        let mut random = Random::new(seed);
+        let hosts = random.pick(&[1, 3, 3, 3, 4, 5, 5, 6, 7]);
+        let few = random.chance(50);
+        let on = |random: &mut Random, _: &FaultKind| !few || random.chance(40);
+        let mut faults: Vec<FaultKind> = FaultKind::ALL.into_iter().filter(|fault| on(&mut random, fault)).collect();
         if faults.is_empty() {
             faults.push(FaultKind::Crash);
         }
         let faults = faults.into_iter().flat_map(|fault| vec![fault; fault.weight()]).collect();
         let mut weight = |on: usize, most: u64| {
-            let drawn = usize::try_from(chance.between(1, most)).expect("small");
-            if chance.percent(on) { drawn } else { 0 }
+            let drawn = usize::try_from(random.range(1..most)).expect("small");
+            if random.chance(on) { drawn } else { 0 }
         };
         let mix = OperationWeights {
             put: 1 + weight(100, 8),
@@ -239,23 +191,23 @@ impl SimulationPlan {
         Self {
             seed,
             hosts,
-            ideal: chance.pick(&[1, 3, 3, 5, 5, 7]),
-            clients: 1 + chance.below(5),
-            watchers: chance.below(5),
-            keys: 1 + chance.below(10),
+            ideal: random.pick(&[1, 3, 3, 5, 5, 7]),
+            clients: 1 + random.below(5),
+            watchers: random.below(5),
+            keys: 1 + random.below(10),
             mix,
             faults,
-            fault_count: 20 + chance.below(10),
-            fault_gap_max: chance.millis(300, 3_000),
-            fault_length_max: chance.millis(200, 6_000),
-            hop: Duration::from_micros(chance.pick(&[50, 200, 1_000, 5_000, 15_000])),
-            sync_max: Duration::from_micros(chance.pick(&[100, 1_000, 5_000, 20_000])),
-            snapshot_entries: chance.pick(&[20, 60, 200, 5_000]),
-            kept_entries: chance.pick(&[0, 5, 50, 1_000]),
-            pause_max: Duration::from_millis(chance.pick(&[4, 40, 150, 400, 1_000])),
-            fast_operations: 150 + chance.below(300),
-            value_bytes_max: chance.pick(&[8, 64, 600, 6_000]),
-            history_events: chance.pick(&[16, 100, 65_536]),
+            fault_count: 20 + random.below(10),
+            fault_gap_max: random.millis(300, 3_000),
+            fault_length_max: random.millis(200, 6_000),
+            hop: Duration::from_micros(random.pick(&[50, 200, 1_000, 5_000, 15_000])),
+            sync_max: Duration::from_micros(random.pick(&[100, 1_000, 5_000, 20_000])),
+            snapshot_entries: random.pick(&[20, 60, 200, 5_000]),
+            kept_entries: random.pick(&[0, 5, 50, 1_000]),
+            pause_max: Duration::from_millis(random.pick(&[4, 40, 150, 400, 1_000])),
+            fast_operations: 150 + random.below(300),
+            value_bytes_max: random.pick(&[8, 64, 600, 6_000]),
+            history_events: random.pick(&[16, 100, 65_536]),
             edit_pause_max: None,
             eligible: None,
         }
@@ -263,10 +215,10 @@ impl SimulationPlan {
 
     /// The plan of a seed with a group of three and attached hosts. In every fourth one, hosts have agents.
     pub(crate) fn with_attached_hosts(seed: u64) -> Self {
-        let mut chance = SimRandom::from_seed(seed ^ 0xfeed);
+        let mut random = Random::new(seed ^ 0xfeed);
         let mut plan = if seed % 4 == 3 { Self::with_agents(seed) } else { Self::from_seed(seed) };
-        let hosts = 5 + chance.below(5);
-        let eligible = chance.pick(&[3, 3, 4, hosts]);
+        let hosts = 5 + random.below(5);
+        let eligible = random.pick(&[3, 3, 4, hosts]);
         // The number of masters decides which hosts enter and leave the group.
         plan.faults.extend(vec![FaultKind::Resize; eligible - 3]);
         Self { hosts, ideal: 3, eligible: Some(eligible), ..plan }
@@ -274,16 +226,16 @@ impl SimulationPlan {
 
     /// The plan of a seed in which hosts have agents and exports. Other activity is reduced, so that it stays fast.
     pub(crate) fn with_agents(seed: u64) -> Self {
-        let mut chance = SimRandom::from_seed(seed ^ 0x0a11);
+        let mut random = Random::new(seed ^ 0x0a11);
         let plan = Self::from_seed(seed);
         Self {
-            clients: chance.below(3),
+            clients: random.below(3),
             watchers: 0,
             fast_operations: 60,
-            pause_max: Duration::from_millis(chance.pick(&[150, 500, 1_000])),
+            pause_max: Duration::from_millis(random.pick(&[150, 500, 1_000])),
             value_bytes_max: 64,
-            fault_count: 10 + chance.below(8),
-            edit_pause_max: Some(Duration::from_millis(chance.pick(&[60, 300, 1_000, 3_000]))),
+            fault_count: 10 + random.below(8),
+            edit_pause_max: Some(Duration::from_millis(random.pick(&[60, 300, 1_000, 3_000]))),
             ..plan
         }
     }

@@ -1,13 +1,12 @@
 //! Attached hosts in situations that random faults seldom give. Each script must pass as it is, and must break one of
 //! its own rules with each of its deliberate defects.
 
-use std::ops::Range;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_consensus::mutant::Mutant;
 use mgmt_consensus::participant::FeedRefusal;
 use mgmt_consensus::wire::feed::PeerMessage;
 use mgmt_store::client::watch::Filter;
@@ -16,6 +15,7 @@ use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
+use crate::host_runtime::last_panic;
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
 
 mod mesh;
@@ -23,15 +23,32 @@ mod mesh;
 /// The time in which a host must follow another feeder.
 const RESUME: Duration = Duration::from_secs(3);
 
-type Script = fn(u64) -> Pin<Box<dyn Future<Output = RuleResult>>>;
+/// A situation, and the defects that it must reveal.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) name: &'static str,
+    pub(crate) defects: &'static [Mutant],
+    start: fn(u64) -> Pin<Box<dyn Future<Output = RuleResult>>>,
+}
+
+impl Script {
+    pub(crate) fn run(&self, seed: u64) -> RuleResult {
+        let result = std::panic::catch_unwind(|| SimRuntime::with_seed(seed).block_on((self.start)(seed)));
+        result.unwrap_or_else(|_| violated("nothing panics", last_panic()))
+    }
+}
 
 macro_rules! scripts {
     ($($script:ident: [$($defect:ident),*],)*) => {
-        &[$((stringify!($script), |seed| Box::pin($script(seed)), &[$(Mutant::$defect),*])),*]
+        &[$(Script {
+            name: stringify!($script),
+            defects: &[$(Mutant::$defect),*],
+            start: |seed| Box::pin($script(seed)),
+        }),*]
     };
 }
 
-const SCRIPTS: &[(&str, Script, &[Mutant])] = scripts! {
+pub(crate) const SCRIPTS: &[Script] = scripts! {
     a_host_that_is_ahead_of_all_feeders_waits: [OlderSnapshotTaken, HuntsWhenAhead],
     a_feeder_that_is_cut_off_with_the_old_leader_is_left: [LeaderHeardIsFresh],
     masters_from_old_images_are_noticed: [PlaceByIndexOnly],
@@ -43,30 +60,6 @@ const SCRIPTS: &[(&str, Script, &[Mutant])] = scripts! {
     a_large_snapshot_is_fetched_once_while_the_log_moves_on: [],
     hosts_spread_over_the_feeders_and_all_answer: [],
 };
-
-/// Runs all scripts with these seeds, and returns whether all results were as they must be.
-pub(crate) fn run_all(seeds: Range<u64>, with_defects: bool) -> bool {
-    let mut is_right = true;
-    for (name, script, defects) in SCRIPTS {
-        let first_broken = |defect| {
-            seeds.clone().find_map(|seed| {
-                let _defect = mutant::activate(defect);
-                let result = std::panic::catch_unwind(|| SimRuntime::with_seed(seed).block_on(script(seed)));
-                let result = result.unwrap_or_else(|_| violated("nothing panics", crate::host_runtime::last_panic()));
-                result.err().map(|violation| format!("seed {seed}: {violation}"))
-            })
-        };
-        let broken = first_broken(None);
-        is_right &= broken.is_none();
-        println!("{name}: {}", broken.map_or("ok".to_owned(), |why| format!("BROKEN by {why}")));
-        for defect in defects.iter().filter(|_| with_defects) {
-            let caught = first_broken(Some(*defect));
-            is_right &= caught.is_some();
-            println!("  {defect:?}: {}", caught.as_deref().unwrap_or("NOT CAUGHT"));
-        }
-    }
-    is_right
-}
 
 fn require<T: PartialEq + std::fmt::Debug>(rule: &'static str, is: T, wanted: T) -> RuleResult {
     if is == wanted { Ok(()) } else { violated(rule, format!("{is:?} instead of {wanted:?}")) }
@@ -152,7 +145,7 @@ async fn a_short_lock_outlives_its_feeder(seed: u64) -> RuleResult {
         mesh[mesh.leader()].store.read(|keyspace| keyspace.leases().map(|(_, lease)| lease.host.clone()).collect());
     require("the origin of an entry is its sender", owners, vec![name(AGENT)])?;
     for round in 0..3 {
-        SimRuntime::sleep(Duration::from_millis(seed * 131 % 1_700)).await;
+        SimRuntime::sleep(Duration::from_millis(seed.wrapping_mul(131) % 1_700)).await;
         let (feeder, key) = (mesh[AGENT].feeder(), format!("k/{round}"));
         mesh.kill(feeder);
         mesh[mesh.leader()].put(&key, "new").await?;

@@ -4,30 +4,30 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mgmt_store::client::watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::checks::history::SimKeyValue;
 use crate::checks::watches::{WatchStep, WatcherRecord as Shown};
-use crate::plan::SimRandom;
 use crate::run::SimulationRun;
 use crate::translate;
 
 /// A client that watches keys.
 pub(crate) struct SimWatcher {
     stage: SimulationRun,
-    chance: SimRandom,
+    random: Random,
     position: WatchPosition,
     opened: bool,
     record: Shown,
 }
 
 impl SimWatcher {
-    pub(crate) fn new(stage: SimulationRun, mut chance: SimRandom) -> Self {
-        let prefix = chance.pick(&["k/", "k/", "k/p", "k/t", "k/l"]).to_owned();
+    pub(crate) fn new(stage: SimulationRun, mut random: Random) -> Self {
+        let prefix = random.pick(&["k/", "k/", "k/p", "k/t", "k/l"]).to_owned();
         Self {
             stage,
-            chance,
+            random,
             position: WatchPosition::default(),
             opened: false,
             record: Shown { prefix, seen: Vec::new() },
@@ -38,7 +38,7 @@ impl SimWatcher {
     pub(crate) async fn run(mut self) {
         self.stage.watcher(true);
         while !self.has_all() {
-            let host = self.chance.below(self.stage.hosts());
+            let host = self.random.below(self.stage.hosts());
             if let Some(asked) = self.stage.running_host(host) {
                 let watches = StoreWatches::new(asked.shared.clone());
                 let filter = Filter::Prefix(self.record.prefix.clone());
@@ -50,7 +50,7 @@ impl SimWatcher {
                 self.record.seen.push(WatchStep::From(self.position.revision.0));
                 self.follow(&asked, watch.expect("there are few")).await;
             }
-            let pause = self.chance.millis(1, 300);
+            let pause = self.random.millis(1, 300);
             SimRuntime::sleep(pause).await;
         }
         self.stage.watcher(false);
@@ -63,8 +63,8 @@ impl SimWatcher {
 
     /// Watches on one host, for a while or until the host dies.
     async fn follow(&mut self, asked: &crate::run::RunningHost, mut watch: StoreWatch) {
-        for _ in 0..self.chance.between(1, 30) {
-            let patience = self.chance.millis(1, 700);
+        for _ in 0..self.random.range(1..30) {
+            let patience = self.random.millis(1, 700);
             let looking = asked.life.run(async move {
                 let next = SimRuntime::timeout(patience, watch.next()).await;
                 (watch, next.ok())

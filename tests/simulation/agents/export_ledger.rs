@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
-use mgmt::graph::assemble::KnownExports;
+use mgmt_site::assemble::KnownExports;
 use mgmt_store::{Key, ValueBytes};
 
 use crate::checks::{RuleResult, Violation, violated};

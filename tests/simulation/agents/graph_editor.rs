@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 use super::COLLECTED;
-use crate::plan::SimRandom;
 use crate::run::SimulationRun;
 
 /// The number of different names of exports.
@@ -16,20 +16,20 @@ const NAMES: usize = 5;
 /// Makes random edits.
 pub(crate) struct GraphEditor {
     stage: SimulationRun,
-    chance: SimRandom,
+    random: Random,
     /// The longest pause between two edits.
     pause_max: Duration,
 }
 
 impl GraphEditor {
-    pub(crate) fn new(stage: SimulationRun, chance: SimRandom, pause_max: Duration) -> Self {
-        Self { stage, chance, pause_max }
+    pub(crate) fn new(stage: SimulationRun, random: Random, pause_max: Duration) -> Self {
+        Self { stage, random, pause_max }
     }
 
     /// Makes edits until the workload ends.
     pub(crate) async fn run(mut self) {
         while !self.stage.is_over() {
-            let pause = self.chance.millis(5, self.pause_max.as_millis() as u64);
+            let pause = self.random.millis(5, self.pause_max.as_millis() as u64);
             SimRuntime::sleep(pause).await;
             self.act();
         }
@@ -38,17 +38,17 @@ impl GraphEditor {
     fn act(&mut self) {
         let stay: Vec<usize> = self.stage.all().iter().filter(|host| !host.gone).map(|host| host.number).collect();
         let Some(whole) = self.stage.site().agents.clone().filter(|_| !stay.is_empty()) else { return };
-        let number = self.chance.pick(&stay);
+        let number = self.random.pick(&stay);
         let estate = whole.agent_state(number);
-        if self.chance.percent(15) {
+        if self.random.chance(15) {
             return self.damage_files(&estate);
         }
-        let changes = 1 + self.chance.below(3);
-        let chance = &mut self.chance;
+        let changes = 1 + self.random.below(3);
+        let random = &mut self.random;
         estate.edit(|exports, edition| {
             for _ in 0..changes {
-                let name = chance.below(NAMES);
-                if chance.percent(70) {
+                let name = random.below(NAMES);
+                if random.chance(70) {
                     exports.insert(name, edition);
                 } else {
                     exports.remove(&name);
@@ -60,12 +60,12 @@ impl GraphEditor {
     /// Changes, removes or adds a file in the directory for collected files.
     fn damage_files(&mut self, estate: &super::SimAgentState) {
         let there: Vec<_> = estate.files.all().into_keys().collect();
-        match self.chance.below(3) {
+        match self.random.below(3) {
             0 => estate.files.write(&Path::new(COLLECTED).join("stray"), Some("nobody's")),
             _ if there.is_empty() => {}
-            1 => estate.files.write(&there[self.chance.below(there.len())], None),
+            1 => estate.files.write(&there[self.random.below(there.len())], None),
             _ => {
-                let path = &there[self.chance.below(there.len())];
+                let path = &there[self.random.below(there.len())];
                 let content = estate.files.all()[path].replace(' ', "_ ");
                 estate.files.write(path, Some(&content));
             }

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mgmt::exchange::{ExchangeState, embed_sources};
-use mgmt::graph::assemble::{self, AssembledGraph, KnownExports};
+use mgmt_agent::exchange::{ExchangeState, embed_sources};
 use mgmt_engine::dyn_resource::PendingRepair;
 use mgmt_engine::graph::diff::diff_graphs;
 use mgmt_engine::resource::{
@@ -14,7 +13,9 @@ use mgmt_engine::resource::{
 };
 use mgmt_engine::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction};
 use mgmt_engine::{Graph, Moment};
+use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
 use mgmt_store::HostName;
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -23,7 +24,6 @@ use super::export_ledger::{UsedSets, number_of};
 use super::files::KINDS;
 use crate::checks::Violation;
 use crate::host_runtime::SimHostRuntime;
-use crate::plan::SimRandom;
 
 /// Half of the longest duration of an action.
 const WORK_MAX_MS: u64 = 25;
@@ -65,11 +65,11 @@ pub(super) struct SimAgent {
     watches: BTreeMap<VertexTicket, ResourceWatch>,
     inbox: Arc<EventSink>,
     news: UnboundedReceiver<AgentEvent>,
-    chance: SimRandom,
+    random: Random,
 }
 
 impl SimAgent {
-    pub(super) fn new(estate: Arc<SimAgentState>, board: ExchangeState, chance: SimRandom) -> Self {
+    pub(super) fn new(estate: Arc<SimAgentState>, board: ExchangeState, random: Random) -> Self {
         let (sender, news) = unbounded_channel();
         let options = assemble::AssembleOptions {
             file: "graph.yaml".to_owned(),
@@ -91,7 +91,7 @@ impl SimAgent {
             watches: BTreeMap::new(),
             inbox: Arc::new(EventSink(sender)),
             news,
-            chance,
+            random,
         }
     }
 
@@ -270,7 +270,7 @@ impl SimAgent {
                 }
             }
         };
-        let (before, after) = (self.chance.millis(0, WORK_MAX_MS), self.chance.millis(0, WORK_MAX_MS));
+        let (before, after) = (self.random.millis(0, WORK_MAX_MS), self.random.millis(0, WORK_MAX_MS));
         let sender = self.inbox.0.clone();
         drop(SimHostRuntime::spawn(async move {
             SimHostRuntime::sleep(before).await;

@@ -1,7 +1,5 @@
-//! The rules of the simulation, checked from outside. This code depends on nothing of the program: it receives the
+//! The rules of the simulation, checked from outside. This code depends on no crate of the program: it receives the
 //! answers to clients, the entries that hosts applied, and other observations.
-
-#![allow(dead_code, reason = "each of two test programs uses a part")]
 
 pub(crate) mod history;
 pub(crate) mod invariants;

@@ -307,7 +307,11 @@ impl ScriptMesh {
         let startup = ReplicaStartup::<SimHostPlatform> {
             settings: RaftSettings { snapshot_entries: 200, entries_kept: 0, ..RaftSettings::LAN },
             log_options: LogStoreOptions { segment_bytes: 1 << 20, reserved_bytes: 0, low_space_bytes: 0, index },
-            disk: self.disks.entry(host).or_insert_with(|| Disk::new(self.seed + host as u64, 1 << 30)).reopen(),
+            disk: self
+                .disks
+                .entry(host)
+                .or_insert_with(|| Disk::new(self.seed.wrapping_add(host as u64), 1 << 30))
+                .reopen(),
             transport: ObservedTransport::new(self.network.join(peer(host)), Arc::new(drop)),
             host: name_of(host),
             request_handler: handler.clone(),

@@ -24,7 +24,6 @@ mod handshake_limit;
 mod inbound;
 pub mod inbound_connections;
 pub mod members;
-pub mod outbound;
 mod preauth;
 mod runtime;
 mod self_signed;

@@ -18,6 +18,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryPauses, SessionPool, StoreCallError};
+use crate::client::watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
 use crate::command::{CommandBody, Prefix, Txn, TxnOp};
 use crate::model::event::{KeyEntry, LeaseId, ValueBytes};
 use crate::model::host::HostName;
@@ -25,11 +27,8 @@ use crate::model::key::{InvalidKey, Key, Space};
 use crate::model::limits::{CLIENT_SESSIONS_MAX, SHARED_CLIENT_SESSIONS_MAX};
 use crate::model::outcome::CommandEffect;
 use crate::model::revision::Revision;
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
-
-use session::{AttemptError, CallDeadline, Proposer, RetryPauses, SessionPool, StoreCallError};
-use watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
 
 pub use lock::{HeldLock, LockError, LockLost};
 

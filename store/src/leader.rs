@@ -7,19 +7,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-
 use mgmt_consensus::replica::request_handler::{LeaderTime, Rejected};
 use mgmt_consensus::{PeerId, Platform, RaftMember, Replica, StateMachine};
 
 use crate::command::{Command, CommandBody, Origin, StoreRequest};
+use crate::leader::lease_tracker::LeaseTracker;
 use crate::model::event::LeaseId;
 use crate::model::host::HostName;
 use crate::model::outcome::{Clash, CommandError, CommandOutcome, Denied, PeerRole};
 use crate::state::feature_level::{FeatureLevelTracker, LEVEL_STABLE_MS};
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
-
-use lease_tracker::LeaseTracker;
 
 /// Time between two checks of the leases.
 const CHECK_PAUSE: Duration = Duration::from_millis(250);

@@ -46,7 +46,7 @@ use crate::kinds::file::attributes::OwnerIds;
 use crate::kinds::file::check::{FileCheck, FileCheckError, PathForecast};
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::{DesiredType, FileSpec};
-use crate::kinds::file::drift::{FileDrift, FileRepair};
+use crate::kinds::file::drift::FileRepair;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;

@@ -4,7 +4,7 @@
 //!
 //! This module has no clock: moments are milliseconds of the leader's monotonic clock.
 
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 
 /// How long every member must support a level before it is raised. This leaves time to roll back an upgrade.
 pub const LEVEL_STABLE_MS: u64 = 10_000;
@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
     use crate::model::record::{FeatureLevels, PeerRecord};
-    use crate::state::keyspace::command_context::Keyspace;
+    use crate::state::keyspace::Keyspace;
     use crate::{Command, CommandBody, HostName, Origin, PeerRole, Revision, StoreRequest};
 
     fn host(name: &str) -> HostName {

@@ -9,16 +9,15 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use tokio::sync::Notify;
-
 use mgmt_consensus::StateMachine;
 use mgmt_consensus::machine::ApplyError;
+use tokio::sync::Notify;
 
 use crate::model::event::KeyEvent;
 use crate::model::record::FeatureLevels;
 use crate::model::revision::Revision;
 use crate::state::history::{History, HistoryCompacted, HistoryEvents};
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::snapshot::FrozenStore;
 
 /// Replicas remember their digest after the first command in each stretch of this many log entries …

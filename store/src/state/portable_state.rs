@@ -15,7 +15,7 @@ use crate::model::key::{Key, Space};
 use crate::model::record::PeerRecord;
 use crate::model::revision::Revision;
 use crate::state::cow_map::CowMap;
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::keyspace::tables::Tables;
 
 /// The portable part of a state.

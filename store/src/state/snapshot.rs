@@ -5,12 +5,11 @@ pub(crate) mod v1;
 use std::io;
 
 use bytes::Bytes;
-
 use mgmt_consensus::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use mgmt_consensus::machine::FrozenState;
 
 use crate::command::DecodeError;
-use crate::state::keyspace::command_context::Keyspace;
+use crate::state::keyspace::Keyspace;
 use crate::state::snapshot::v1::{SectionReader, SectionWriter};
 
 /// The state at one moment. It shares unchanged data with the live state, and creates its bytes on demand.

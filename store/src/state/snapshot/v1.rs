@@ -6,9 +6,8 @@
 //!
 //! A later version may add a section. This version does not know it, and rejects the snapshot.
 
-use serde::{Deserialize, Serialize};
-
 use mgmt_consensus::mutant::{self, Mutant};
+use serde::{Deserialize, Serialize};
 
 use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_frame, frame_len,
@@ -21,9 +20,8 @@ use crate::model::event::{KeyEntry, ValueBytes};
 use crate::model::key::Key;
 use crate::model::limits::{SECTION_BYTES, SECTION_BYTES_MAX, SECTION_ITEMS_MAX};
 use crate::model::revision::Revision;
-use crate::state::keyspace::command_context::Keyspace;
 use crate::state::keyspace::tables::Tables;
-use crate::state::keyspace::{LeaseRecord, RateBucket, Session, StagedExports};
+use crate::state::keyspace::{Keyspace, LeaseRecord, RateBucket, Session, StagedExports};
 
 const VERSION: u8 = 1;
 /// Number of variants of [`SectionV1`].

@@ -33,13 +33,6 @@ pub struct ClientLoad {
 }
 
 impl ClientLoad {
-    /// Sixteen clients with this many operations, unless `MGMT_OPS` sets another number.
-    pub fn with_operations(operations: usize) -> Self {
-        let asked = std::env::var("MGMT_OPS").ok().and_then(|text| text.parse().ok());
-        let pause = Duration::ZERO;
-        Self { clients: 16, operations: asked.unwrap_or(operations), per_key: 300, pause }
-    }
-
     /// Four slow clients, which run until the test stops them.
     pub const fn light() -> Self {
         Self { clients: 4, operations: usize::MAX, per_key: 300, pause: Duration::from_millis(5) }
@@ -62,14 +55,9 @@ impl LoadProgress {
         !self.stop.load(Ordering::Relaxed) && self.asked.load(Ordering::Relaxed) < self.operations
     }
 
-    /// The share of operations that have started, in thousandths.
-    pub fn permille(&self) -> usize {
-        self.asked.load(Ordering::Relaxed).min(self.operations) * 1_000 / self.operations.max(1)
-    }
-
-    /// Waits until this share of operations has started. Returns `false` after 5 minutes.
-    pub fn wait_for_permille(&self, permille: usize) -> bool {
-        wait_within(Duration::from_secs(300), || self.permille() >= permille).is_some()
+    /// The number of operations that have started.
+    pub fn started(&self) -> usize {
+        self.asked.load(Ordering::Relaxed)
     }
 
     /// Waits for the next acknowledged change, or until no operations are left, and returns the waiting time. The

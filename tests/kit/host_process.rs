@@ -72,6 +72,8 @@ impl MemberList {
 pub struct HostRecipe {
     /// Words before the program: nothing, or `ip netns exec NAME`, `strace ..`.
     pub launcher: Vec<String>,
+    /// The program for the host and its commands: the one under test, or another release.
+    pub program: String,
     /// A program that runs instead and receives the path and arguments of the original: nothing, or another version.
     pub replacement_program: Vec<String>,
     pub host: String,
@@ -88,6 +90,7 @@ impl HostRecipe {
     pub fn new(prefix: &Path, host: &str) -> Self {
         Self {
             launcher: Vec::new(),
+            program: MGMT.clone(),
             replacement_program: Vec::new(),
             host: host.to_owned(),
             prefix: prefix.to_owned(),
@@ -133,7 +136,7 @@ impl HostRecipe {
     /// A command for this host, without the launcher. The options that name the host come before a `--`.
     pub fn host_command(&self, words: &[&str]) -> Command {
         let (before, after) = words.split_at(words.iter().position(|word| *word == "--").unwrap_or(words.len()));
-        let mut command = clean_command([&*MGMT]);
+        let mut command = clean_command([&self.program]);
         command.args(before).args(["--hostname", &self.host, "--prefix"]).arg(&self.prefix).args(after);
         command
     }
@@ -146,7 +149,7 @@ impl HostRecipe {
 
     /// Runs a command that concerns no host, in the environment of this one.
     pub fn run_plain_command<S: AsRef<std::ffi::OsStr>>(&self, words: impl IntoIterator<Item = S>) -> ProgramOutput {
-        ProgramOutput::run(self.command(&[&MGMT]).args(words))
+        ProgramOutput::run(self.command(&[&self.program]).args(words))
     }
 
     /// The output of a command with `--json`, or `None` if the command fails.
@@ -189,7 +192,7 @@ impl HostProcess {
     pub fn restart(&mut self) {
         assert!(self.process.is_none(), "{} runs", self.recipe.host);
         let instead = self.recipe.replacement_program.iter().map(String::as_str);
-        let mut command = self.recipe.command(&instead.chain([MGMT.as_str()]).collect::<Vec<_>>());
+        let mut command = self.recipe.command(&instead.chain([self.recipe.program.as_str()]).collect::<Vec<_>>());
         command
             .arg(&self.recipe.run_command)
             .args(["--hostname", &self.recipe.host])
@@ -252,7 +255,7 @@ impl HostProcess {
 
 /// The hosts of one test, by name.
 #[derive(Default)]
-pub struct HostProcesses(pub(crate) BTreeMap<String, HostProcess>);
+pub struct HostProcesses(pub BTreeMap<String, HostProcess>);
 
 impl HostProcesses {
     pub fn start(&mut self, recipe: HostRecipe) -> &mut HostProcess {

@@ -12,7 +12,8 @@ pub struct ProcessResources {
     pub descriptors: usize,
     pub watches: usize,
     pub threads: usize,
-    pub memory_kib: u64,
+    /// Memory without the clean pages of files, which the kernel can drop.
+    pub private_kib: u64,
 }
 
 /// A process, as its folder in `/proc`.
@@ -38,13 +39,26 @@ impl ProcFolder {
             descriptors: infos.len(),
             watches: infos.iter().map(watches).sum(),
             threads: self.list("task").len(),
-            memory_kib: self.number(&self.0, "VmRSS:"),
+            private_kib: self.number(&self.0, "RssAnon:"),
         }
     }
 
     /// The peak memory of the process, in KiB.
     pub fn memory_peak_kib(&self) -> u64 {
         self.number(&self.0, "VmHWM:")
+    }
+
+    /// The peak of the private memory in KiB. The kernel records only the peak of all, so this takes the pages of files
+    /// as they are now.
+    pub fn private_peak_kib(&self) -> u64 {
+        self.memory_peak_kib().saturating_sub(self.number(&self.0, "RssFile:"))
+    }
+
+    /// The processor time of all threads, also of those that have ended, in steps of 10 ms.
+    pub fn cpu_time(&self) -> std::time::Duration {
+        let stat = fs::read_to_string(self.0.join("stat")).unwrap();
+        let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+        std::time::Duration::from_millis(user_and_system.map(|ticks| 10 * ticks.parse::<u64>().unwrap()).sum())
     }
 
     /// The resident memory in KiB, and the part of it that no other process can share.

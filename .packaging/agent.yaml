@@ -1,11 +1,15 @@
-# An example of /etc/mgmt/agent.yaml. Every key is optional; service.md describes them.
+# An example of /etc/mgmt/agent.yaml. Every key is optional; `mgmt explain settings` describes them.
 # `mgmt agent --print-config` shows each value with its place.
 
 graph: /etc/mgmt/graph.d
 noop: false               # true: report drift, change nothing
 removals: 20              # a purge that removes more files waits for `mgmt resume --accept`
-undo: {size: 256MiB, days: 7}
-history: {size: 64MiB, days: 90}
+undo:
+  size: 256MiB
+  days: 7
+history:
+  size: 64MiB
+  days: 90
 
 # labels: {role: web}
 # mesh: {seeds: [a.example.com, b.example.com], token_file: /etc/mgmt/token}

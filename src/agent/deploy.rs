@@ -3,6 +3,7 @@
 //! A host obeys keys, not the mesh: nothing in the store can make it run what no operator has signed. The decisions of
 //! the leader and of a host are functions on plain values. This module must not know the engine or the command line.
 
+pub(crate) mod agent_state;
 pub mod files;
 pub mod host;
 pub mod leader;

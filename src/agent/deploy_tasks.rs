@@ -4,13 +4,13 @@ mod follower;
 mod orders;
 mod planning;
 mod requests;
-mod switch;
 mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_mesh::node::Node;
 use mgmt_store::Space;
 use tokio::task::JoinSet;
 
@@ -18,10 +18,9 @@ use crate::deploy::leader::task::lead_deploys;
 use crate::deploy::peers::{changed_below, fetch_bundle, with_blobs};
 use crate::deploy::records::{SiteRecords, all_sites};
 use crate::deploy::signed::manifest::BundleId;
-use crate::mesh::node::Node;
 
-use super::control_handler::AgentControlHandler;
-use super::control_handler::deploy_state::HostDeploys;
+use crate::deploy::agent_state::HostDeploys;
+use crate::run::control_handler::AgentControlHandler;
 
 /// The pause before a member of the Raft group tries again to fetch files that it lacks.
 const FILES_RETRY_PAUSE: Duration = Duration::from_secs(30);
@@ -77,7 +76,7 @@ impl HostDeploys {
 
 impl AgentControlHandler {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
-    pub(super) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
+    pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
         let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
         tasks.spawn(async move { Box::pin(follower::SiteFollower::new(follower).run()).await });
         tasks.spawn(async move {

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::node::Node;
-use crate::mesh::state::Mesh;
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::node::Node;
+use mgmt_mesh::state::Mesh;
 
 use cache_file::ExportCacheFile;
 use state::VersionedExports;

@@ -4,24 +4,23 @@
 //! module must not know how a resource, the engine or the socket works.
 
 mod brakes;
-mod control_handler;
-mod deploy;
+pub(crate) mod control_handler;
 mod engine_start;
 pub mod event_reporter;
 mod exchange;
 mod file_watches;
-mod loading;
+pub(crate) mod loading;
 mod mesh_convergence;
 mod mesh_start;
 mod operator;
+mod operator_inputs;
 pub mod pending_refreshes;
 pub mod plan;
-pub mod progress;
 mod records;
 mod reload;
-pub mod settings;
 mod shutdown;
 pub mod signals;
+mod site_switch;
 mod site_watch;
 
 use std::collections::BTreeSet;
@@ -32,35 +31,35 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use mgmt_base::control::ControlSocket;
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::counted;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_engine::{Clock, Graph};
+use mgmt_mesh::control::api::{MeshControl, MeshStartRequest};
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::state::{Mesh, MeshExit};
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::GraphExchange;
+use mgmt_site::assemble::GraphSite;
 
-use crate::agent::settings::RunSettings;
-use crate::agent::site_watch::SiteWatch;
-use crate::agent::site_watch::puppet_code::{PuppetFollower, next_puppet_event};
-use crate::common::failure::Failure;
-use crate::common::plural::counted;
-use crate::control::ControlSocket;
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
-use crate::graph::assemble::GraphExchange;
-use crate::graph::assemble::GraphSite;
-use crate::mesh::control::api::{MeshControl, MeshStartRequest};
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::state::{Mesh, MeshExit};
+use crate::run::site_watch::SiteWatch;
+use crate::run::site_watch::puppet_code::{PuppetFollower, next_puppet_event};
+use crate::settings::RunSettings;
 
+use crate::deploy::agent_state::HostDeploys;
+use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
 use control_handler::AgentControlHandler;
-use control_handler::deploy_state::HostDeploys;
-use control_handler::deploy_state::graph_choice::SiteSwitchRequest;
-use control_handler::operator_inputs::OperatorInputs;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
 use file_watches::wait_for_earlier_events;
 use loading::{GraphCause, LoadedGraph, load_graph};
 use mesh_convergence::MeshConvergenceWait;
+use operator_inputs::OperatorInputs;
 use pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use signals::{ProcessSignals, SignalRequest};
 
@@ -253,15 +252,15 @@ impl Agent {
         *self.control.graph_started.lock().unwrap_or_else(PoisonError::into_inner) = Clock::wall();
         self.exchange.set_problems(&problems);
         self.share(exchange, cause);
-        let pending_refreshes = match self.settings.options.noop || self.settings.source == settings::GraphSource::Empty
-        {
-            true => BTreeSet::new(),
-            false => {
-                let name = declares_name.then(|| graph.name());
-                let owner = RefreshOwner::new(name, self.settings.source.file());
-                self.refresh_file.switch_to(owner, |id| graph.number(id).is_some())
-            }
-        };
+        let pending_refreshes =
+            match self.settings.options.noop || self.settings.source == crate::settings::GraphSource::Empty {
+                true => BTreeSet::new(),
+                false => {
+                    let name = declares_name.then(|| graph.name());
+                    let owner = RefreshOwner::new(name, self.settings.source.file());
+                    self.refresh_file.switch_to(owner, |id| graph.number(id).is_some())
+                }
+            };
         // Resources that arrive from other hosts before the first convergence belong to the same start.
         if cause == GraphCause::FileRead || self.graph_start.is_reported {
             let (changes, failures) = (self.control.counters.changes(), self.control.counters.failures());
@@ -290,8 +289,11 @@ impl Agent {
     async fn run_loop(&mut self) {
         let mut engine_state = self.engine.subscribe_state();
         let mut convergence_logged = false;
-        let interval =
-            if self.settings.progress.is_drawn() { progress::REDRAW_INTERVAL } else { progress::PROGRESS_LOG_INTERVAL };
+        let interval = if self.settings.progress.is_drawn() {
+            crate::progress::REDRAW_INTERVAL
+        } else {
+            crate::progress::PROGRESS_LOG_INTERVAL
+        };
         let mut progress_timer = tokio::time::interval_at(Instant::now() + interval, interval);
         progress_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let runtime_limit = tokio::time::sleep(self.settings.max_runtime.unwrap_or(Duration::MAX / 4));
@@ -424,7 +426,7 @@ impl Agent {
         }
         if self.settings.progress.is_drawn() {
             self.settings.progress.show(&snapshot);
-        } else if let Some(text) = progress::progress_text(&snapshot, progress::PROGRESS_LOG_INTERVAL) {
+        } else if let Some(text) = crate::progress::progress_text(&snapshot, crate::progress::PROGRESS_LOG_INTERVAL) {
             tracing::info!("still running: {text}");
         }
     }

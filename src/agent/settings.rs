@@ -4,15 +4,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::event_reporter::EventListener;
-use crate::agent::progress::ProgressLine;
-use crate::common::host_dir::HostDir;
-use crate::common::host_dir::LockedHostDir;
-use crate::graph::assemble::{AssembleOptions, KnownExports};
-use crate::mesh::MeshSettings;
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_dir::LockedHostDir;
+use mgmt_mesh::MeshSettings;
+use mgmt_site::assemble::{AssembleOptions, KnownExports};
+
+use crate::progress::ProgressLine;
 use crate::service::catalog_compiler::PuppetStart;
 use crate::service::program::InstalledProgram;
 use crate::service::settings::{AgentSettings, SettingsSource};
+
+/// Receives each event.
+pub type EventListener = Box<dyn Fn(&EventRecord) + Send + Sync>;
 
 /// The source of the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,11 +28,13 @@ pub enum GraphSource {
 }
 
 impl GraphSource {
-    pub(crate) fn is_stdin(&self) -> bool {
+    /// Whether the graph comes from standard input, which can be read only once.
+    pub fn is_stdin(&self) -> bool {
         matches!(self, Self::File(path) if path.as_os_str() == "-")
     }
 
-    pub(crate) fn file(&self) -> Option<&Path> {
+    /// The file or directory, unless the graph is empty.
+    pub fn file(&self) -> Option<&Path> {
         match self {
             Self::File(path) if path.as_os_str() != "-" => Some(path),
             _ => None,
@@ -78,7 +84,7 @@ pub struct RunSettings {
     /// Asks the operator whether a held removal may go ahead.
     pub consent: Option<ConsentPrompt>,
     /// Only for `mgmt agent`.
-    pub(crate) service: Option<ServiceStart>,
+    pub service: Option<ServiceStart>,
 }
 
 impl RunSettings {
@@ -116,12 +122,14 @@ impl RunSettings {
 }
 
 /// Shows a held removal, and stores the consent if the operator gives it.
-pub type ConsentPrompt = Arc<dyn Fn(&mgmt_engine::Id) -> Result<bool, crate::common::failure::Failure> + Send + Sync>;
+pub type ConsentPrompt = Arc<dyn Fn(&mgmt_engine::Id) -> Result<bool, mgmt_base::failure::Failure> + Send + Sync>;
 
 /// The program and the settings that the service has started with.
-pub(crate) struct ServiceStart {
-    pub(crate) program: InstalledProgram,
-    pub(crate) source: SettingsSource,
+pub struct ServiceStart {
+    /// The file of the program, which an upgrade replaces.
+    pub program: InstalledProgram,
+    /// Where a reload reads the settings.
+    pub source: SettingsSource,
     /// `None` if they had problems.
-    pub(crate) settings: Option<AgentSettings>,
+    pub settings: Option<AgentSettings>,
 }

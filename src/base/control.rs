@@ -6,7 +6,7 @@
 //! have separate limits, so that lasting ones cannot block short ones. Must not know what an answer means.
 
 mod client;
-pub(crate) mod event_lines;
+pub mod event_lines;
 pub mod host;
 pub mod mesh;
 pub mod pipe_ends;
@@ -28,9 +28,9 @@ use tokio::task::JoinSet;
 
 use mgmt_resources::system::files::ignore_missing;
 
-use crate::common::event_log::{EventHistory, EventRecord};
-use crate::common::failure::{Exit, Failure};
 use crate::control::event_lines::EventLine;
+use crate::event_log::{EventHistory, EventRecord};
+use crate::failure::{Exit, Failure};
 
 use mesh::{MeshControlReply, MeshControlRequest};
 

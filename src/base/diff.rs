@@ -3,8 +3,8 @@
 use mgmt_engine::resource::ContentChange;
 use sha2::{Digest, Sha256};
 
-use crate::common::diagnostic::Escaped;
-use crate::common::hex::hex;
+use crate::diagnostic::Escaped;
+use crate::hex::hex;
 
 /// Lines of a diff that are printed without `--full-diff`.
 pub const DIFF_LINES_MAX: usize = 200;

@@ -10,7 +10,7 @@ use tokio::sync::{broadcast, watch};
 
 use mgmt_engine::report::{Report, ReportKind};
 
-use crate::common::time::{as_millis_f64, rfc3339};
+use crate::time::{as_millis_f64, rfc3339};
 
 /// Number of events in the history.
 const STORED_EVENTS_MAX: usize = 4096;
@@ -308,9 +308,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::common::time::rfc3339;
-    use crate::mesh::messages::member_request::MemberResponse;
-    use crate::mesh::messages::peer_query::PeerQueryAnswer;
+    use crate::time::rfc3339;
 
     #[test]
     fn times_are_utc_with_milliseconds() {
@@ -368,19 +366,6 @@ mod tests {
         let other = events.page(Some(EventPosition { run: 1, seen: 99 }), 0);
         assert_eq!((other.missed, other.events[0].resource.as_str()), (16, "noop[16]"));
         assert!(events.page(Some(EventPosition { seen: u64::MAX, ..position }), 0).events.is_empty());
-    }
-
-    #[test]
-    fn a_page_of_long_texts_fits_into_an_answer() {
-        let events = EventHistory::new();
-        for n in 0..100 {
-            let text = "\u{1}".repeat(100 << 10);
-            events.push(EventRecord { drift: Some(text.clone()), text: Some(text), ..event(n) });
-        }
-        let page = events.page(None, usize::MAX);
-        assert!(page.more && !page.events.is_empty());
-        let answer = MemberResponse::Query(PeerQueryAnswer::Events(page));
-        assert_eq!(MemberResponse::decode(&answer.encode()), Ok(answer));
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use crate::common::journal::Priority;
+use crate::journal::Priority;
 
 /// An exit code of the program. Codes up to 6 describe the result of a graph, those from 64 follow `sysexits.h`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use mgmt_consensus::{ClusterId, PeerId};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(crate) use mgmt_resources::system::hex::{hex, unhex};
+pub use mgmt_resources::system::hex::{hex, unhex};
 
 /// A fixed number of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,6 +79,30 @@ impl fmt::Debug for HexBlob {
 impl fmt::Debug for HexId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
+    }
+}
+
+impl From<ClusterId> for HexId {
+    fn from(id: ClusterId) -> Self {
+        Self(id.0)
+    }
+}
+
+impl From<PeerId> for HexId {
+    fn from(id: PeerId) -> Self {
+        Self(id.0)
+    }
+}
+
+impl From<HexId> for ClusterId {
+    fn from(id: HexId) -> Self {
+        Self(id.0)
+    }
+}
+
+impl From<HexId> for PeerId {
+    fn from(id: HexId) -> Self {
+        Self(id.0)
     }
 }
 

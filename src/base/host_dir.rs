@@ -11,8 +11,8 @@ use clap::Args as ArgGroup;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_name;
+use crate::failure::{Exit, Failure};
+use crate::host_name;
 
 /// The host name of an agent, and the directory for its state.
 #[derive(Debug, Clone, Default, ArgGroup)]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use mgmt_resources::system::files::{Durability, replace_file};
 
-use crate::common::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure};
 
 /// Longest host name, in bytes.
 const HOSTNAME_BYTES_MAX: usize = 253;

@@ -1,10 +1,11 @@
 //! Code that every part of the program may use. Must not import any other part.
 
+pub mod control;
 pub mod diagnostic;
 pub mod diff;
 pub mod event_log;
 pub mod failure;
-pub(crate) mod hex;
+pub mod hex;
 pub mod host_dir;
 pub mod host_name;
 pub mod journal;

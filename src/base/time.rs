@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
 
-pub(crate) fn as_millis_f64(time: Duration) -> f64 {
+/// A duration in milliseconds, with its fraction.
+pub fn as_millis_f64(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e6).round() / 1e3
 }
 
@@ -39,7 +40,7 @@ pub fn unix_ms() -> u64 {
 const TIMEOUT_SECONDS_MAX: f64 = 366.0 * 86_400.0;
 
 /// Parses a time such as `5`, `0.5`, `5s`, `10m`, `1h` or `200ms`. A bare number is in seconds.
-pub(crate) fn parse_seconds(text: &str) -> Result<Duration, String> {
+pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let factor = match unit {
@@ -61,7 +62,7 @@ pub(crate) fn parse_seconds(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a moment of the past: an age such as `7d`, or a date with an optional time. Without an offset it is UTC.
-pub(crate) fn parse_past(text: &str) -> Result<SystemTime, String> {
+pub fn parse_past(text: &str) -> Result<SystemTime, String> {
     if let Ok(age) = parse_seconds(text) {
         return Ok(Clock::wall() - age);
     }

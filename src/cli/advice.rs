@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use clap::builder::{StyledStr, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Error};
+use mgmt_base::diagnostic::closest_word;
 
 use crate::cli::args::CliArgs;
 use crate::cli::args::topics::TopicParser;
-use crate::common::diagnostic::closest_word;
 
 /// What to do for commands of other tools.
 const COMMANDS: [(&[&str], &str); 13] = [

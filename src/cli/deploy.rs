@@ -12,13 +12,14 @@ mod release;
 mod session;
 mod signing;
 
+use mgmt_agent::deploy::host::rescue::RescuedService;
+use mgmt_agent::deploy::signed::order::DeployDecision;
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+
 use crate::cli::args::{DeployArgs, DeployCommand, HostDirArgs, OperatorArgs, ViaArgs};
 use crate::cli::print::ResultStyle;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::deploy::host::rescue::RescuedService;
-use crate::deploy::signed::order::DeployDecision;
-use crate::deploy::signed::site::ObeyedSite;
 
 use link::AgentLink;
 use session::SiteSession;
@@ -42,7 +43,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
                 unit: unit.clone(),
                 program: program.clone(),
             };
-            crate::agent::runtime()?.block_on(Box::pin(service.rescue())).map(|()| Exit::Done)
+            mgmt_agent::run::runtime()?.block_on(Box::pin(service.rescue())).map(|()| Exit::Done)
         }
     }
 }

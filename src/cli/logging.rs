@@ -13,12 +13,11 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 
+use mgmt_agent::progress::ProgressLine;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::journal::{Priority, is_journal};
+use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
-
-use crate::agent::progress::ProgressLine;
-use crate::common::diagnostic::Escaped;
-use crate::common::journal::{Priority, is_journal};
-use crate::common::time::rfc3339;
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Once;
 
-use crate::common::failure::{Exit, print_message};
+use mgmt_base::failure::{Exit, print_message};
 
 /// Runs the program, and exits with [`Exit::Bug`] if the main thread panics.
 ///

@@ -20,9 +20,9 @@ use tokio::task::JoinSet;
 use mgmt_consensus::pki::proof::{ConnectionSide, SharedSecret};
 use mgmt_engine::Clock;
 
-use crate::mesh::discovery::seeds::{Seed, resolve_seeds};
-use crate::mesh::messages::bootstrap::{self, BootstrapAnswer, BootstrapRequest, SealError};
-use crate::mesh::state_dir::MeshStateDir;
+use crate::discovery::seeds::{Seed, resolve_seeds};
+use crate::messages::bootstrap::{self, BootstrapAnswer, BootstrapRequest, SealError};
+use crate::state_dir::MeshStateDir;
 
 use election::{ElectionAction, ElectionEvent, FounderElection};
 

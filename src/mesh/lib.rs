@@ -23,15 +23,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_consensus::identity;
 use mgmt_engine::Clock;
+use mgmt_store::{StoreHandle, StoreMachine};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-
-use mgmt_consensus::identity;
-use mgmt_store::{StoreHandle, StoreMachine};
-
-use crate::common::event_log::EventRecord;
-use crate::common::failure::{Exit, Failure};
 
 use join::fresh_token::JoinOrder;
 use members::versions;
@@ -232,7 +230,7 @@ impl Mesh {
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::state::RuntimeGuard;
+    use crate::state::RuntimeGuard;
 
     #[tokio::test]
     async fn dropping_the_runtime_in_a_task_does_not_block() {

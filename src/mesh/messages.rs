@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use crate::common::hex::{HexBlob, HexBytes, HexId};
+pub use mgmt_base::hex::{HexBlob, HexBytes, HexId};
 
 /// Size limit of a message, unless its family has another one.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;

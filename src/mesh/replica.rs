@@ -20,10 +20,10 @@ use mgmt_consensus::replica::ProposeError;
 use mgmt_store::client::replica_proposer::RenewalFuture;
 use mgmt_store::{AttemptError, LeaseId, ReplicaProposer, StoreMachine};
 
-use crate::mesh::messages::MessageError;
-use crate::mesh::messages::legacy::{self, LegacyForm};
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
-use crate::mesh::messages::peer_query::PeerQuery;
+use crate::messages::MessageError;
+use crate::messages::legacy::{self, LegacyForm};
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::messages::peer_query::PeerQuery;
 
 /// This host's replica of the store, in the Raft group or attached to it.
 pub type StoreReplica = mgmt_consensus::Participant<NativePlatform, StoreMachine>;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::wait_group::WaitGroup;
 use mgmt_store::StoreHandle;
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::wait_group::WaitGroup;
-use crate::mesh::join::fresh_token::{JoinOrder, TokenEffect};
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::PeerQueryServer;
-use crate::mesh::settings::{GraphMeshUse, MeshSettings};
+use crate::join::fresh_token::{JoinOrder, TokenEffect};
+use crate::node::Node;
+use crate::queries::server::PeerQueryServer;
+use crate::settings::{GraphMeshUse, MeshSettings};
 
 /// The state of this host's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,8 +7,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::common::failure::Failure;
-
+use mgmt_base::failure::Failure;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::replica::stored_state::find_newer_file;
 use mgmt_resources::system::files::{

@@ -9,11 +9,11 @@ pub mod builder;
 mod collect;
 mod collect_exports;
 mod collect_filter;
-pub(crate) mod convert;
+pub mod convert;
 mod edges;
-pub(crate) mod expand;
+pub mod expand;
 mod foreign_words;
-pub(crate) mod glob;
+pub mod glob;
 mod kinds;
 mod meta;
 pub mod model;
@@ -33,8 +33,8 @@ use mgmt_engine::graph::{Edge, Graph, Vertex};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::{HostServices, KindInfo};
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
-pub use crate::graph::assemble::options::AssembleOptions;
+pub use crate::assemble::options::AssembleOptions;
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 
 use builder::VertexBuilder;
 use kinds::KindTable;
@@ -42,22 +42,18 @@ use model::{GraphFormat, VertexTable};
 use resources::ResourceReader;
 use top_level::TopLevelKeys;
 
-pub use crate::graph::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
-pub use crate::graph::known_exports::KnownExports;
+pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
+pub use crate::known_exports::KnownExports;
 
 pub use collect_filter::CollectFilter;
 pub use expand::{Expansion, GraphSite, HostInputs, ShownValue};
-pub(crate) use top_level::declares_name;
-pub(crate) use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
+pub use top_level::declares_name;
+pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 
-#[cfg(test)]
-pub(crate) use collect::ITEM_KEYS as COLLECT_KEYS;
-#[cfg(test)]
-pub(crate) use resources::COMMON_KEYS;
-#[cfg(test)]
-pub(crate) use top_level::TOP_KEYS;
-#[cfg(test)]
-pub(crate) use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
+pub use collect::ITEM_KEYS as COLLECT_KEYS;
+pub use resources::COMMON_KEYS;
+pub use top_level::TOP_KEYS;
+pub use unknown_keys::META_KEYS_SUPPORTED as META_KEYS;
 
 /// The result of assembling a document.
 #[derive(Debug, Default)]

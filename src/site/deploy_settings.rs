@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::common::diagnostic::{GraphProblem, suggest_word};
-use crate::common::time::parse_seconds;
-use crate::graph::document::{YamlNode, YamlValue};
+use mgmt_base::diagnostic::{GraphProblem, suggest_word};
+use mgmt_base::time::parse_seconds;
+
+use crate::document::{YamlNode, YamlValue};
 
 /// The keys below `deploy`.
 pub const DEPLOY_KEYS: [&str; 9] = ["site", "first", "soak", "limit", "failures", "reach", "checks", "undo", "agent"];

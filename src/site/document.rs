@@ -14,7 +14,7 @@ mod write;
 
 use std::iter::FusedIterator;
 
-pub use crate::common::diagnostic::SourceLocation;
+pub use mgmt_base::diagnostic::SourceLocation;
 pub use read::read;
 pub use text::{decode, parse, parse_in_full, read_text};
 pub(crate) use write::DocumentWriter;

@@ -11,10 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use mgmt_base::diagnostic::Printable;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamType, ParamValue, Params};
-
-use crate::common::diagnostic::Printable;
 
 /// The version that is written, and the only one that is accepted.
 const VERSION: u32 = 1;

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::Params;
-
-use crate::common::diagnostic::SourceLocation;
 
 /// Everything that a graph exports and collects.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +48,7 @@ pub struct ExportedResource {
 
 impl ExportedResource {
     /// Whether both are equal, apart from their positions.
-    pub(crate) fn is_equal_to(&self, other: &Self) -> bool {
+    pub fn is_equal_to(&self, other: &Self) -> bool {
         (&self.id, &self.params, self.sensitive) == (&other.id, &other.params, other.sensitive)
     }
 }

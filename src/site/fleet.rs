@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use crate::common::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
-use crate::graph::document::{self, YamlNode, YamlValue};
-use crate::graph::facts::{FactSettings, HostFacts, major_version};
-use crate::graph::mesh_values::{MeshHostValues, MeshValues};
+use crate::document::{self, YamlNode, YamlValue};
+use crate::facts::{FactSettings, HostFacts, major_version};
+use crate::mesh_values::{MeshHostValues, MeshValues};
 
 /// The assumed facts, files and mesh values of another host.
 #[derive(Debug)]

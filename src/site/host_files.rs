@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::graph::document;
+use crate::document;
 
 /// The text of a file, without its last newline.
 #[derive(Clone, PartialEq, Eq)]

@@ -6,8 +6,9 @@ pub mod catalog;
 pub mod implied;
 mod scalars;
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
-use crate::graph::document::{Document, YamlNode, YamlPair, YamlPairs, YamlValue};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
+
+use crate::document::{Document, YamlNode, YamlPair, YamlPairs, YamlValue};
 
 /// Replaces the bytes from `start` to `end` by `text`.
 struct TextEdit {
@@ -21,7 +22,7 @@ struct TextEdit {
 /// # Errors
 /// Parts that have to be changed by hand, all of them.
 pub fn convert(text: &str, document: &Document, file: &str) -> Result<String, GraphProblems> {
-    if !crate::graph::assemble::declares_name(document) {
+    if !crate::assemble::declares_name(document) {
         return Ok(text.to_owned());
     }
     let line_starts = std::iter::once(0).chain(text.match_indices('\n').map(|(index, _)| index + 1)).collect();
@@ -92,7 +93,7 @@ impl Importer<'_> {
                 start = line + header.len() - 1;
             }
             if !self.edits.iter().any(|edit| (edit.start..edit.end).contains(&start)) {
-                self.edits.push(TextEdit { start, end: start, text: format!("{} ", crate::graph::document::TEXT_TAG) });
+                self.edits.push(TextEdit { start, end: start, text: format!("{} ", crate::document::TEXT_TAG) });
             }
         }
     }
@@ -154,7 +155,7 @@ impl Importer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::graph::document;
+    use crate::document;
 
     fn import(text: &str) -> String {
         let document = document::parse(text.as_bytes()).expect("the test is YAML");

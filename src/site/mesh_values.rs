@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{Key, Space, ValueBytes};
 
-use crate::graph::known_exports::KnownExports;
+use crate::known_exports::KnownExports;
 
 /// The hosts and keys of a mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use age::armor::{ArmoredReader, ArmoredWriter, Format};
 use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
 
-use crate::graph::document::{self, YamlValue};
-use crate::graph::site_files::SiteFile;
+use crate::document::{self, YamlValue};
+use crate::site_files::SiteFile;
 
 /// The tag of the stanza with the names.
 const NAMES_TAG: &str = "mgmt-values";

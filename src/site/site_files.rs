@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::common::diagnostic::{GraphProblem, SourceText};
-use crate::graph::document::{self, Document};
+use mgmt_base::diagnostic::{GraphProblem, SourceText};
+
+use crate::document::{self, Document};
 
 /// The name of the graph file that a directory stands for.
 pub const USUAL_GRAPH_FILE: &str = "graph.yaml";

@@ -1,20 +1,21 @@
 //! What the tasks and the requests of an agent share about deploys, and how an agent resumes them at its start.
 
-pub(in crate::agent) mod graph_choice;
-pub(in crate::agent) mod order_results;
+pub(crate) mod graph_choice;
+pub(crate) mod order_results;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::time::unix_ms;
+use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::GraphSite;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
-use crate::agent::settings::{GraphSource, RunSettings};
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::common::time::unix_ms;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::host::directory::{DeployDirectory, save_versioned};
 use crate::deploy::host::rescue::RescuedService;
@@ -24,9 +25,8 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::site::ObeyedSite;
 use crate::exchange::ExchangeState;
-use crate::graph::assemble::GraphSite;
-use crate::mesh::control::handle::MeshHandle;
 use crate::service::pauses::{HostPause, PauseFile};
+use crate::settings::{GraphSource, RunSettings};
 
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use order_results::OrderResults;
@@ -35,39 +35,39 @@ use order_results::OrderResults;
 const TRIAL_STARTS_MAX: u32 = 3;
 
 /// The deploys of one host.
-pub(in crate::agent) struct HostDeploys {
-    pub(in crate::agent) directory: DeployDirectory,
-    pub(in crate::agent) blobs: Arc<BlobStore>,
-    pub(in crate::agent) mesh: MeshHandle,
-    pub(in crate::agent) exchange: ExchangeState,
+pub(crate) struct HostDeploys {
+    pub(crate) directory: DeployDirectory,
+    pub(crate) blobs: Arc<BlobStore>,
+    pub(crate) mesh: MeshHandle,
+    pub(crate) exchange: ExchangeState,
     /// False for a run with a graph file of its own, or one that ends by itself.
-    pub(in crate::agent) takes_versions: bool,
+    pub(crate) takes_versions: bool,
     /// The graph that runs without a deployed version.
-    pub(in crate::agent) own_graph: GraphChoice,
+    pub(crate) own_graph: GraphChoice,
     /// The labels of options and settings.
-    pub(in crate::agent) own_labels: HostLabels,
-    pub(in crate::agent) rescue: Option<RescuedService>,
-    pub(in crate::agent) switches: mpsc::Sender<SiteSwitchRequest>,
-    pub(in crate::agent) obedience: Mutex<Option<ObeyedSite>>,
-    pub(in crate::agent) obedience_changed: Notify,
+    pub(crate) own_labels: HostLabels,
+    pub(crate) rescue: Option<RescuedService>,
+    pub(crate) switches: mpsc::Sender<SiteSwitchRequest>,
+    pub(crate) obedience: Mutex<Option<ObeyedSite>>,
+    pub(crate) obedience_changed: Notify,
     /// Locked while it is saved.
-    pub(in crate::agent) state: Mutex<HostDeployState>,
+    pub(crate) state: Mutex<HostDeployState>,
     /// The report on a version that the host has not tried.
-    pub(in crate::agent) offer: Mutex<Option<OfferReport>>,
+    pub(crate) offer: Mutex<Option<OfferReport>>,
     /// Why the version that is to run cannot be unpacked.
-    pub(in crate::agent) damage: Mutex<Option<String>>,
+    pub(crate) damage: Mutex<Option<String>>,
     /// Held while a plan is made.
-    pub(in crate::agent) planning: tokio::sync::Mutex<()>,
-    pub(in crate::agent) orders: OrderResults,
+    pub(crate) planning: tokio::sync::Mutex<()>,
+    pub(crate) orders: OrderResults,
 }
 
-pub(in crate::agent) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl HostDeploys {
     /// Reads the state of the host, and points the settings to the version that is to run.
-    pub(in crate::agent) async fn open(
+    pub(crate) async fn open(
         settings: &mut RunSettings,
         host: &HostServices,
         exchange: ExchangeState,
@@ -148,16 +148,16 @@ impl HostDeploys {
         Ok(())
     }
 
-    pub(in crate::agent) fn state(&self) -> HostDeployState {
+    pub(crate) fn state(&self) -> HostDeployState {
         locked(&self.state).clone()
     }
 
-    pub(in crate::agent) fn obedience(&self) -> Option<ObeyedSite> {
+    pub(crate) fn obedience(&self) -> Option<ObeyedSite> {
         locked(&self.obedience).clone()
     }
 
     /// Changes the state if it can be saved.
-    pub(in crate::agent) fn update(&self, change: impl FnOnce(&mut HostDeployState)) -> Result<(), Failure> {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut HostDeployState)) -> Result<(), Failure> {
         let mut known = locked(&self.state);
         let mut state = known.clone();
         change(&mut state);
@@ -169,28 +169,28 @@ impl HostDeploys {
     }
 
     /// Changes the state even if it cannot be saved: a full disk must not keep a host from going back.
-    pub(in crate::agent) fn update_or_log(&self, change: impl Fn(&mut HostDeployState)) {
+    pub(crate) fn update_or_log(&self, change: impl Fn(&mut HostDeployState)) {
         if let Err(failure) = self.update(&change) {
             tracing::error!("deploy: {}", failure.message);
             change(&mut locked(&self.state));
         }
     }
 
-    pub(in crate::agent) async fn restore(&self, paused: &[PathBuf]) {
+    pub(crate) async fn restore(&self, paused: &[PathBuf]) {
         let mut state = self.state();
         self.directory.restore(&mut state, paused).await;
         self.update_or_log(|known| known.tried.clone_from(&state.tried));
     }
 
     /// The part of `mgmt status`; null on a host that obeys no site.
-    pub(in crate::agent) fn status(&self) -> Value {
+    pub(crate) fn status(&self) -> Value {
         let (site, state, offer) = (self.obedience(), self.state(), locked(&self.offer).clone());
         if site.is_none() && offer.is_none() {
             return Value::Null;
         }
         let own = self.own_graph.source.file().filter(|_| self.takes_versions && state.active().is_some());
         let unread = own.map(|path| match GraphSite::open(path).directory() {
-            Some(directory) => crate::graph::site_files::list_directory(directory).unwrap_or_default(),
+            Some(directory) => mgmt_site::site_files::list_directory(directory).unwrap_or_default(),
             None => Vec::from_iter(path.exists().then(|| path.to_owned())),
         });
         json!({
@@ -202,7 +202,7 @@ impl HostDeploys {
         })
     }
 
-    pub(in crate::agent) fn install(&self, bundle: BundleId, number: u64) -> Result<GraphChoice, Failure> {
+    pub(crate) fn install(&self, bundle: BundleId, number: u64) -> Result<GraphChoice, Failure> {
         let graph = block_in_place(|| self.directory.install(&self.blobs, bundle));
         let graph = graph
             .map_err(|error| Failure::path(&format!("unpack version {number} in"), &self.directory.path(""), &error));
@@ -210,7 +210,7 @@ impl HostDeploys {
         graph.map(GraphChoice::unpacked)
     }
 
-    pub(in crate::agent) async fn switch(&self, switch: SiteSwitch) -> Result<bool, String> {
+    pub(crate) async fn switch(&self, switch: SiteSwitch) -> Result<bool, String> {
         let (reply, result) = oneshot::channel();
         // A closed queue drops the reply, which ends the wait.
         drop(self.switches.send((switch, reply)).await);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::common::plural::{counted, some_of};
+use mgmt_base::plural::{counted, some_of};
 
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport};

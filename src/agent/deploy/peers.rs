@@ -13,12 +13,12 @@ use mgmt_store::{Revision, StoreWatch};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlReply;
-use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
-use crate::mesh::messages::printable;
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::{QueryError, query_member, query_members};
+use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+use mgmt_mesh::messages::printable;
+use mgmt_mesh::node::Node;
+use mgmt_mesh::queries::server::{QueryError, query_member, query_members};
 
 use super::files::blobs::{BlobPart, BlobStore};
 use super::messages::FleetRequest;

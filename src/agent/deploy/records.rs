@@ -135,7 +135,7 @@ impl OfferReport {
             stage: HostStage::Waits,
             changes: 0,
             group: String::new(),
-            why: crate::mesh::messages::printable(why),
+            why: mgmt_mesh::messages::printable(why),
         }
     }
 }

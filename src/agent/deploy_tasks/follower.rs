@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::Failure;
+use mgmt_base::time::unix_ms;
+use mgmt_mesh::node::Node;
 use mgmt_store::command::{Compare, Txn};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::control_handler::AgentControlHandler;
-use crate::agent::control_handler::deploy_state::graph_choice::SiteSwitch;
-use crate::agent::control_handler::deploy_state::{HostDeploys, locked};
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::Failure;
-use crate::common::time::unix_ms;
+use crate::deploy::agent_state::graph_choice::SiteSwitch;
+use crate::deploy::agent_state::{HostDeploys, locked};
 use crate::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
 use crate::deploy::host::directory::{PinnedLabels, save_versioned};
 use crate::deploy::host::state::HostDeployState;
@@ -25,7 +25,7 @@ use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::site::ObeyedSite;
 use crate::deploy::signed::text::Signed;
-use crate::mesh::node::Node;
+use crate::run::control_handler::AgentControlHandler;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before a version that waits is planned again: at least the first, and the second as a multiple of the work.

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
+use mgmt_mesh::messages::printable;
+use mgmt_mesh::node::Node;
+use mgmt_mesh::queries::server::StatusProvider;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
-use crate::agent::control_handler::AgentControlHandler;
-use crate::agent::control_handler::deploy_state::locked;
-use crate::agent::control_handler::deploy_state::order_results::OrderResult;
-use crate::common::time::unix_ms;
+use crate::deploy::agent_state::locked;
+use crate::deploy::agent_state::order_results::OrderResult;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::order::{ORDER_LIFE_MS, OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
-use crate::mesh::messages::printable;
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::StatusProvider;
+use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;

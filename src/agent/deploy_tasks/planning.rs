@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use mgmt_base::diagnostic::Severity;
+use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::{Graph, Id};
+use mgmt_mesh::messages::printable;
+use mgmt_site::assemble::{self, GraphExchange};
 use tokio::task::block_in_place;
 
-use crate::agent::control_handler::AgentControlHandler;
-use crate::agent::control_handler::deploy_state::graph_choice::GraphChoice;
-use crate::agent::loading::open_site;
-use crate::agent::plan::{PlannedResult, plan_running_graph};
-use crate::common::diagnostic::Severity;
-use crate::common::failure::Failure;
+use crate::deploy::agent_state::graph_choice::GraphChoice;
 use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
-use crate::graph::assemble::{self, GraphExchange};
 use crate::kinds::KINDS;
-use crate::mesh::messages::printable;
+use crate::run::control_handler::AgentControlHandler;
+use crate::run::loading::open_site;
+use crate::run::plan::{PlannedResult, plan_running_graph};
 use crate::service::index::HostIndex;
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;

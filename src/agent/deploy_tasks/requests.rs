@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
+use mgmt_mesh::messages::printable;
+use mgmt_mesh::node::Node;
+use mgmt_mesh::queries::server::FleetResponder;
 use mgmt_store::PeerRole;
 use mgmt_store::client::ReadConsistency;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use crate::agent::control_handler::AgentControlHandler;
-use crate::agent::control_handler::deploy_state::locked;
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::unix_ms;
-use crate::control::mesh::MeshControlReply;
+use crate::deploy::agent_state::locked;
 use crate::deploy::files::blobs::BlobPart;
 use crate::deploy::host::reach::witness;
 use crate::deploy::leader::publish::{publish, stored_trust};
@@ -25,9 +27,7 @@ use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
 use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::order::{OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
-use crate::mesh::messages::printable;
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::FleetResponder;
+use crate::run::control_handler::AgentControlHandler;
 
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ async fn catch_up(node: &Node) {
 }
 
 impl AgentControlHandler {
-    pub(in crate::agent) fn fleet_responder(self: &Arc<Self>) -> FleetResponder {
+    pub(crate) fn fleet_responder(self: &Arc<Self>) -> FleetResponder {
         let (control, runtime) = (Arc::downgrade(self), Handle::current());
         Box::new(move |from, text| {
             // The runtime of the mesh must not wait for disks and plans.
@@ -112,7 +112,7 @@ impl AgentControlHandler {
     }
 
     /// Answers a command on this host.
-    pub(in crate::agent) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
+    pub(crate) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
         let (deploys, node) = (&self.deploys, self.mesh.node());
         Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
             OperatorRequest::Obeyed => json!(deploys.obedience()),

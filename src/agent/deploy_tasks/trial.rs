@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::Failure;
+use mgmt_base::time::unix_ms;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::report::VertexState;
+use mgmt_mesh::node::Node;
 use mgmt_resources::system::tools::Tool;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::control_handler::deploy_state::graph_choice::SiteSwitch;
-use crate::agent::control_handler::deploy_state::locked;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::Failure;
-use crate::common::time::unix_ms;
+use crate::deploy::agent_state::graph_choice::SiteSwitch;
+use crate::deploy::agent_state::locked;
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::probation::{Probation, ProbationStep, ResourceHealth};
 use crate::deploy::host::reach::{find_witnesses, probe};
@@ -21,7 +22,6 @@ use crate::deploy::host::state::{TrialBaseline, VersionTrial};
 use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
-use crate::mesh::node::Node;
 use crate::service::selector::ResourceSelector;
 
 use super::follower::SiteFollower;
@@ -250,7 +250,7 @@ impl SiteFollower {
                 }
                 VertexState::HeldBack => health
                     .failed
-                    .push((id, format!("it is held back by {}", crate::common::plural::some_of(&vertex.waits_for)))),
+                    .push((id, format!("it is held back by {}", mgmt_base::plural::some_of(&vertex.waits_for)))),
                 // Values of other hosts may come only with later waves.
                 VertexState::Waiting if vertex.waiting_for.is_none() || exchange.waiting.contains_key(&vertex.id) => {}
                 VertexState::Waiting | VertexState::Busy | VertexState::Retrying | VertexState::Contested => {

@@ -16,15 +16,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use mgmt_base::failure::Failure;
+use mgmt_base::hex::hex;
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_site::assemble::KnownExports;
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
-
-use crate::common::failure::Failure;
-use crate::common::hex::hex;
-use crate::common::time::unix_ms;
-use crate::graph::assemble::KnownExports;
 
 /// Name of the file in the state directory.
 const CACHE_FILE_NAME: &str = "collected";

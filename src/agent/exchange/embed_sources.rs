@@ -6,11 +6,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_site::assemble::ExportedResource;
+use mgmt_site::export_record;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 use mgmt_store::{HostExports, HostName};
-
-use crate::graph::assemble::ExportedResource;
-use crate::graph::export_record;
 
 /// Encodes all exports. If one of them fails, none is published, the earlier ones stay in force, and all errors are
 /// returned.

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde_json::{Value, json};
 
 use mgmt_engine::Id;
+use mgmt_mesh::messages::peer_query::{CollectedExport, CollectedExports};
+use mgmt_site::assemble::{CollectedResource, GraphExchange, SkippedExport};
 
 use crate::exchange::state::{ExchangeState, PublishState};
-use crate::graph::assemble::{CollectedResource, GraphExchange, SkippedExport};
-use crate::mesh::messages::peer_query::{CollectedExport, CollectedExports};
 
 /// Size of the report on collected exports, in bytes. It has to fit into one answer.
 const REPORT_BYTES_MAX: usize = 512 << 10;
@@ -158,7 +158,7 @@ impl ExchangeReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::diagnostic::SourceLocation;
+    use mgmt_base::diagnostic::SourceLocation;
 
     fn collected(number: usize, dropped: &str) -> CollectedResource {
         CollectedResource {

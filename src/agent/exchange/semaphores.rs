@@ -16,19 +16,18 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use mgmt_base::wait_group::WaitGuard;
 use mgmt_engine::cluster_semaphores::{ClusterSemaphores, SemaphoreGuard};
 use mgmt_engine::resource::{BoxedFuture, Fault};
 use mgmt_engine::runner::Engine;
 use mgmt_engine::{Id, Semaphore};
+use mgmt_mesh::control::api::errors::{self, RequestCaller};
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::node::Node;
+use mgmt_mesh::replica::StoreProposer;
 use mgmt_store::client::{HeldLock, LockError};
 use mgmt_store::model::outcome::{Clash, CommandError};
 use mgmt_store::{Key, StoreCallError};
-
-use crate::common::wait_group::WaitGuard;
-use crate::mesh::control::api::errors::{self, RequestCaller};
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::node::Node;
-use crate::mesh::replica::StoreProposer;
 
 /// Lifetime of a lease without renewal. A change of leaders takes at most three seconds, which leaves time for two more
 /// renewals.

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use mgmt_consensus::ClusterId;
+use mgmt_mesh::queries::convergence_report::ExchangeProgress;
+use mgmt_site::assemble::KnownExports;
 use mgmt_store::{HostExports, Key, Revision, StoreHandle, ValueBytes};
-
-use crate::graph::assemble::KnownExports;
-use crate::mesh::queries::convergence_report::ExchangeProgress;
 
 /// What the graph exports and collects.
 #[derive(Debug, Clone, Default)]

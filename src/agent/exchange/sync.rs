@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_site::assemble::KnownExports;
 use mgmt_store::Space;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::session::{Proposer, StoreCallError};
@@ -16,7 +17,6 @@ use mgmt_store::{ExportView, HostName, Key, ReplicatedStoreClient, Revision, Sto
 use super::announcements;
 use crate::exchange::cache::ExportCache;
 use crate::exchange::state::{ExchangeState, PublishState};
-use crate::graph::assemble::KnownExports;
 
 /// Pause after a temporary failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -13,6 +13,9 @@ use std::time::Duration;
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, Urgency,
 };
+use mgmt_mesh::control::api::errors::{self, RequestCaller};
+use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
+use mgmt_mesh::node::Node;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
 use mgmt_store::client::ReadConsistency;
@@ -21,9 +24,6 @@ use mgmt_store::model::limits::VALUE_BYTES_MAX;
 use mgmt_store::{Key, Revision, Space, StoreCallError, ValueBytes};
 
 use crate::kinds::kv::follow::KvTarget;
-use crate::mesh::control::api::errors::{self, RequestCaller};
-use crate::mesh::control::handle::{MeshHandle, NoMesh};
-use crate::mesh::node::Node;
 
 use drift::{DesiredValue, KvDrift, parse_number};
 use follow::{ObstacleKind, WriteObstacle};

@@ -10,6 +10,8 @@ use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, Urgency,
 };
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::node::Node;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, Params};
 use mgmt_resources::kinds::exec::build::INFO;
 use mgmt_resources::system::hex::hex;
@@ -18,9 +20,6 @@ use mgmt_store::client::LockError;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::{Key, Keyspace, Space, StoreCallError};
 use sha2::{Digest, Sha256};
-
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::node::Node;
 
 /// Lifetime of the lock without renewal. A command is stopped when its lock is lost, so this outlasts short outages.
 const LOCK_TTL_S: u32 = 30;

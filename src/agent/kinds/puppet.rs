@@ -12,12 +12,11 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_site::puppet::batches::{PuppetAction, PuppetDeclaration, PuppetOutcome, submit};
+use mgmt_site::puppet::program::{BASE_MODULE_PATH, NOT_INSTALLED, find_puppet};
+use mgmt_site::puppet::resident::cancel_batch;
+use mgmt_site::puppet::values::from_parameters;
 use serde_json::{Map, Value, json};
-
-use crate::puppet::batches::{PuppetAction, PuppetDeclaration, PuppetOutcome, submit};
-use crate::puppet::program::{BASE_MODULE_PATH, NOT_INSTALLED, find_puppet};
-use crate::puppet::resident::cancel_batch;
-use crate::puppet::values::from_parameters;
 
 /// The kind's table entry.
 pub(super) static INFO: KindInfo = KindInfo {

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
 use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::schedule::{ActionKind, PausedVertices};
 use tokio::time::Instant;
 
-use crate::common::diagnostic::Escaped;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::index::{HostIndex, MemberUse};
 use crate::service::pauses::{BootMoment, HostPause, PauseFile, paused_vertices};
@@ -23,10 +23,10 @@ const WARNING_TIME: Duration = Duration::from_secs(600);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct BrakeState {
+pub(crate) struct BrakeState {
     /// The pauses in force.
-    pub(super) pauses: Vec<HostPause>,
-    pub(super) paused: PausedVertices,
+    pub(crate) pauses: Vec<HostPause>,
+    pub(crate) paused: PausedVertices,
     pub(super) review_at: Option<Instant>,
     /// Nothing may be changed until the service has started again with new settings.
     pub(super) awaits_restart: bool,
@@ -41,7 +41,7 @@ pub(super) struct BrakeState {
 
 impl BrakeState {
     /// Why nothing may be changed.
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         self.settings_problem.clone().or_else(|| self.file_problem.clone())
     }
 
@@ -54,10 +54,10 @@ impl BrakeState {
     }
 }
 
-pub(super) struct AgentBrakes {
-    pub(super) file: PauseFile,
+pub(crate) struct AgentBrakes {
+    pub(crate) file: PauseFile,
     /// Wakes the agent's loop when a command has changed the file.
-    pub(super) announced: tokio::sync::Notify,
+    pub(crate) announced: tokio::sync::Notify,
     engine: Arc<Engine>,
     records: Arc<HostRecords>,
     /// Locked while the engine is updated, so that an older state cannot overtake a newer one.
@@ -69,12 +69,12 @@ impl AgentBrakes {
         Self { file, announced: tokio::sync::Notify::new(), engine, records, state: Mutex::default() }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, BrakeState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, BrakeState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the pauses, and ends those whose time is over.
-    pub(super) fn review(&self) {
+    pub(crate) fn review(&self) {
         let (mut state, now) = (self.state(), BootMoment::now());
         let problem = self.file.load().map(|pauses| self.take_pauses(&mut state, pauses, &now)).err();
         self.set_problem("pauses", &mut state.file_problem, problem.map(|failure| failure.message));
@@ -123,7 +123,7 @@ impl AgentBrakes {
         self.engine.working().into_iter().filter(has_begun).map(|(id, _)| id.to_string()).collect()
     }
 
-    pub(super) fn recheck_held(&self) {
+    pub(crate) fn recheck_held(&self) {
         self.engine.recheck(|_, state| state == VertexState::Held);
     }
 

@@ -1,8 +1,6 @@
 //! Answers requests on the control socket of a running agent.
 
-pub(super) mod deploy_state;
 mod host_requests;
-pub(super) mod operator_inputs;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,48 +8,48 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
+use mgmt_base::control::{ControlConnection, ControlRequest};
+use mgmt_base::event_log::EventHistory;
+use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::{Engine, EngineSnapshot};
+use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
+use mgmt_mesh::messages::printable;
+use mgmt_mesh::queries::server::{HostConvergence, StatusProvider};
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::AssembleOptions;
+use mgmt_site::facts::HostFacts;
 
 use super::brakes::AgentBrakes;
 use super::records::HostRecords;
-use crate::agent::event_reporter::RunCounters;
-use crate::common::event_log::EventHistory;
-use crate::common::time::rfc3339;
-use crate::control::{ControlConnection, ControlRequest};
+use crate::deploy::agent_state::HostDeploys;
 use crate::exchange::ExchangeReport;
-use crate::graph::assemble::AssembleOptions;
-use crate::graph::facts::HostFacts;
-use crate::mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
-use crate::mesh::messages::printable;
-use crate::mesh::queries::server::{HostConvergence, StatusProvider};
+use crate::run::event_reporter::RunCounters;
 use crate::service::pauses::HostPause;
-use deploy_state::HostDeploys;
 
 /// Number of failed or contested resources that are reported to other hosts.
 const REPORTED_RESOURCES_MAX: usize = 10;
 
 /// The data for the answers.
-pub(super) struct AgentControlHandler {
-    pub(super) mesh: crate::mesh::control::api::MeshControl,
-    pub(super) engine: Arc<Engine>,
-    pub(super) events: Arc<EventHistory>,
-    pub(super) counters: Arc<RunCounters>,
-    pub(super) host: Arc<HostServices>,
-    pub(super) hostname: String,
+pub(crate) struct AgentControlHandler {
+    pub(crate) mesh: mgmt_mesh::control::api::MeshControl,
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) events: Arc<EventHistory>,
+    pub(crate) counters: Arc<RunCounters>,
+    pub(crate) host: Arc<HostServices>,
+    pub(crate) hostname: String,
     /// How the present graph is read.
-    pub(super) options: Mutex<AssembleOptions>,
-    pub(super) deploys: HostDeploys,
-    pub(super) started: SystemTime,
-    pub(super) graph_error: Mutex<Option<String>>,
-    pub(super) exchange_report: Arc<ExchangeReport>,
-    pub(super) records: Arc<HostRecords>,
-    pub(super) brakes: AgentBrakes,
-    pub(super) graph_started: Mutex<SystemTime>,
+    pub(crate) options: Mutex<AssembleOptions>,
+    pub(crate) deploys: HostDeploys,
+    pub(crate) started: SystemTime,
+    pub(crate) graph_error: Mutex<Option<String>>,
+    pub(crate) exchange_report: Arc<ExchangeReport>,
+    pub(crate) records: Arc<HostRecords>,
+    pub(crate) brakes: AgentBrakes,
+    pub(crate) graph_started: Mutex<SystemTime>,
     /// Problems that stop no repair, by topic.
-    pub(super) warnings: Mutex<BTreeMap<&'static str, String>>,
+    pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl AgentControlHandler {
@@ -59,7 +57,7 @@ impl AgentControlHandler {
     ///
     /// # Errors
     /// The connection broke. All other errors are part of the answer.
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         self: &Arc<Self>,
         request: ControlRequest,
         mut connection: ControlConnection,
@@ -87,24 +85,24 @@ impl AgentControlHandler {
         }
     }
 
-    pub(super) fn options(&self) -> AssembleOptions {
+    pub(crate) fn options(&self) -> AssembleOptions {
         self.options.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets or removes the warning about a topic. A new one is logged.
-    pub(super) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
+    pub(crate) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         let before = warnings.remove(topic);
         if let Some(text) = warning {
             if before.as_ref() != Some(&text) {
-                tracing::warn!("{}", crate::common::diagnostic::Escaped(&text));
+                tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&text));
             }
             warnings.insert(topic, text);
         }
     }
 
     /// Why the settings, the pauses or the graph are refused.
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         let problem = self.brakes.state().problem();
         problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }

@@ -2,26 +2,26 @@
 
 use std::sync::{Arc, Mutex};
 
+use mgmt_base::event_log::EventHistory;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::journal::is_journal;
 use mgmt_engine::Clock;
 use mgmt_engine::runner::{Config, Engine};
 use mgmt_engine::schedule::ScheduleOptions;
+use mgmt_mesh::control::api::MeshControl;
 use mgmt_resources::HostServices;
 use tokio::runtime::Handle;
 
-use crate::common::event_log::EventHistory;
-use crate::common::failure::{Exit, Failure};
-use crate::common::journal::is_journal;
 use crate::exchange::ExchangeReport;
-use crate::mesh::control::api::MeshControl;
 use crate::service::pauses::PauseFile;
 
 use super::brakes::AgentBrakes;
 use super::control_handler::AgentControlHandler;
-use super::control_handler::deploy_state::HostDeploys;
 use super::event_reporter::{EventReporter, RunCounters};
 use super::pending_refreshes::PendingRefreshFile;
 use super::records::HostRecords;
-use super::settings::RunSettings;
+use crate::deploy::agent_state::HostDeploys;
+use crate::settings::RunSettings;
 
 /// Starts the engine without a graph. Returns the handler of control requests, which reports on the engine.
 pub(super) fn start_engine(

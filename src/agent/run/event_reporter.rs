@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::event_log::{EventHistory, EventRecord};
+use mgmt_base::journal::{Priority, send_to_journal};
 use mgmt_engine::Clock;
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::runner::Observer;
 
 use super::records::HostRecords;
-use crate::common::diagnostic::Escaped;
-use crate::common::event_log::{EventHistory, EventRecord};
-use crate::common::journal::{Priority, send_to_journal};
 use crate::exchange::ExchangeReport;
+use crate::settings::EventListener;
 
 /// Counters for the whole run.
 #[derive(Debug, Default)]
@@ -40,9 +41,6 @@ impl RunCounters {
         self.failures.load(Ordering::Relaxed)
     }
 }
-
-/// Receives each event.
-pub type EventListener = Box<dyn Fn(&EventRecord) + Send + Sync>;
 
 /// The observer of the engine.
 pub(super) struct EventReporter {

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::plural::counted;
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::{CollectFilter, ExportedResource, GraphExchange, KnownExports};
 use mgmt_store::{HostExports, HostName};
 
-use crate::agent::file_watches::FileSetWatch;
-use crate::agent::loading::GraphCause;
-use crate::agent::settings::{GraphSource, RunSettings};
-use crate::common::diagnostic::Escaped;
-use crate::common::diagnostic::GraphProblems;
-use crate::common::plural::counted;
 use crate::exchange::Announcements;
 use crate::exchange::{Exchange, ExchangeReport, ExchangeState, embed_sources};
-use crate::graph::assemble::{CollectFilter, ExportedResource, GraphExchange, KnownExports};
+use crate::run::file_watches::FileSetWatch;
+use crate::run::loading::GraphCause;
+use crate::settings::{GraphSource, RunSettings};
 
 /// Number of invalid exports that are logged individually.
 const LOGGED_ERRORS_MAX: usize = 20;

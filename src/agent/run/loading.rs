@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::GraphProblem;
+use mgmt_base::diagnostic::{GraphProblems, Severity};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::GraphSite;
+use mgmt_site::assemble::{self, AssembledGraph, CollectFilter, GraphExchange, KnownExports};
 
-use crate::agent::settings::{GraphSource, RunSettings};
-use crate::common::diagnostic::GraphProblem;
-use crate::common::diagnostic::{GraphProblems, Severity};
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
 use crate::exchange::state::VersionedExports;
-use crate::graph::assemble::GraphSite;
-use crate::graph::assemble::{self, AssembledGraph, CollectFilter, GraphExchange, KnownExports};
 use crate::kinds::KINDS;
 use crate::service::index::HostIndex;
 use crate::service::trust::untrusted_file;
+use crate::settings::{GraphSource, RunSettings};
 
 /// Why the engine gets another graph.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) struct LoadedGraph {
 }
 
 /// Opens the files of a source.
-pub(super) fn open_site(source: &GraphSource) -> GraphSite {
+pub(crate) fn open_site(source: &GraphSource) -> GraphSite {
     match source {
         GraphSource::File(path) => GraphSite::open(path),
         GraphSource::Empty => GraphSite::from_bytes(b"graph: empty\n"),

@@ -7,12 +7,12 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use mgmt_engine::runner::core::EngineState;
+use mgmt_mesh::control::convergence::{self, MeshConvergence};
+use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_resources::HostServices;
 
-use crate::agent::event_reporter::append_status;
-use crate::agent::settings::RunSettings;
-use crate::mesh::control::convergence::{self, MeshConvergence};
-use crate::mesh::control::handle::MeshHandle;
+use crate::run::event_reporter::append_status;
+use crate::settings::RunSettings;
 
 /// The wait for other hosts; `None` without the option.
 pub(super) struct MeshConvergenceWait(Option<MeshWaitState>);

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::agent::Agent;
-use crate::agent::settings::GraphSource;
-use crate::common::failure::{Exit, Failure};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_mesh::MeshSettings;
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::join::fresh_token::JoinOrder;
+use mgmt_mesh::settings::GraphMeshUse;
+use mgmt_mesh::startup::start_decision::StartDecision;
+use mgmt_mesh::state::Mesh;
+
 use crate::exchange::Exchange;
 use crate::exchange::cache_file::ExportCacheFile;
-use crate::mesh::MeshSettings;
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::join::fresh_token::JoinOrder;
-use crate::mesh::settings::GraphMeshUse;
-use crate::mesh::startup::start_decision::StartDecision;
-use crate::mesh::state::Mesh;
+use crate::run::Agent;
+use crate::settings::GraphSource;
 
 impl Agent {
     /// Decides whether this run takes part in a mesh, and how. Starts the mesh, and the exchange of exports on it.

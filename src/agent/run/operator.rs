@@ -11,8 +11,8 @@ use mgmt_resources::safety::mounts::FSTAB;
 use crate::service::http::HttpServer;
 
 use super::Agent;
-use super::control_handler::operator_inputs::OperatorInput;
 use super::file_watches::FileSetWatch;
+use super::operator_inputs::OperatorInput;
 
 impl Agent {
     /// Call it before the first graph.

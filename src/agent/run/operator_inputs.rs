@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::service::http::HttpServer;
 
-use crate::agent::control_handler::AgentControlHandler;
-use crate::agent::file_watches::FileSetWatch;
+use crate::run::control_handler::AgentControlHandler;
+use crate::run::file_watches::FileSetWatch;
 
-pub(in crate::agent) enum OperatorInput {
+pub(in crate::run) enum OperatorInput {
     /// The file of pauses has changed, or a pause nears its end.
     Pauses,
     Settings,
@@ -23,32 +23,32 @@ pub(in crate::agent) enum OperatorInput {
 
 /// The reasons for which the service starts again in its own process.
 #[derive(Default)]
-pub(in crate::agent) struct PendingRestart {
-    pub(in crate::agent) installed_version: Option<String>,
-    pub(in crate::agent) has_other_settings: bool,
-    pub(in crate::agent) waiting_since: Option<Instant>,
+pub(in crate::run) struct PendingRestart {
+    pub(in crate::run) installed_version: Option<String>,
+    pub(in crate::run) has_other_settings: bool,
+    pub(in crate::run) waiting_since: Option<Instant>,
     /// Commands are withheld or the engine is drained, and only a restart undoes that.
-    pub(in crate::agent) is_certain: bool,
+    pub(in crate::run) is_certain: bool,
 }
 
 #[derive(Default)]
-pub(in crate::agent) struct OperatorInputs {
-    pub(in crate::agent) pauses: FileSetWatch,
-    pub(in crate::agent) settings: FileSetWatch,
-    pub(in crate::agent) fstab: FileSetWatch,
-    pub(in crate::agent) follows_fstab: bool,
+pub(in crate::run) struct OperatorInputs {
+    pub(in crate::run) pauses: FileSetWatch,
+    pub(in crate::run) settings: FileSetWatch,
+    pub(in crate::run) fstab: FileSetWatch,
+    pub(in crate::run) follows_fstab: bool,
     /// With the address as it is set.
-    pub(in crate::agent) metrics: Option<(SocketAddr, HttpServer)>,
-    pub(in crate::agent) tick_at: Option<Instant>,
-    pub(in crate::agent) restart: PendingRestart,
-    pub(in crate::agent) is_ready: bool,
+    pub(in crate::run) metrics: Option<(SocketAddr, HttpServer)>,
+    pub(in crate::run) tick_at: Option<Instant>,
+    pub(in crate::run) restart: PendingRestart,
+    pub(in crate::run) is_ready: bool,
     /// The held resources about which the operator was asked.
-    pub(in crate::agent) asked: BTreeSet<Id>,
+    pub(in crate::run) asked: BTreeSet<Id>,
 }
 
 impl OperatorInputs {
     /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
-    pub(in crate::agent) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
+    pub(in crate::run) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
         loop {
             let announced = control.brakes.announced.notified();
             let (review_at, control) = (control.brakes.state().review_at, Arc::clone(control));

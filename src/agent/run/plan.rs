@@ -32,7 +32,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, pending_refreshes: &BTreeSe
 }
 
 /// Like [`plan_graph`], for an engine that runs the vertices in `settled` again only if they are refreshed.
-pub(super) async fn plan_running_graph(
+pub(crate) async fn plan_running_graph(
     graph: &Graph,
     guards: bool,
     pending_refreshes: &BTreeSet<Id>,

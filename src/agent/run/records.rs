@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
 use mgmt_resources::HostServices;
@@ -12,8 +14,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
-use crate::common::event_log::EventRecord;
-use crate::common::failure::{Exit, Failure};
 use crate::service::history::entry::HistoryEntry;
 use crate::service::history::files::HistoryFiles;
 use crate::service::history::writer::HistoryWriter;
@@ -27,8 +27,8 @@ const STOP_PRUNE_TIME: Duration = Duration::from_millis(500);
 /// Upkeep rests this many times as long as it has worked, so it takes a hundredth of a core at most.
 const REST_FACTOR: u32 = 100;
 
-pub(super) struct HostRecords {
-    pub(super) history: Arc<HistoryWriter>,
+pub(crate) struct HostRecords {
+    pub(crate) history: Arc<HistoryWriter>,
     pub(super) hooks: AgentHooks,
     pub(super) repairs: RepairMetrics,
     pub(super) host: Arc<HostServices>,
@@ -89,7 +89,7 @@ impl HostRecords {
         tasks
     }
 
-    pub(super) fn index(&self) -> Arc<HostIndex> {
+    pub(crate) fn index(&self) -> Arc<HostIndex> {
         Arc::clone(&self.index.borrow())
     }
 
@@ -104,12 +104,12 @@ impl HostRecords {
         self.has_repaired.notify_one();
     }
 
-    pub(super) fn note(&self, event: &str, text: impl Into<String>) {
+    pub(crate) fn note(&self, event: &str, text: impl Into<String>) {
         self.history.push(HistoryEntry::note(event, text));
     }
 
     /// Records that the graph, the settings or the pauses cannot be used.
-    pub(super) fn note_refusal(&self, subject: &str, why: &str) {
+    pub(crate) fn note_refusal(&self, subject: &str, why: &str) {
         let event = EventRecord {
             text: Some(why.to_owned()),
             ..EventRecord::new(subject.to_owned(), "refused", Clock::wall())

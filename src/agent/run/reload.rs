@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::diagnostic::Severity;
+use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_site::assemble::GraphExchange;
+use mgmt_site::assemble::GraphSite;
 
-use crate::agent::Agent;
-use crate::agent::loading::{GraphCause, LoadedGraph};
-use crate::agent::loading::{invalid_graph, load_graph};
-use crate::agent::site_watch::SiteChange;
-use crate::common::diagnostic::GraphProblems;
-use crate::common::diagnostic::Severity;
-use crate::common::failure::Failure;
 use crate::exchange::state::VersionedExports;
-use crate::graph::assemble::GraphExchange;
-use crate::graph::assemble::GraphSite;
+use crate::run::Agent;
+use crate::run::loading::{GraphCause, LoadedGraph};
+use crate::run::loading::{invalid_graph, load_graph};
+use crate::run::site_watch::SiteChange;
 
 /// Longest wait for the exchange in a run that exits once converged.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);

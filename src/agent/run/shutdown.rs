@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::{Escaped, PROBLEMS_SHOWN_MAX};
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::Urgency;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_resources::system::reaper;
 
-use crate::agent::signals::{ProcessSignals, SignalRequest};
-use crate::agent::{Agent, RunOutcome};
-use crate::common::diagnostic::{Escaped, PROBLEMS_SHOWN_MAX};
+use crate::run::signals::{ProcessSignals, SignalRequest};
+use crate::run::{Agent, RunOutcome};
 
 /// Longest wait for child processes after the engine is drained.
 const CHILD_EXIT_TIMEOUT: Duration = Duration::from_secs(11);

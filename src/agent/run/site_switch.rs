@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use mgmt_engine::Graph;
 use tokio::task::block_in_place;
 
-use crate::agent::Agent;
-use crate::agent::control_handler::deploy_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
-use crate::agent::control_handler::deploy_state::locked;
-use crate::agent::loading::{GraphCause, load_graph, open_site};
+use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
+use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
+use crate::run::Agent;
+use crate::run::loading::{GraphCause, load_graph, open_site};
 
 impl Agent {
     /// Returns whether another graph may run now.
-    pub(in crate::agent) async fn serve_switch(&mut self, (switch, reply): SiteSwitchRequest) -> bool {
+    pub(in crate::run) async fn serve_switch(&mut self, (switch, reply): SiteSwitchRequest) -> bool {
         let changes_graph = switch != SiteSwitch::CheckProgram;
         drop(reply.send(self.switch_site(switch).await));
         changes_graph

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::GraphSite;
 
 use self::fact_events::FactEvents;
 use self::paths::PathWatcher;
 use super::file_watches::{ChangeSignal, FileSetWatch};
-use super::settings::RunSettings;
-use crate::graph::assemble::GraphSite;
+use crate::settings::RunSettings;
 
 /// The kind of input that has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

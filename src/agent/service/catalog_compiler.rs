@@ -4,17 +4,16 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::GraphProblems;
 use mgmt_resources::system::files::{Durability, replace_file};
 use mgmt_resources::{HostServices, KindInfo};
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_site::catalog::exports::{collectable, fingerprint};
+use mgmt_site::catalog::{Catalog, CompileNotes};
+use mgmt_site::document;
+use mgmt_site::puppet::code_files::CodeFiles;
+use mgmt_site::puppet::compile::PuppetCode;
 use serde_json::Value;
-
-use crate::common::diagnostic::GraphProblems;
-use crate::graph::assemble::{self, AssembleOptions, KnownExports};
-use crate::graph::catalog::exports::{collectable, fingerprint};
-use crate::graph::catalog::{Catalog, CompileNotes};
-use crate::graph::document;
-use crate::puppet::code_files::CodeFiles;
-use crate::puppet::compile::PuppetCode;
 
 /// The name of the file in a state directory. Each compilation can write it again, so it needs no version.
 const CATALOG_FILE: &str = "catalog.json";

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::event_log::EventRecord;
 use mgmt_engine::resource::Fault;
 use mgmt_resources::HostServices;
 use mgmt_resources::kinds::exec::identity::RUN_AS_VERB;
@@ -11,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::common::event_log::EventRecord;
 
 use super::program::RUNNING_PROGRAM;
 

@@ -10,7 +10,7 @@ use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 use mgmt_resources::system::files::{Durability, if_present, replace_file};
 use serde::{Deserialize, Serialize};
 
-use crate::graph::exports::GraphExchange;
+use mgmt_site::exports::GraphExchange;
 
 /// The name of the file in a state directory. The next graph writes it again, so it needs no version.
 const INDEX_FILE: &str = "resources";

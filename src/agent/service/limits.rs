@@ -12,11 +12,14 @@ use super::history::files::HistoryLimits;
 
 const LIMITS_FILE: &str = "limits";
 
+/// The limits that the agent last ran with. Commands that write without it keep to them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RetentionLimits {
+pub struct RetentionLimits {
+    /// For earlier versions of files.
     #[serde(with = "UndoKeys")]
-    pub(crate) undo: UndoLimits,
-    pub(crate) history: HistoryLimits,
+    pub undo: UndoLimits,
+    /// For the history.
+    pub history: HistoryLimits,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -30,7 +33,8 @@ pub(super) struct UndoKeys {
 }
 
 impl RetentionLimits {
-    pub(crate) fn load(directory: &Path) -> Self {
+    /// Reads them from the directory of a host. Without a usable file, they are the defaults.
+    pub fn load(directory: &Path) -> Self {
         let path = directory.join(LIMITS_FILE);
         if !path.exists() {
             return Self::default();

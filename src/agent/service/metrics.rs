@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use mgmt_engine::Kind;
 use mgmt_engine::report::{KindCounts, Report, ReportKind, VertexState};
 use mgmt_engine::resource::Cause;
+use mgmt_mesh::control::api::MeshFigures;
 use mgmt_resources::HostServices;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -18,8 +19,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
-
-use crate::mesh::control::api::MeshFigures;
 
 /// The address of `--prometheus`, as in the original mgmt.
 pub const METRICS_ADDRESS: &str = "127.0.0.1:9233";

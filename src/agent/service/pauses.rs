@@ -7,16 +7,15 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::{rfc3339_of_ms, time_after, unix_ms};
 use mgmt_engine::schedule::PausedVertices;
 use mgmt_resources::system::files::{Durability, create_private_directories, if_present, replace_file};
 use mgmt_resources::system::machine::boot_id;
+use mgmt_site::document::{self, GRAPH_FILE_BYTES_MAX};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::{rfc3339_of_ms, time_after, unix_ms};
-use crate::graph::document::{self, GRAPH_FILE_BYTES_MAX};
 
 use super::index::{HostIndex, IndexedResource, MemberUse};
 use super::selector::ResourceSelector;
@@ -122,7 +121,7 @@ impl HostPause {
 
     /// The pause as `--json` shows it.
     pub fn to_json(&self) -> Value {
-        let until = crate::common::time::rfc3339(mgmt_engine::Clock::wall() + self.time_left(&BootMoment::now()));
+        let until = mgmt_base::time::rfc3339(mgmt_engine::Clock::wall() + self.time_left(&BootMoment::now()));
         let (target, since) = (self.target.to_string(), rfc3339_of_ms(self.since.unix_ms));
         json!({"target": target, "by": self.by, "message": self.message, "since": since, "until": until, "text": self.to_string()})
     }

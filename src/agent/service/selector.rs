@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::Id;
 use mgmt_resources::system::paths::RealPaths;
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_site::assemble::{canonical_kind, glob};
 use serde::{Deserialize, Serialize};
-
-use crate::graph::assemble::{canonical_kind, glob};
 
 use super::index::{HostIndex, IndexedResource, MemberUse};
 

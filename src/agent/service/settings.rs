@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
 use mgmt_resources::safety::removals::DEFAULT_REMOVALS_MAX;
 use mgmt_resources::safety::undo::UndoLimits;
 use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_site::document::{self, YamlNode, YamlValue};
+use mgmt_site::site_files::is_graph_member;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::common::diagnostic::{GraphProblem, Printable, suggest_word};
-use crate::graph::document::{self, YamlNode, YamlValue};
-use crate::graph::site_files::is_graph_member;
 
 use super::history::files::HistoryLimits;
 use super::hooks::HookCommand;
@@ -26,44 +25,67 @@ const SETTINGS_PROBLEMS_MAX: usize = 20;
 
 /// All settings. `docs/service.md` describes them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct AgentSettings {
-    pub(crate) graph: PathBuf,
-    pub(crate) hostname: Option<String>,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) noop: bool,
-    pub(crate) mesh: MeshKeys,
-    pub(crate) removals: u32,
+pub struct AgentSettings {
+    /// The graph file, or a directory of them.
+    pub graph: PathBuf,
+    /// This host's name, in place of the machine's.
+    pub hostname: Option<String>,
+    /// Labels that sites and deploys select hosts by.
+    pub labels: BTreeMap<String, String>,
+    /// Check only, and repair nothing.
+    pub noop: bool,
+    /// The keys below `mesh`.
+    pub mesh: MeshKeys,
+    /// The most files that one repair may remove without `mgmt accept`.
+    pub removals: u32,
+    /// How many earlier versions of files are kept.
     #[serde(with = "super::limits::UndoKeys")]
-    pub(crate) undo: UndoLimits,
-    pub(crate) history: HistoryLimits,
-    pub(crate) metrics: MetricsKeys,
-    pub(crate) on_failure: HookCommand,
-    pub(crate) on_drift: HookCommand,
+    pub undo: UndoLimits,
+    /// How much history is kept.
+    pub history: HistoryLimits,
+    /// The keys below `metrics`.
+    pub metrics: MetricsKeys,
+    /// Runs when a resource fails.
+    pub on_failure: HookCommand,
+    /// Runs when a departure is repaired.
+    pub on_drift: HookCommand,
 }
 
 /// The mesh options of `run`, by their names.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct MeshKeys {
-    pub(crate) seeds: Vec<String>,
-    pub(crate) listen: Option<String>,
-    pub(crate) token: Option<String>,
-    pub(crate) token_file: Option<PathBuf>,
-    pub(crate) expect: Option<u16>,
-    pub(crate) zone: Option<String>,
-    pub(crate) new_cluster: bool,
-    pub(crate) leave_on_exit: bool,
-    pub(crate) mesh_converged: bool,
-    pub(crate) no_network: bool,
+pub struct MeshKeys {
+    /// As `--seeds`.
+    pub seeds: Vec<String>,
+    /// As `--listen`.
+    pub listen: Option<String>,
+    /// As `--token`.
+    pub token: Option<String>,
+    /// As `--token-file`.
+    pub token_file: Option<PathBuf>,
+    /// As `--expect`.
+    pub expect: Option<u16>,
+    /// As `--zone`.
+    pub zone: Option<String>,
+    /// As `--new-cluster`.
+    pub new_cluster: bool,
+    /// As `--leave-on-exit`.
+    pub leave_on_exit: bool,
+    /// As `--mesh-converged`.
+    pub mesh_converged: bool,
+    /// As `--no-network`.
+    pub no_network: bool,
 }
 
+/// The settings of the metrics.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct MetricsKeys {
-    pub(crate) listen: Option<SocketAddr>,
+pub struct MetricsKeys {
+    /// Where they are served by HTTP. Without it, no port is opened.
+    pub listen: Option<SocketAddr>,
 }
 
 impl AgentSettings {
     /// Whether they differ in something that an agent reads only at its start.
-    pub(crate) fn need_restart_for(&self, new: &Self) -> bool {
+    pub fn need_restart_for(&self, new: &Self) -> bool {
         (&self.graph, &self.hostname, &self.labels, self.noop, &self.mesh)
             != (&new.graph, &new.hostname, &new.labels, new.noop, &new.mesh)
     }
@@ -71,28 +93,30 @@ impl AgentSettings {
 
 /// Where settings come from.
 #[derive(Debug, Clone)]
-pub(crate) struct SettingsSource {
+pub struct SettingsSource {
     /// Absolute, and valid UTF-8.
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// The options of the command line, by keys such as `mesh.seeds`.
-    pub(crate) options: Vec<(String, Value)>,
+    pub options: Vec<(String, Value)>,
 }
 
 /// The settings that could be read.
 #[derive(Debug, Clone)]
-pub(crate) struct LoadedSettings {
+pub struct LoadedSettings {
     values: Value,
     places: BTreeMap<String, String>,
     /// Each with its place. While there is one, the agent changes nothing.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 impl SettingsSource {
-    pub(crate) fn drop_in_directory(&self) -> PathBuf {
+    /// The directory whose files override the main one.
+    pub fn drop_in_directory(&self) -> PathBuf {
         self.file.with_file_name("agent.d")
     }
 
-    pub(crate) fn load(&self) -> LoadedSettings {
+    /// Reads all layers, and collects their problems instead of stopping at the first.
+    pub fn load(&self) -> LoadedSettings {
         let defaults = AgentSettings {
             graph: self.file.with_file_name("graph.d"),
             removals: DEFAULT_REMOVALS_MAX,
@@ -125,12 +149,13 @@ impl SettingsSource {
 }
 
 impl LoadedSettings {
-    pub(crate) fn settings(&self) -> AgentSettings {
+    /// The result of all layers.
+    pub fn settings(&self) -> AgentSettings {
         AgentSettings::deserialize(&self.values).expect("each value was converted to the type of its key")
     }
 
     /// Each key with its value and place. Tokens and commands are hidden.
-    pub(crate) fn shown(&self) -> Vec<(String, Value, &str)> {
+    pub fn shown(&self) -> Vec<(String, Value, &str)> {
         let mut rows = Vec::new();
         for (key, value) in self.values.as_object().into_iter().flatten() {
             match value.as_object().filter(|members| !members.is_empty()) {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::common::diagnostic::Escaped;
+use mgmt_base::diagnostic::Escaped;
 
 /// Why one of these files, or its directory, must not be used, with the command that corrects it.
 pub fn untrusted_file(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Option<String> {

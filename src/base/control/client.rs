@@ -8,10 +8,10 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, HostDirArgs};
 use crate::control::mesh::{MeshControlReply, MeshControlRequest};
 use crate::control::{ANSWER_LINE_BYTES_MAX, ControlRequest, SOCKET_NAME, with_short_path};
+use crate::failure::{Exit, Failure};
+use crate::host_dir::{HostDir, HostDirArgs};
 
 /// Maximum number of processes that are read to find an agent of another user.
 const PROCESSES_MAX: usize = 100_000;

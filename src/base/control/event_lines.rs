@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::common::event_log::EventRecord;
+use crate::event_log::EventRecord;
 
 /// A line of the answer to [`ControlRequest::Events`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::hex::{hex, unhex};
+use crate::failure::{Exit, Failure};
+use crate::hex::{hex, unhex};
 
 /// A request about the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

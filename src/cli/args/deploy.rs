@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use mgmt_agent::deploy::signed::keys::KeyRight;
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_base::host_dir::HostDirArgs;
 
 use crate::cli::args::host::PauseTermsArgs;
 use crate::cli::args::mesh::{REACH, ViaArgs};
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
-use crate::common::host_dir::HostDirArgs;
-use crate::deploy::signed::keys::KeyRight;
-use crate::deploy::signed::selector::HostSelector;
-use crate::deploy::signed::site::ObeyedSite;
 
 /// The agent, the site and the keys of an operator.
 #[derive(Debug, Clone, Default, Args)]

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args as ArgGroup, Subcommand};
+use mgmt_agent::service::history::entry::HistoryHead;
+use mgmt_agent::service::metrics::{METRICS_ADDRESS, parse_metrics_address};
+use mgmt_agent::service::pauses::PAUSE_TIME_MAX;
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_agent::service::settings::SETTINGS_FILE;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::time::{parse_past, parse_seconds};
 
 use crate::cli::print::OutputArgs;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDirArgs;
-use crate::common::time::{parse_past, parse_seconds};
-use crate::service::history::entry::HistoryHead;
-use crate::service::metrics::{METRICS_ADDRESS, parse_metrics_address};
-use crate::service::pauses::PAUSE_TIME_MAX;
-use crate::service::selector::ResourceSelector;
-use crate::service::settings::SETTINGS_FILE;
 
 use super::mesh::MeshArgs;
 use super::site::SiteArgs;

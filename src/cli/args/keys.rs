@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_mesh::control::pipe::line::ID_BYTES_MAX;
+use mgmt_mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
 
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
-use crate::common::host_dir::HostDirArgs;
-use crate::mesh::control::pipe::line::ID_BYTES_MAX;
-use crate::mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
 
 /// `mgmt kv`
 #[derive(Debug, Subcommand)]

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand, ValueEnum};
+use mgmt_base::host_dir::HostDirArgs;
 
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
-use crate::common::host_dir::HostDirArgs;
 
 /// How a run takes part in a mesh. Any of these options makes it take part in one.
 #[derive(Debug, Clone, Default, ArgGroup)]
@@ -147,7 +147,7 @@ pub struct JoinArgs {
     pub patience: Duration,
     /// Take the versions of SITE, as `mgmt obey` does
     #[arg(long, value_name = "SITE")]
-    pub obey: Option<crate::deploy::signed::site::ObeyedSite>,
+    pub obey: Option<mgmt_agent::deploy::signed::site::ObeyedSite>,
     /// The host that joins.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

@@ -6,9 +6,9 @@ use std::env;
 use std::time::Duration;
 
 use clap::Args as ArgGroup;
+use mgmt_base::failure::{Exit, Failure};
 
 use crate::cli::args::values::{OptionalSeconds, parse_optional_seconds};
-use crate::common::failure::{Exit, Failure};
 
 /// Options of the original mgmt that have no effect here.
 #[derive(Debug, Clone, Default, ArgGroup)]

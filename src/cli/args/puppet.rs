@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::graph::catalog::CatalogOptions;
+use mgmt_site::catalog::CatalogOptions;
 
 /// Puppet code, and the part of a catalog that mgmt takes over.
 #[derive(Debug, Clone, Default, Args)]

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_site::assemble::options::SiteOptions;
+use mgmt_site::facts::FactSettings;
 
 use crate::cli::print::OutputArgs;
-use crate::common::host_dir::HostDirArgs;
-use crate::graph::assemble::options::SiteOptions;
-use crate::graph::facts::FactSettings;
 
 /// What the command line adds to the facts.
 #[derive(Debug, Clone, Default, Args)]

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use clap::{Arg, Command};
 
-use crate::kinds::KINDS;
+use mgmt_agent::kinds::KINDS;
 
 /// Topics besides the kinds, with a summary of each.
 pub const TOPICS: [(&str, &str); 13] = [

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-pub(crate) use crate::common::time::parse_seconds;
-pub(crate) use crate::mesh::discovery::seeds::parse_listen_address;
+pub(crate) use mgmt_base::time::parse_seconds;
+pub(crate) use mgmt_mesh::discovery::seeds::parse_listen_address;
 
 /// A time, or never (`None`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::common::failure::Failure;
-use crate::deploy::messages::{FleetAnswer, FleetQuestion, OperatorRequest};
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, OperatorRequest};
+use mgmt_base::failure::Failure;
 
 use super::link::AgentLink;
 
@@ -42,7 +42,7 @@ pub(super) fn ask_hosts(
             if start.elapsed() > LATER_ROUNDS && !std::mem::replace(&mut has_told, true) {
                 tracing::info!(
                     "waiting for {}",
-                    crate::common::diagnostic::Escaped(&crate::common::plural::some_of(open.keys()))
+                    mgmt_base::diagnostic::Escaped(&mgmt_base::plural::some_of(open.keys()))
                 );
             }
             std::thread::sleep(ROUND_PAUSE.saturating_sub(round_start.elapsed()));

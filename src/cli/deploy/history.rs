@@ -1,23 +1,23 @@
 //! `mgmt deploy list`, `show` and `diff`: the versions that the mesh has.
 
+use mgmt_agent::deploy::files::blobs::BlobPart;
+use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
+use mgmt_agent::deploy::messages::OperatorRequest;
+use mgmt_agent::deploy::records::TurnState;
+use mgmt_agent::deploy::signed::hash::ContentHash;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::diff::format_diff;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
+use mgmt_base::time::{rfc3339_of_ms, rough_duration};
 use mgmt_engine::resource::ContentChange;
 use serde_json::json;
 
 use crate::cli::args::{OperatorArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::{print_diff, print_line};
 use crate::cli::print::{self, ResultStyle};
-use crate::common::diagnostic::Printable;
-use crate::common::diff::format_diff;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::some_of;
-use crate::common::time::{rfc3339_of_ms, rough_duration};
-use crate::deploy::files::blobs::BlobPart;
-use crate::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
-use crate::deploy::messages::OperatorRequest;
-use crate::deploy::records::TurnState;
-use crate::deploy::signed::hash::ContentHash;
-use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::text::Signed;
 
 use super::session::SiteSession;
 

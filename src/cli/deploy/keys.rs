@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_agent::deploy::messages::Publication;
+use mgmt_agent::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::deploy::signed::text::SignedKind;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::cli::args::{DeployKeysCommand, KeyChangeArgs, OperatorArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::common::time::{rfc3339_of_ms, unix_ms};
-use crate::deploy::messages::Publication;
-use crate::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
-use crate::deploy::signed::site::ObeyedSite;
-use crate::deploy::signed::text::SignedKind;
 
 use super::progress::is_off;
 use super::session::{KnownSite, SiteSession};
@@ -126,7 +126,7 @@ fn init(name: &str, keys: &[String], need: usize, operator: &OperatorArgs) -> Re
             .to_owned(),
     };
     let members = format!("On each host that is a member already, run: mgmt obey {site}");
-    crate::common::failure::print_message(format_args!(
+    mgmt_base::failure::print_message(format_args!(
         "{}; {advice}\n{members}\n",
         counted(list.keys.len() as u64, "key")
     ));

@@ -3,15 +3,15 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 
+use mgmt_agent::deploy::messages::OperatorRequest;
+use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::cli::args::{HostDirArgs, OperatorArgs};
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlReply;
-use crate::control::{ControlRequest, connect_to_agent};
-use crate::deploy::messages::OperatorRequest;
 
 const LINE_BYTES_MAX: u64 = 64 << 20;
 

@@ -1,17 +1,17 @@
 //! `mgmt obey`: sets the site whose versions this host takes. Only root on the host can do that.
 
+use mgmt_agent::deploy::host::directory::{DeployDirectory, save_versioned};
+use mgmt_agent::deploy::messages::OperatorRequest;
+use mgmt_agent::deploy::records::{HostStage, OfferReport};
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::plural::some_of;
 use serde_json::Value;
 
 use crate::cli::args::{HostDirArgs, ObeyArgs};
 use crate::cli::operate::dialog::print_line;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::common::plural::some_of;
-use crate::control::{ControlRequest, connect_to_agent};
-use crate::deploy::host::directory::{DeployDirectory, save_versioned};
-use crate::deploy::messages::OperatorRequest;
-use crate::deploy::records::{HostStage, OfferReport};
-use crate::deploy::signed::site::ObeyedSite;
 
 pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
     let running = connect_to_agent(&args.host_dir).and_then(|agent| agent.local_status()).ok();

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use clap::Parser as _;
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan};
+use mgmt_agent::deploy::signed::order::OrderAction;
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::time_after;
 use serde_json::{Value, json};
 
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs};
 use crate::cli::operate::dialog::print_line;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::common::time::time_after;
-use crate::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan};
-use crate::deploy::signed::order::OrderAction;
-use crate::service::selector::ResourceSelector;
 
 use super::asking::ask_hosts;
 use super::link::AgentLink;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::common::failure::Failure;
-use crate::common::plural::{counted, some_of};
-use crate::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
-use crate::deploy::signed::order::OperatorOrder;
-use crate::deploy::signed::selector::HostSelector;
-use crate::deploy::signed::text::Signed;
+use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
+use mgmt_agent::deploy::signed::order::OperatorOrder;
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::failure::Failure;
+use mgmt_base::plural::{counted, some_of};
 
 use super::asking::ask_hosts;
 use super::progress::is_off;

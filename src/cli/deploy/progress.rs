@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
+use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
+use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
+use mgmt_agent::deploy::signed::order::{DeployDecision, OrderAction};
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::rough_duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::agent::signals::ProcessSignals;
 use crate::cli::args::{OperatorArgs, OutputArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::common::time::rough_duration;
-use crate::deploy::leader::rollout::OFF_AFTER;
-use crate::deploy::messages::{Publication, SiteHost, SiteSnapshot};
-use crate::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
-use crate::deploy::signed::order::{DeployDecision, OrderAction};
-use crate::deploy::signed::selector::HostSelector;
 
 use super::obey::describe_offer;
 use super::session::SiteSession;
@@ -153,7 +153,7 @@ impl ShownProgress {
 
 /// Shows a deploy until it has ended, and until the hosts that go back are back.
 pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs) -> Result<Exit, Failure> {
-    let runtime = crate::agent::runtime()?;
+    let runtime = mgmt_agent::run::runtime()?;
     let mut signals =
         runtime.block_on(async { ProcessSignals::listen() }).map_err(|error| Failure::new(Exit::Unavailable, error))?;
     let (mut shown, mut answered_at, mut under_way_at) = (ShownProgress::default(), Instant::now(), Instant::now());

@@ -3,26 +3,26 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use mgmt_agent::deploy::files::blobs::BlobPart;
+use mgmt_agent::deploy::files::bundle::BundleEntry;
+use mgmt_agent::deploy::files::folder::SiteFolder;
+use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
+use mgmt_agent::deploy::signed::keys::KeyRight;
+use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
+use mgmt_agent::deploy::signed::order::{OperatorOrder, OrderAction};
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::unix_ms;
+use mgmt_site::deploy_settings::DeploySettings;
+use mgmt_site::document::{self, YamlValue};
+use mgmt_site::site_files::is_graph_member;
 use serde_json::json;
 
 use crate::cli::args::{DeployArgs, VersionArgs};
 use crate::cli::operate::dialog::{confirm, print_line};
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::common::time::unix_ms;
-use crate::deploy::files::blobs::BlobPart;
-use crate::deploy::files::bundle::BundleEntry;
-use crate::deploy::files::folder::SiteFolder;
-use crate::deploy::messages::{OperatorRequest, Publication};
-use crate::deploy::signed::keys::KeyRight;
-use crate::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
-use crate::deploy::signed::order::{OperatorOrder, OrderAction};
-use crate::deploy::signed::selector::HostSelector;
-use crate::deploy::signed::text::Signed;
-use crate::graph::deploy_settings::DeploySettings;
-use crate::graph::document::{self, YamlValue};
-use crate::graph::site_files::is_graph_member;
 
 use super::history::changed_files;
 use super::plan::FleetPlan;
@@ -75,7 +75,7 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
     if !folder.untracked.is_empty() {
         tracing::warn!(
             "not sent, because git does not track them: {}",
-            crate::common::diagnostic::Escaped(&some_of(&folder.untracked))
+            mgmt_base::diagnostic::Escaped(&some_of(&folder.untracked))
         );
     }
     release(SiteSession::open(&args.version.operator, settings.site.as_deref())?, &draft, Some(&folder), &args.version)
@@ -108,7 +108,7 @@ fn read_settings(folder: &SiteFolder, may_be_empty: bool) -> Result<DeploySettin
     for (path, entry) in folder.list.entries.iter().filter(|(path, _)| is_root(path)) {
         has_resources |= matches!(entry, BundleEntry::Link(_));
         let BundleEntry::File { hash, .. } = entry else { continue };
-        let (bytes, invalid) = (&folder.contents[hash], |problem: &crate::common::diagnostic::GraphProblem| {
+        let (bytes, invalid) = (&folder.contents[hash], |problem: &mgmt_base::diagnostic::GraphProblem| {
             Failure::new(Exit::Graph, problem.line(path))
         });
         if document::decode(bytes).is_ok_and(|text| document::is_blank(&text)) {
@@ -238,7 +238,7 @@ fn publish(
     args: &VersionArgs,
 ) -> Result<Exit, Failure> {
     // The masters may have changed while the operator read the plan, or have removed the files.
-    if manifest.time_ms.abs_diff(order.time_ms) > crate::deploy::signed::order::ORDER_LIFE_MS / 10 {
+    if manifest.time_ms.abs_diff(order.time_ms) > mgmt_agent::deploy::signed::order::ORDER_LIFE_MS / 10 {
         order = session
             .sign_order(HostSelector::default(), OrderAction::Plan { files: Some(manifest.files), guards: false })?;
         session.link.call::<()>(&OperatorRequest::Distribute(order))?;
@@ -328,5 +328,5 @@ fn other_deploy(mut session: SiteSession, state: &str) -> Failure {
     let text = format!(
         "{number}{message} by {author} ({good} of {hosts} hosts) {state}. It changes {changes}. See: mgmt deploy diff {number}. To replace it: --instead"
     );
-    Failure::new(Exit::TryAgain, crate::common::diagnostic::Escaped(&text))
+    Failure::new(Exit::TryAgain, mgmt_base::diagnostic::Escaped(&text))
 }

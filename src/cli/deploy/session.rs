@@ -4,22 +4,22 @@
 
 use std::path::PathBuf;
 
+use mgmt_agent::deploy::host::directory::{load_versioned, save_versioned};
+use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
+use mgmt_agent::deploy::signed::hash::ContentHash;
+use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::order::{OperatorOrder, OrderAction};
+use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::site::{ObeyedSite, check_name};
+use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
+use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
+use mgmt_base::time::unix_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::args::OperatorArgs;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::some_of;
-use crate::common::time::unix_ms;
-use crate::deploy::host::directory::{load_versioned, save_versioned};
-use crate::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
-use crate::deploy::signed::hash::ContentHash;
-use crate::deploy::signed::keys::{KeyList, KeyRight};
-use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::order::{OperatorOrder, OrderAction};
-use crate::deploy::signed::selector::HostSelector;
-use crate::deploy::signed::site::{ObeyedSite, check_name};
-use crate::deploy::signed::text::{Signed, SignedKind};
-use crate::deploy::signed::trust::SiteTrust;
 
 use super::link::AgentLink;
 use super::signing::{SigningKey, choose_keys, sign_with};
@@ -154,7 +154,7 @@ impl SiteSession {
         if trust.list().ends < unix_ms() / 1000 + END_WARNING_S {
             tracing::warn!(
                 "the keys of {name} end on {:.10}: run `mgmt deploy keys renew`",
-                crate::common::time::rfc3339_of_ms(trust.list().ends * 1000)
+                mgmt_base::time::rfc3339_of_ms(trust.list().ends * 1000)
             );
         }
         let mut session = Self { link, known, trust, snapshot, identities: args.identity.clone() };

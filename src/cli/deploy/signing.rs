@@ -4,11 +4,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
-use crate::deploy::signed::keys::{KeyList, KeyRight};
-use crate::deploy::signed::text::{OperatorKey, Signed, SignedKind};
-use crate::graph::document;
+use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
+use mgmt_agent::deploy::signed::text::{OperatorKey, Signed, SignedKind};
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::document;
 
 /// A key that can sign here.
 #[derive(Debug, Clone)]
@@ -99,7 +99,7 @@ pub(super) fn choose_keys(
             }
         }
         if chosen.iter().filter(fits).count() < *need {
-            let names = crate::common::plural::some_of(listed().map(|listed| &listed.name));
+            let names = mgmt_base::plural::some_of(listed().map(|listed| &listed.name));
             let message = format!(
                 "{need} of these keys of {} must sign: {names}. Name a key with -i FILE, or load it with ssh-add",
                 list.name

@@ -7,24 +7,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::run::RunOutcome;
+use mgmt_agent::settings::EventListener;
+use mgmt_agent::settings::RunSettings;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::journal::{Priority, is_journal};
 use mgmt_engine::report::VertexState;
 
-use crate::agent::event_reporter::EventListener;
-use crate::agent::progress::ProgressLine;
-use crate::agent::settings::RunSettings;
-use crate::agent::{self, RunOutcome};
 use crate::cli::args;
 use crate::cli::graph::puppet;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, KnownExportsAge};
 use crate::cli::operate::accept::consent_prompt;
 use crate::cli::print::{Colour, ResultStyle};
-use crate::common::diagnostic::Escaped;
-use crate::common::event_log::EventRecord;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDirArgs;
-use crate::common::journal::{Priority, is_journal};
-use crate::control::{ControlRequest, connect_to_agent};
 
 /// Runs `mgmt apply`.
 ///
@@ -57,7 +57,7 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
         consent: consent_prompt(&host_dir).filter(|_| !args.output.is_data()),
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
-    let outcome = agent::run(settings, &host, start)?;
+    let outcome = mgmt_agent::run::run(settings, &host, start)?;
     batch::write_drawing(&outcome, args.common.graphviz.as_deref())?;
     let events = std::mem::take(&mut *events.lock().unwrap_or_else(PoisonError::into_inner));
     let age = KnownExportsAge::describe(age, &outcome.exchange);

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::failure::{Exit, Failure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::agent::signals::ProcessSignals;
 use crate::cli::{args, print};
-use crate::common::failure::{Exit, Failure};
 
 /// Names of the hosts.
 const HOST_NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];

@@ -5,16 +5,16 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use mgmt_engine::graph::Graph;
 use mgmt_resources::{HostServices, KindInfo};
+use mgmt_site::assemble::options::AssembleOptions;
+use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
 
 use crate::cli::args::{self, DrawingFormat};
 use crate::cli::{picture, print};
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::{self, AssembledGraph, KnownExports};
 
 /// Draws a graph file. Its problems are written to `problems`, which is standard error.
 ///
@@ -33,7 +33,7 @@ pub fn run(
     })?;
     options.no_autoedge = args.no_autoedges;
     options.site = args.site.options();
-    options.hostname = crate::common::host_dir::resolve_hostname(args.hostname.as_deref())?;
+    options.hostname = mgmt_base::host_dir::resolve_hostname(args.hostname.as_deref())?;
     draw(args, &assemble::load(path, &options, &KnownExports::default(), kinds, host), out, problems)
 }
 
@@ -94,7 +94,7 @@ fn render(graph: &Graph, format: DrawingFormat) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::diagnostic::{GraphProblem, SourceLocation};
+    use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 
     fn args(format: DrawingFormat, output: Option<&Path>) -> args::DrawArgs {
         let output = output.map(Path::to_owned);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     fn assembled(graph: Option<Graph>, problem: GraphProblem) -> AssembledGraph {
-        let mut problems = crate::common::diagnostic::GraphProblems::for_file("g.yaml");
+        let mut problems = mgmt_base::diagnostic::GraphProblems::for_file("g.yaml");
         problems.push(problem);
         AssembledGraph { graph, problems, ..AssembledGraph::default() }
     }

@@ -4,24 +4,24 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_agent::kinds::KINDS;
+use mgmt_agent::settings::GraphSource;
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::suggest_word;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, resolve_hostname};
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::options::SiteOptions;
+use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
+use mgmt_site::document;
+use mgmt_site::fleet::Fleet;
+use mgmt_site::mesh_values::MeshValues;
+use mgmt_site::secrets::OperatorIdentities;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::agent::settings::GraphSource;
 use crate::cli::args::FleetArgs;
 use crate::cli::graph::{puppet, source};
-use crate::common::diagnostic::suggest_word;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, resolve_hostname};
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
-use crate::graph::assemble::options::SiteOptions;
-use crate::graph::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
-use crate::graph::document;
-use crate::graph::fleet::Fleet;
-use crate::graph::mesh_values::MeshValues;
-use crate::graph::secrets::OperatorIdentities;
-use crate::kinds::KINDS;
 
 /// Most rounds in which hosts announce something new.
 const ROUNDS_MAX: usize = 20;

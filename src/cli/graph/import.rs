@@ -7,16 +7,17 @@ mod catalog;
 use std::io::Write;
 use std::path::Path;
 
-use crate::agent::settings::GraphSource;
+use mgmt_agent::kinds::KINDS;
+use mgmt_agent::settings::GraphSource;
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, resolve_hostname};
+use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
+use mgmt_site::catalog::Catalog;
+use mgmt_site::{document, import};
+
 use crate::cli::graph::{problems, puppet, source};
 use crate::cli::{args, print};
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, resolve_hostname};
-use crate::graph::assemble::{self, AssembledGraph, KnownExports};
-use crate::graph::catalog::Catalog;
-use crate::graph::{document, import};
-use crate::kinds::KINDS;
 
 /// Runs `mgmt import`.
 ///

@@ -6,10 +6,10 @@ use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{Durability, replace_file};
 
 use crate::cli::{args, print};
-use crate::common::failure::{Exit, Failure};
 
 /// The first graph.
 const GRAPH: &str = include_str!("init/graph.yaml");
@@ -118,8 +118,8 @@ mod tests {
 
     #[test]
     fn the_graph_is_a_document() {
-        let document = crate::graph::document::parse(GRAPH.as_bytes()).expect("it parses");
-        assert!(matches!(document.root().value(), crate::graph::document::YamlValue::Map(_)));
+        let document = mgmt_site::document::parse(GRAPH.as_bytes()).expect("it parses");
+        assert!(matches!(document.root().value(), mgmt_site::document::YamlValue::Map(_)));
     }
 
     #[test]

@@ -4,24 +4,23 @@ use std::io::Write;
 
 use serde_json::json;
 
+use mgmt_agent::kinds::KINDS;
+use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
+use mgmt_agent::run::plan::{PlannedResult, plan_graph};
+use mgmt_agent::service::index::HostIndex;
+use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
+use mgmt_agent::settings::GraphSource;
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
 use mgmt_engine::Graph;
+use mgmt_site::assemble;
 
-use crate::agent;
-use crate::agent::pending_refreshes::{PendingRefreshFile, RefreshOwner};
-use crate::agent::plan::{PlannedResult, plan_graph};
-use crate::agent::settings::GraphSource;
 use crate::cli::args;
 use crate::cli::graph::source::{self, KnownExportsAge};
 use crate::cli::graph::{problems, puppet};
 use crate::cli::print::{Colour, ResultStyle};
-use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::diff::{DIFF_LINES_MAX, format_diff};
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::graph::assemble;
-use crate::kinds::KINDS;
-use crate::service::index::HostIndex;
-use crate::service::pauses::{HostPause, PauseFile, paused_vertices};
 
 /// Runs `mgmt plan`.
 ///
@@ -47,7 +46,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let age = KnownExportsAge::describe(age, &assembled.exchange);
     let Some(graph) = assembled.graph else { return Ok(Exit::Graph) };
     crate::cli::graph::run::prepare_process()?;
-    let runtime = agent::runtime()?;
+    let runtime = mgmt_agent::run::runtime()?;
     let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), source.file());
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;

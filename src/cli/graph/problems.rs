@@ -1,8 +1,8 @@
 //! Prints the problems of a graph.
 
-use crate::common::diagnostic::{GraphProblems, Severity};
-use crate::common::failure::print_message;
-use crate::common::journal::{Priority, is_journal};
+use mgmt_base::diagnostic::{GraphProblems, Severity};
+use mgmt_base::failure::print_message;
+use mgmt_base::journal::{Priority, is_journal};
 
 /// Prints the problems on standard error.
 pub fn print_problems(problems: &GraphProblems) {

@@ -3,21 +3,21 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_agent::kinds::KINDS;
+use mgmt_agent::service::catalog_compiler::{CatalogCompiler, CompileFailure, PuppetStart};
+use mgmt_agent::settings::GraphSource;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::{AssembleOptions, KnownExports};
+use mgmt_site::document;
+use mgmt_site::puppet::code_files::CodeFiles;
+use mgmt_site::puppet::compile::PuppetCode;
+use mgmt_site::puppet::program::private_directory;
 use tempfile::TempDir;
 
-use crate::agent::settings::GraphSource;
 use crate::cli::graph::problems::print_problems;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::graph::assemble::{AssembleOptions, KnownExports};
-use crate::graph::document;
-use crate::kinds::KINDS;
-use crate::puppet::code_files::CodeFiles;
-use crate::puppet::compile::PuppetCode;
-use crate::puppet::program::private_directory;
-use crate::service::catalog_compiler::{CatalogCompiler, CompileFailure, PuppetStart};
 
 /// Whether a path is a manifest, or a control repository that has no graph file.
 pub fn is_puppet_code(path: &Path) -> bool {
@@ -67,7 +67,7 @@ pub fn compile(
     let files = CodeFiles::list(&compiler.code, last.as_ref().map_or(&[], |notes| &notes.module_path));
     tracing::info!("compiling {}", Escaped(&compiler.options.file));
     let compilation = compiler.clone().compile(Arc::new(known.clone()), Arc::clone(host));
-    let failure = match crate::agent::runtime()?.block_on(compilation) {
+    let failure = match mgmt_agent::run::runtime()?.block_on(compilation) {
         Ok(()) => None,
         Err(CompileFailure::NoCatalog(why)) => Some(Escaped(&why).to_string()),
         Err(CompileFailure::Invalid(problems)) => {

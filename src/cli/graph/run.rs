@@ -5,21 +5,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::run::RunOutcome;
+use mgmt_agent::settings::{GraphSource, RunSettings};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{self, HostDir};
+use mgmt_mesh::discovery::seeds::parse_seeds;
+use mgmt_mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
 use mgmt_store::model::record::FeatureLevels;
 
-use crate::agent::progress::ProgressLine;
-use crate::agent::settings::{GraphSource, RunSettings};
-use crate::agent::{self, RunOutcome};
 use crate::cli::args::original::OriginalVariables;
 use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
 use crate::cli::graph::{puppet, source};
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{self, HostDir};
-use crate::exchange::cache_file::ExportCacheFile;
-use crate::mesh;
-use crate::mesh::discovery::seeds::parse_seeds;
-use crate::mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
 
 /// Runs `mgmt run`.
 ///
@@ -57,7 +56,7 @@ pub fn run(
     let compiler = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {
         puppet: compiler.map(|compiler| puppet::compile(compiler, &known_exports, &host, !transient)).transpose()?,
-        mesh: Some(mesh::MeshSettings {
+        mesh: Some(mgmt_mesh::MeshSettings {
             transient,
             isolated: args.common.tmp_prefix,
             graph: if source == GraphSource::Empty { GraphMeshUse::NoGraph } else { GraphMeshUse::NoMeshUse },
@@ -78,7 +77,7 @@ pub fn run(
         }),
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
-    let outcome = agent::run(settings, &host, start)?;
+    let outcome = mgmt_agent::run::run(settings, &host, start)?;
     write_drawing(&outcome, args.common.graphviz.as_deref())?;
     Ok(exit_code(&outcome, exit_when_converged, args.common.detailed_exitcode))
 }
@@ -92,11 +91,11 @@ pub(crate) fn mesh_settings(
     no_network: bool,
     host_dir: &HostDir,
     versions: FeatureLevels,
-) -> Result<mesh::MeshSettings, Failure> {
+) -> Result<mgmt_mesh::MeshSettings, Failure> {
     let usage_failure = |error: &dyn std::fmt::Display| Failure::new(Exit::Usage, error.to_string());
     let listen = args.listen.as_deref().map(parse_listen_address).transpose()?;
     let zone = args.zone.as_deref().unwrap_or_default();
-    Ok(mesh::MeshSettings {
+    Ok(mgmt_mesh::MeshSettings {
         prefix: host_dir.prefix.clone(),
         default_prefix: host_dir::default_prefix(),
         state: host_dir.path(),

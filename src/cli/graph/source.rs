@@ -4,21 +4,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::settings::GraphSource;
+use mgmt_base::control::ControlRequest;
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
+use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_resources::system::watches::FileWatches;
 use mgmt_resources::{Extensions, HostServices};
+use mgmt_site::assemble::options::AssembleOptions;
+use mgmt_site::assemble::{GraphExchange, KnownExports};
 
-use crate::agent::settings::GraphSource;
 use crate::cli::args;
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, LockedHostDir};
-use crate::common::time::rfc3339;
-use crate::control::ControlRequest;
-use crate::exchange::cache_file::ExportCacheFile;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::{GraphExchange, KnownExports};
-use crate::mesh::control::handle::MeshHandle;
 
 impl args::GraphSourceArgs {
     /// The graph that the arguments name: `FILE`, `yaml FILE`, `empty` or `--file FILE`.
@@ -46,7 +46,7 @@ impl args::GraphSourceArgs {
             (Some("yaml"), None, Some(file))
             | (Some("yaml"), Some(file), None)
             | (Some(file), None, None)
-            | (None, None, Some(file)) => Ok(GraphSource::File(crate::graph::site_files::graph_path(file.as_ref()))),
+            | (None, None, Some(file)) => Ok(GraphSource::File(mgmt_site::site_files::graph_path(file.as_ref()))),
             (None, None, None) => usage(
                 "no graph given: use `mgmt run FILE` (create a first one with `mgmt init DIR`), or `mgmt run empty` \
                      to run without a graph",
@@ -145,7 +145,7 @@ pub fn load_known_exports(
     // The agent writes the cache shortly after each change. While it follows the store, the cache is up to date.
     let args = args::HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.prefix.clone() };
     let mut live = false;
-    let result = crate::control::connect_to_agent(&args).and_then(|agent| {
+    let result = mgmt_base::control::connect_to_agent(&args).and_then(|agent| {
         agent.request(&ControlRequest::Status { all: false, local: true }, |status: serde_json::Value| {
             live = status["exchange"]["live"] == true;
             Ok(false)
@@ -196,7 +196,7 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
     safety
         .undo
         .iter()
-        .for_each(|store| store.set_limits(crate::service::limits::RetentionLimits::load(&host_dir.path()).undo));
+        .for_each(|store| store.set_limits(mgmt_agent::service::limits::RetentionLimits::load(&host_dir.path()).undo));
     let watches = FileWatches::start()
         .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot watch files: {error}")))?;
     let mut protected_paths: Vec<PathBuf> = vec![host_dir.prefix.clone()];

@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use mgmt_base::diagnostic::GraphProblems;
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::plural::counted;
+use mgmt_site::assemble::AssembledGraph;
+use mgmt_site::assemble::KnownExports;
 use serde::Serialize;
 use serde_json::json;
 
@@ -11,12 +17,6 @@ use crate::cli::args;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::problems::print_problems;
 use crate::cli::graph::source;
-use crate::common::diagnostic::GraphProblems;
-use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::failure::{Exit, Failure, print_message};
-use crate::common::plural::counted;
-use crate::graph::assemble::AssembledGraph;
-use crate::graph::assemble::KnownExports;
 
 /// Runs `mgmt validate`.
 ///

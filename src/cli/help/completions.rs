@@ -4,9 +4,9 @@ use std::io::Write;
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
+use mgmt_base::failure::{Exit, Failure};
 
 use crate::cli::args::CliArgs;
-use crate::common::failure::{Exit, Failure};
 
 /// Prints the script.
 ///

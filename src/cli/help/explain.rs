@@ -13,14 +13,14 @@ use std::io::Write;
 
 use serde::Serialize;
 
+use mgmt_base::diagnostic::{Printable, closest_word};
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::KindInfo;
+use mgmt_site::assemble;
 
 use crate::cli::args;
 use crate::cli::args::topics::TOPICS;
 use crate::cli::print::{self, FORMAT_VERSION};
-use crate::common::diagnostic::{Printable, closest_word};
-use crate::common::failure::{Exit, Failure};
-use crate::graph::assemble;
 
 /// Explains a kind or another topic, or lists all of them.
 ///

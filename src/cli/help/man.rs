@@ -6,10 +6,10 @@ use std::path::Path;
 
 use clap::{Command, CommandFactory as _};
 use clap_mangen::Man;
+use mgmt_base::diagnostic::{Printable, closest_word};
+use mgmt_base::failure::{Exit, Failure};
 
 use crate::cli::args::CliArgs;
-use crate::common::diagnostic::{Printable, closest_word};
-use crate::common::failure::{Exit, Failure};
 
 /// Prints the page of the program or of a command, or writes all pages into a directory.
 ///

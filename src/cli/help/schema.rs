@@ -4,6 +4,8 @@
 
 use std::io::Write;
 
+use mgmt_agent::kinds::KINDS;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
 use serde_json::{Map, Value, json};
@@ -11,8 +13,6 @@ use serde_json::{Map, Value, json};
 use super::explain::topics::{KeyDoc, META_KEY_DOCS};
 use super::explain::{authoring, collect, format};
 use crate::cli::args::{OutputArgs, SchemaArgs};
-use crate::common::failure::{Exit, Failure};
-use crate::kinds::KINDS;
 
 /// Runs `mgmt schema`.
 ///

@@ -7,20 +7,20 @@ use std::net::SocketAddr;
 
 use serde_json::json;
 
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
 use mgmt_consensus::pki::token::JoinToken;
+use mgmt_mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
+use mgmt_mesh::credentials::member_credentials::MemberCredentials;
+use mgmt_mesh::discovery::seeds;
+use mgmt_mesh::members::address_book;
+use mgmt_mesh::state_dir::MeshStateDir;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::control::mesh::MeshControlRequest;
-use crate::control::{ControlClient, connect_to_agent};
-use crate::mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::discovery::seeds;
-use crate::mesh::members::address_book;
-use crate::mesh::state_dir::MeshStateDir;
 
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;

@@ -2,14 +2,14 @@
 
 use std::io::Write as _;
 
+use mgmt_base::control::event_lines::EventLine;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use serde_json::{Value, json};
 
 use crate::cli::{args, print};
-use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::control::event_lines::EventLine;
-use crate::control::{ControlRequest, connect_to_agent};
 
 /// Runs `mgmt events`.
 ///
@@ -60,8 +60,8 @@ fn text(line: &EventLine) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::event_log::EventRecord;
-    use crate::control::event_lines::EventLine;
+    use mgmt_base::control::event_lines::EventLine;
+    use mgmt_base::event_log::EventRecord;
 
     #[test]
     fn events_of_a_mesh_name_their_host() {

@@ -2,14 +2,14 @@
 
 use std::io::Write;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_site::facts::HostFacts;
 use serde::Serialize;
 
 use crate::cli::{args, print};
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
-use crate::graph::facts::HostFacts;
 
 /// What `--json` prints.
 #[derive(Serialize)]
@@ -88,9 +88,10 @@ fn text(facts: &HostFacts) -> String {
 mod tests {
     use expect_test::expect;
 
+    use mgmt_site::facts::OsFacts;
+
     use super::*;
     use crate::cli::{args, print};
-    use crate::graph::facts::OsFacts;
 
     fn facts() -> HostFacts {
         HostFacts {

@@ -3,15 +3,15 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::plural::some_of;
 use serde_json::Value;
 
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDirArgs;
-use crate::common::plural::some_of;
-use crate::control::host::HostControlRequest;
-use crate::control::{ControlClient, connect_to_agent};
 
 /// The result of a monitoring plug-in, with its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

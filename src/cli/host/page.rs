@@ -8,17 +8,17 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use base64::Engine;
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_agent::service::http::{HttpAnswer, HttpRequest, HttpServer};
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::hex::hex;
+use mgmt_base::host_dir::HostDirArgs;
 use sha2::{Digest, Sha256};
 
-use crate::agent::signals::ProcessSignals;
 use crate::cli::args::PageArgs;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure, print_message};
-use crate::common::hex::hex;
-use crate::common::host_dir::HostDirArgs;
-use crate::control::connect_to_agent;
-use crate::control::host::HostControlRequest;
-use crate::service::http::{HttpAnswer, HttpRequest, HttpServer};
 
 const MARKUP: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
@@ -42,7 +42,7 @@ pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, 
     std::fs::File::open(random)
         .and_then(|mut file| file.read_exact(&mut secret))
         .map_err(|error| Failure::path("read", random, &error))?;
-    crate::agent::runtime()?.block_on(async {
+    mgmt_agent::run::runtime()?.block_on(async {
         let mut signals = ProcessSignals::listen().map_err(failure)?;
         let mut server = HttpServer::bind((Ipv4Addr::LOCALHOST, args.port).into()).await.map_err(failure)?;
         let port = server.address.port();

@@ -2,14 +2,14 @@
 
 use std::io::Write;
 
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use serde_json::Value;
 
 use crate::cli::args;
 use crate::cli::print::{Colour, ResultStyle};
-use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::control::{ControlRequest, connect_to_agent};
 
 /// Runs `mgmt status`.
 ///

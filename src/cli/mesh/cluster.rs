@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_base::plural::counted;
+use mgmt_mesh::admin::recovery;
+use mgmt_mesh::control::api::create_token;
+use mgmt_mesh::control::one_shot;
+use mgmt_mesh::members::address_book::reachable_addresses;
+use mgmt_mesh::members::versions::check_formats;
+use mgmt_mesh::messages::printable;
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh;
 use crate::cli::mesh::join::block_on;
 use crate::cli::mesh::token::{join_line, warn_if_only_local};
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, LockedHostDir};
-use crate::common::plural::counted;
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
-use crate::mesh::admin::recovery;
-use crate::mesh::control::api::create_token;
-use crate::mesh::control::one_shot;
-use crate::mesh::members::address_book::reachable_addresses;
-use crate::mesh::members::versions::check_formats;
-use crate::mesh::messages::printable;
 
 /// Longest time that creating a mesh may take.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);

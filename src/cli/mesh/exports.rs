@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::Write;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use serde_json::Value;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
 
 /// Runs `mgmt exports`.
 ///

@@ -5,20 +5,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
+use mgmt_base::host_name;
+use mgmt_mesh::control::one_shot;
+use mgmt_mesh::join::fresh_token::{JoinOrder, TokenEffect};
+use mgmt_mesh::settings::{GraphMeshUse, MeshFlags};
+use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
-use crate::common::host_name;
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
-use crate::mesh;
-use crate::mesh::control::one_shot;
-use crate::mesh::join::fresh_token::{JoinOrder, TokenEffect};
-use crate::mesh::settings::{GraphMeshUse, MeshFlags};
-use crate::mesh::startup::start_decision::StartDecision;
 
 /// Longest token that is read from standard input.
 const TOKEN_BYTES_MAX: u64 = 4096;
@@ -109,8 +108,8 @@ pub(super) fn short_term_settings(
     flags: MeshFlags,
     listen: Option<SocketAddr>,
     versions: FeatureLevels,
-) -> Result<mesh::MeshSettings, Failure> {
-    Ok(mesh::MeshSettings {
+) -> Result<mgmt_mesh::MeshSettings, Failure> {
+    Ok(mgmt_mesh::MeshSettings {
         prefix: host_dir.prefix.clone(),
         default_prefix: default_prefix(),
         state: state.directory().to_owned(),

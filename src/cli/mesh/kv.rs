@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 
 use crate::cli::args::keys;
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure, print_message};
-use crate::control::connect_to_agent;
-use crate::control::mesh::{JsonBytes, MeshControlRequest};
 
 /// Data from this host's copy is reported as old above this age.
 const FRESH_AGE_MS_MAX: u64 = 1_500;

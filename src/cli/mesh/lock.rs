@@ -3,6 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::{ControlStream, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -10,9 +13,6 @@ use tokio::sync::mpsc;
 
 use crate::cli::args::keys;
 use crate::cli::mesh::kv::{millis, whole_seconds};
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlRequest;
-use crate::control::{ControlStream, connect_to_agent};
 
 /// Time between TERM and KILL for a command whose lock was lost. Another host may hold the lock by then.
 const KILL_DELAY: Duration = Duration::from_secs(10);

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::failure::{Exit, Failure};
 use serde_json::Value;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
 
 /// Runs `mgmt members`.
 ///
@@ -50,7 +50,7 @@ fn text(members: &Value) -> String {
     if members["leader"].is_null() {
         text += "No leader is known: the hosts that are up have answered this one.\n";
     } else if let Some(count) = members["may_fail"].as_u64() {
-        text += &format!("{} may fail before writes stop.\n", crate::common::plural::counted(count, "master"));
+        text += &format!("{} may fail before writes stop.\n", mgmt_base::plural::counted(count, "master"));
     }
     let admins = members["members"].as_array().into_iter().flatten().filter(|member| member["admin"] == true);
     if admins.count() == 1 && rows.len() > 2 {

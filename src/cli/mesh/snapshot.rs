@@ -2,15 +2,15 @@
 
 use std::io::Write;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_mesh::admin::backup::{self, RestoreReport};
 use serde_json::Value;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, LockedHostDir};
-use crate::control::connect_to_agent;
-use crate::control::mesh::MeshControlRequest;
-use crate::mesh::admin::backup::{self, RestoreReport};
 
 /// Runs a `mgmt snapshot` command.
 ///
@@ -32,7 +32,7 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
             let state = LockedHostDir::acquire(&host_dir, None)?;
-            crate::mesh::members::versions::check_formats(state.directory())?;
+            mgmt_mesh::members::versions::check_formats(state.directory())?;
             let result = crate::cli::mesh::join::block_on(backup::restore(state.directory(), &args.file))?;
             let RestoreReport { header, first_revision, old_files } = result.map_err(|e| backup::backup_failure(&e))?;
             let mut value = backup::header_output(&header);

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
 use serde_json::Value;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlRequest;
-use crate::control::{ControlRequest, connect_to_agent};
 
 const LABEL_BYTES_MAX: usize = 2048;
 

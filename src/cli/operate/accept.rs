@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
+use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::settings::ConsentPrompt;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
 use mgmt_resources::safety::removals::{HeldRemoval, RemovalGuard};
-
-use crate::agent::settings::ConsentPrompt;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::service::index::IndexedResource;
 
 use super::dialog::{confirm, print_line};
 use super::local::OperatedHost;

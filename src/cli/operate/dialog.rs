@@ -2,9 +2,10 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure, print_message};
+
 use crate::cli::print::ResultStyle;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure, print_message};
 
 /// Prints one line, with control characters escaped.
 pub(in crate::cli) fn print_line(text: impl AsRef<str>) -> Result<(), Failure> {

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::service::pauses::{BootMoment, HostPause};
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::ContentChange;
 use mgmt_resources::system::files::if_present;
 
-use crate::agent::signals::ProcessSignals;
 use crate::cli::args::EditArgs;
 use crate::cli::editor::editor_command;
 use crate::cli::print::ResultStyle;
-use crate::common::diff::{DIFF_LINES_MAX, format_diff};
-use crate::common::failure::{Exit, Failure};
-use crate::service::index::IndexedResource;
-use crate::service::pauses::{BootMoment, HostPause};
-use crate::service::selector::ResourceSelector;
 
 use super::dialog::{print_diff, print_line};
 use super::local::{OperatedHost, no_such_resource, operator_name, print_graph_reminder};
@@ -90,7 +90,7 @@ fn single_file(target: &ResourceSelector, resources: &[&IndexedResource]) -> Res
 
 fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Failure>) -> Result<ExitStatus, Failure> {
     let failure = |error| Failure::path("edit", path, &error);
-    crate::agent::runtime()?.block_on(async {
+    mgmt_agent::run::runtime()?.block_on(async {
         // ^C belongs to the editor.
         let _signals = ProcessSignals::listen().map_err(failure)?;
         let mut editor = tokio::process::Command::from(editor_command(path).1).spawn().map_err(failure)?;
@@ -124,7 +124,7 @@ impl ShownFile {
                 contents = b"(no regular file)\n".to_vec();
             } else if entry.len() > COMPARED_BYTES_MAX {
                 contents =
-                    format!("({} bytes, written {})\n", entry.len(), crate::common::time::rfc3339(entry.modified()?))
+                    format!("({} bytes, written {})\n", entry.len(), mgmt_base::time::rfc3339(entry.modified()?))
                         .into_bytes();
             } else {
                 std::fs::File::open(path)?.take(COMPARED_BYTES_MAX).read_to_end(&mut contents)?;

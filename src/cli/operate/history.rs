@@ -3,20 +3,20 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io::stdout;
 
+use mgmt_agent::service::history::entry::HistoryEntry;
+use mgmt_agent::service::history::files::HistoryFiles;
+use mgmt_agent::service::history::verify::verify_history;
+use mgmt_agent::service::index::HostIndex;
+use mgmt_agent::service::pauses::HostPause;
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::rfc3339;
 use mgmt_resources::system::paths::RealPaths;
 use serde_json::{Value, json};
 
 use crate::cli::args::{EventsArgs, VerifyArgs, WhoArgs};
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::rfc3339;
-use crate::service::history::entry::HistoryEntry;
-use crate::service::history::files::HistoryFiles;
-use crate::service::history::verify::verify_history;
-use crate::service::index::HostIndex;
-use crate::service::pauses::HostPause;
-use crate::service::selector::ResourceSelector;
 
 use super::dialog::print_line;
 use super::local::{OperatedHost, no_such_resource};

@@ -4,22 +4,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mgmt_agent::service::history::entry::HistoryEntry;
+use mgmt_agent::service::history::files::HistoryFiles;
+use mgmt_agent::service::index::{HostIndex, IndexedResource};
+use mgmt_agent::service::limits::RetentionLimits;
+use mgmt_agent::service::pauses::{BootMoment, HostPause, PauseFile};
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::host::{HostControlRequest, PendingWork};
+use mgmt_base::diagnostic::{Printable, closest_word};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, HostDirArgs};
+use mgmt_base::plural::some_of;
 use mgmt_resources::system::accounts::Accounts;
 use mgmt_resources::system::files::{if_present, paths_in};
 use serde::de::DeserializeOwned;
-
-use crate::common::diagnostic::{Printable, closest_word};
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, HostDirArgs};
-use crate::common::plural::some_of;
-use crate::control::connect_to_agent;
-use crate::control::host::{HostControlRequest, PendingWork};
-use crate::service::history::entry::HistoryEntry;
-use crate::service::history::files::HistoryFiles;
-use crate::service::index::{HostIndex, IndexedResource};
-use crate::service::limits::RetentionLimits;
-use crate::service::pauses::{BootMoment, HostPause, PauseFile};
-use crate::service::selector::ResourceSelector;
 
 use super::dialog::print_line;
 
@@ -54,7 +53,7 @@ impl OperatedHost {
         if running.is_empty()
             && !is_own_prefix
             && !rustix::process::geteuid().is_root()
-            && let Some(agent) = crate::control::find_agent_of_other_user()
+            && let Some(agent) = mgmt_base::control::find_agent_of_other_user()
         {
             return Err(Failure::new(
                 Exit::NotAllowed,
@@ -171,7 +170,7 @@ impl OperatedHost {
     }
 
     pub(super) fn record_pause(&self, pause: &HostPause) -> Result<(), Failure> {
-        let until = crate::common::time::time_after(pause.time_left(&BootMoment::now()));
+        let until = mgmt_base::time::time_after(pause.time_left(&BootMoment::now()));
         let reason = pause.message.as_ref().map_or(String::new(), |message| format!(": {message}"));
         self.record("paused", &pause.target, pause.paths(), format!("until {until}{reason}"))
     }
@@ -201,8 +200,7 @@ pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> 
 
 /// The last line of `edit` and `undo`.
 pub(super) fn print_graph_reminder(resources: &[&IndexedResource], left: Duration) -> Result<(), Failure> {
-    let (places, time) =
-        (some_of(resources.iter().map(|resource| &resource.at)), crate::common::time::time_after(left));
+    let (places, time) = (some_of(resources.iter().map(|resource| &resource.at)), mgmt_base::time::time_after(left));
     print_line(format!(
         "The graph still wants the other version ({places}). It comes back at {time} unless you change that line."
     ))

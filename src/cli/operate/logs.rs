@@ -3,9 +3,10 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::failure::{Exit, Failure};
+
 use crate::cli::args::LogsArgs;
-use crate::common::failure::{Exit, Failure};
-use crate::service::selector::ResourceSelector;
 
 use super::local::{OperatedHost, no_such_resource};
 

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use mgmt_agent::service::index::{HostIndex, IndexedResource};
+use mgmt_agent::service::pauses::{HostPause, paused_vertices};
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
 use mgmt_resources::system::paths::RealPaths;
 use serde_json::{Value, json};
 
 use crate::cli::args::{PauseArgs, ResumeArgs};
 use crate::cli::print::{self, ResultStyle};
-use crate::common::diagnostic::{Escaped, Printable};
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::service::index::{HostIndex, IndexedResource};
-use crate::service::pauses::{HostPause, paused_vertices};
-use crate::service::selector::ResourceSelector;
 
 use super::accept;
 use super::dialog::{confirm, print_diff, print_line};

@@ -5,20 +5,20 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::service::limits::RetentionLimits;
+use mgmt_agent::service::pauses::{BootMoment, HostPause};
+use mgmt_agent::service::selector::{ResourceSelector, is_within};
+use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use mgmt_base::time::rfc3339;
 use mgmt_resources::safety::undo::{KeptVersion, UndoChange, UndoStore};
 use mgmt_resources::system::paths::{RealPaths, normalize_path};
 use serde_json::json;
 
 use crate::cli::args::UndoArgs;
 use crate::cli::print::{self, ResultStyle};
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::{counted, some_of};
-use crate::common::time::rfc3339;
-use crate::control::host::HostControlRequest;
-use crate::service::index::IndexedResource;
-use crate::service::limits::RetentionLimits;
-use crate::service::pauses::{BootMoment, HostPause};
-use crate::service::selector::{ResourceSelector, is_within};
 
 use super::dialog::{confirm, print_diff, print_line};
 use super::edit::ShownFile;
@@ -160,7 +160,7 @@ fn affected<'i>(mut resources: Vec<&'i IndexedResource>, chosen: &[&KeptVersion]
 /// A repair that began before the pause would replace the restored version.
 fn wait_for_repairs(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
     let names: BTreeSet<_> = resources.iter().map(|resource| resource.id.0.to_string()).collect();
-    crate::agent::runtime()?.block_on(async {
+    mgmt_agent::run::runtime()?.block_on(async {
         for _ in 0..200 {
             if !host.notify_agent()?.into_iter().flatten().any(|name| names.contains(&name)) {
                 return Ok(());

@@ -3,26 +3,26 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::kinds::per_boot::BootRecords;
+use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::service::catalog_compiler::PuppetStart;
+use mgmt_agent::service::program::InstalledProgram;
+use mgmt_agent::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
+use mgmt_agent::settings::{GraphSource, RunSettings, ServiceStart};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_resources::system::files::ignore_missing;
+use mgmt_site::site_files::graph_path;
+use mgmt_store::model::record::FeatureLevels;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior, umask};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::agent::progress::ProgressLine;
-use crate::agent::settings::{GraphSource, RunSettings, ServiceStart};
 use crate::cli::args::{AgentArgs, MeshArgs};
 use crate::cli::graph::{puppet, run, source};
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir};
-use crate::exchange::cache_file::ExportCacheFile;
-use crate::graph::site_files::graph_path;
-use crate::kinds::per_boot::BootRecords;
-use crate::service::catalog_compiler::PuppetStart;
-use crate::service::program::InstalledProgram;
-use crate::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
-use mgmt_store::model::record::FeatureLevels;
 
 pub(in crate::cli) fn run(
     args: &AgentArgs,
@@ -72,7 +72,7 @@ pub(in crate::cli) fn run(
         }),
         ..RunSettings::new(&host_dir, state, graph, options, progress)
     };
-    let outcome = crate::agent::run(run_settings, &host, start)?;
+    let outcome = mgmt_agent::run::run(run_settings, &host, start)?;
     match outcome.restart {
         Some(is_usable) => {
             Err(Failure::new(Exit::Unavailable, format!("cannot start again: {}", program.restart(is_usable))))

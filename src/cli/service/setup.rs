@@ -4,12 +4,12 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
+use mgmt_agent::service::program::RUNNING_PROGRAM;
+use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
 
 use crate::cli::args::SetupArgs;
-use crate::common::failure::{Exit, Failure};
-use crate::service::program::RUNNING_PROGRAM;
-use crate::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
 
 /// SELinux refuses to start a service from a home directory, so the program is copied here.
 const SETUP_PROGRAM: &str = "/usr/local/bin/mgmt";

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
+use mgmt_site::document;
+use mgmt_site::facts::HostFacts;
+use mgmt_site::fleet::Fleet;
+use mgmt_site::secrets::SecretRecipient;
+use mgmt_site::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
+
 use crate::cli::args::RecipientArgs;
 use crate::cli::graph::fleet::{SiteReader, load_fleet};
 use crate::cli::graph::problems;
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::graph::document;
-use crate::graph::facts::HostFacts;
-use crate::graph::fleet::Fleet;
-use crate::graph::secrets::SecretRecipient;
-use crate::graph::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
 
 /// The file with the public keys of the operators, beside the graph file.
 const OPERATORS_FILE: &str = "operators.pub";

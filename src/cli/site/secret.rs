@@ -4,16 +4,16 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_site::document;
+use mgmt_site::secrets::{self, SecretError, is_secret_file};
 
 use super::recipients::{SecretAudience, SiteSecrets, find_graph, real_path};
-use crate::agent::signals::ProcessSignals;
 use crate::cli::args::{RecipientArgs, SecretCommand};
 use crate::cli::graph::fleet::{SiteReader, read_identities};
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure, print_message};
-use crate::graph::document;
-use crate::graph::secrets::{self, SecretError, is_secret_file};
 
 const NEW_SECRET: &[u8] = b"# Values, as in any value file: NAME: VALUE. The graph declares their names.\n";
 
@@ -166,7 +166,7 @@ impl SecretTool<'_> {
 fn run_editor(file: &Path, plain: &[u8]) -> Result<Vec<u8>, Failure> {
     let cannot = |error: std::io::Error| failure(Exit::CannotCreate, file, format_args!("cannot edit it: {error}"));
     // A signal must not end this process before it has removed the plain text.
-    let runtime = crate::agent::runtime()?;
+    let runtime = mgmt_agent::run::runtime()?;
     let _signals = runtime.block_on(async { ProcessSignals::listen() }).map_err(cannot)?;
     let mut builder = tempfile::Builder::new();
     builder.prefix("mgmt-secret-").permissions(std::fs::Permissions::from_mode(0o700));

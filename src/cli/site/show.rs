@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_site::assemble::{AssembledGraph, ShownValue};
 use serde_json::json;
 
 use crate::cli::args::ShowSiteArgs;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::{problems, source};
 use crate::cli::print;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::HostDir;
-use crate::graph::assemble::{AssembledGraph, ShownValue};
 
 /// Assembles the graph for the host that the arguments name, and prints its problems.
 fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {

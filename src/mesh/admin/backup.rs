@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::rfc3339;
 use mgmt_consensus::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use mgmt_consensus::machine::FrozenState as _;
 use mgmt_resources::system::files::{Durability, replace_file};
@@ -27,10 +29,8 @@ use mgmt_store::state::portable_state::{PortableState, StateCounts};
 use mgmt_store::state::snapshot::{self, FrozenStore};
 use mgmt_store::{Keyspace, StoreHandle};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::rfc3339;
-use crate::mesh::admin::recovery::{self, RecoveryError};
-use crate::mesh::members::versions::SUPPORTED_LEVELS;
+use crate::admin::recovery::{self, RecoveryError};
+use crate::members::versions::SUPPORTED_LEVELS;
 
 /// The file type in the header.
 const MAGIC: &str = "backup";

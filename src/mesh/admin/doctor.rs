@@ -12,17 +12,17 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::net::UdpSocket;
 
+use mgmt_base::time::{rough_duration, unix_ms};
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, KeyPair};
 use mgmt_consensus::quic::{Endpoint, PreauthError, PreauthProtocol, QuicOptions, ServerPin};
 
-use crate::common::time::{rough_duration, unix_ms};
-use crate::mesh::credentials::host_key::peer_id_of_key;
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::members::member_health::CLOCK_SKEW_MS_MAX;
-use crate::mesh::messages::HexBytes;
-use crate::mesh::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, MemberInfo, RejectionKind};
+use crate::credentials::host_key::peer_id_of_key;
+use crate::credentials::member_credentials::MemberCredentials;
+use crate::members::member_health::CLOCK_SKEW_MS_MAX;
+use crate::messages::HexBytes;
+use crate::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, MemberInfo, RejectionKind};
 
 pub use members::check_members;
 pub use own::check_own_host;
@@ -50,15 +50,18 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(crate) fn good(check: &'static str, found: impl Into<String>) -> Self {
+    /// A check that found nothing to do.
+    pub fn good(check: &'static str, found: impl Into<String>) -> Self {
         Self { check, ok: true, found: found.into(), remedy: None }
     }
 
-    pub(crate) fn warning(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    /// A check that found a risk.
+    pub fn warning(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { ok: true, ..Self::bad(check, found, remedy) }
     }
 
-    pub(crate) fn bad(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    /// A check that found a fault.
+    pub fn bad(check: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { check, ok: false, found: found.into(), remedy: Some(remedy.into()) }
     }
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs, io};
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{Incarnation, PeerIdentity};
 use mgmt_consensus::log_store::LogStoreOptions;
@@ -27,10 +28,9 @@ use mgmt_store::state::portable_state::PortableState;
 use mgmt_store::state::snapshot::FrozenStore;
 use mgmt_store::{PeerRole, Revision, StoreMachine};
 
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::member_credentials::{CredentialsError, MemberCredentials, load_ca};
-use crate::mesh::members::removed_peers::RemovedPeers;
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::credentials::member_credentials::{CredentialsError, MemberCredentials, load_ca};
+use crate::members::removed_peers::RemovedPeers;
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// The directory in which files are prepared. It is ignored until it is renamed.
 const PREPARING_DIR: &str = "recovered.new";
@@ -382,4 +382,4 @@ fn old_files_dir(state_dir: &Path, prepared: &Path) -> io::Result<PathBuf> {
 }
 
 #[cfg(test)]
-pub(in crate::mesh) mod tests;
+pub(crate) mod tests;

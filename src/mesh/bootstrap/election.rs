@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use mgmt_engine::Moment;
 
-use crate::mesh::messages::HexId;
-use crate::mesh::messages::bootstrap::{
+use crate::messages::HexId;
+use crate::messages::bootstrap::{
     BootstrapAnswer, BootstrapHost, BootstrapRequest, BootstrapRequestKind, KNOWN_MAX, KnownBootstrapHost,
     MeshInvitation,
 };
@@ -258,7 +258,7 @@ impl FounderElection {
             BootstrapAnswer::Member(mesh) => self.finish_with_join(address, mesh, actions),
             BootstrapAnswer::Refused { why } => {
                 self.report_once(
-                    format!("{address} rejected the request: {}", crate::mesh::messages::printable(&why)),
+                    format!("{address} rejected the request: {}", crate::messages::printable(&why)),
                     actions,
                 );
             }

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 
 use mgmt_consensus::pki::proof::SharedSecret;
 
-use crate::mesh::bootstrap::{BootstrapConfig, BootstrapNetwork, KeyingMaterial, seal, send_request};
-use crate::mesh::discovery::seeds::resolve_seeds;
-use crate::mesh::messages::bootstrap::{
+use crate::bootstrap::{BootstrapConfig, BootstrapNetwork, KeyingMaterial, seal, send_request};
+use crate::discovery::seeds::resolve_seeds;
+use crate::messages::bootstrap::{
     self, BootstrapAnswer, BootstrapHost, BootstrapRequest, BootstrapRequestKind, MeshInvitation, SealError,
 };
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use mgmt_consensus::quic::{Endpoint, PreauthProtocol, PreauthRequests, ServerPin};
 
-use crate::mesh::bootstrap::{
+use crate::bootstrap::{
     BootstrapExchangeResult, BootstrapListener, BootstrapNetwork, BootstrapRequestMaker, IncomingBootstrapRequest,
 };
-use crate::mesh::messages::join::{JoinServerReply, RejectionKind};
+use crate::messages::join::{JoinServerReply, RejectionKind};
 
 impl BootstrapNetwork for Endpoint {
     async fn request(

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
-use crate::mesh::discovery::seeds;
-use crate::mesh::messages::HexId;
-use crate::mesh::messages::bootstrap::{BootstrapHost, MeshInvitation};
+use crate::discovery::seeds;
+use crate::messages::HexId;
+use crate::messages::bootstrap::{BootstrapHost, MeshInvitation};
 
 /// The listeners by address, and the number of connections.
 #[derive(Clone, Default)]
@@ -157,7 +157,7 @@ async fn a_vote_survives_restarts_and_does_not_count_under_another_secret() {
     let under_other_secret = VoteFile::open(&mesh_dir, &other_secret).await.unwrap();
     assert_eq!(under_other_secret.vote(), None);
     assert_ne!(under_other_secret.own_host("a"), vote_file.own_host("a"));
-    std::fs::write(mesh_dir.path(crate::mesh::state_dir::StateFile::BootstrapVote), "?").unwrap();
+    std::fs::write(mesh_dir.path(crate::state_dir::StateFile::BootstrapVote), "?").unwrap();
     let error = VoteFile::open(&mesh_dir, &secret).await.unwrap_err().to_string();
     assert!(error.contains("remove it if no mesh is being founded"), "{error}");
 }

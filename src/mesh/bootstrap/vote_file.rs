@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::platform::random_u64;
 
-use crate::mesh::messages::bootstrap::BootstrapHost;
-use crate::mesh::messages::{HexBytes, HexId};
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::messages::bootstrap::BootstrapHost;
+use crate::messages::{HexBytes, HexId};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// The version of the file format.
 const VERSION: u32 = 1;

@@ -5,7 +5,7 @@
 //! an answer is shown.
 
 mod cluster;
-pub(crate) mod errors;
+pub mod errors;
 mod exports;
 mod keys;
 mod members;
@@ -23,27 +23,27 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::{ControlConnection, EventLines};
+use mgmt_base::event_log::EventHistory;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_store::StoreHandle;
 
-use crate::common::event_log::EventHistory;
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlRequest;
-use crate::control::{ControlConnection, EventLines};
-use crate::mesh::control::event_stream::stream_all_events;
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::control::pipe;
-use crate::mesh::join::fresh_token::JoinOrder;
-use crate::mesh::members::member_health::QUORUM_LOSS_MS;
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::StatusProvider;
-use crate::mesh::replica::StoreProposer;
-use crate::mesh::state::{Mesh, MeshState};
+use crate::control::event_stream::stream_all_events;
+use crate::control::handle::MeshHandle;
+use crate::control::pipe;
+use crate::join::fresh_token::JoinOrder;
+use crate::members::member_health::QUORUM_LOSS_MS;
+use crate::node::Node;
+use crate::queries::server::StatusProvider;
+use crate::replica::StoreProposer;
+use crate::state::{Mesh, MeshState};
 
-pub(super) use crate::mesh::members::member_health::DOWN_MS;
+pub(super) use crate::members::member_health::DOWN_MS;
 
 pub use status::mesh_status;
 
-pub(crate) use tokens::create as create_token;
+pub use tokens::create as create_token;
 
 /// The state that all pipes share, and the node that it belongs to.
 type PipesOfNode = Option<(Weak<Node>, Arc<pipe::PipeStore<StoreProposer>>)>;
@@ -210,7 +210,8 @@ impl MeshControl {
         self.mesh().map(|mesh| mesh.store().clone())
     }
 
-    pub(crate) fn node(&self) -> Result<Arc<Node>, Failure> {
+    /// The running node, or the reason why this host is no member now.
+    pub fn node(&self) -> Result<Arc<Node>, Failure> {
         let mesh = self.mesh()?;
         mesh.node().ok_or_else(|| match mesh.state() {
             MeshState::Joining(why) => Failure::new(Exit::TryAgain, format!("this host is joining the mesh: {why}")),
@@ -271,16 +272,18 @@ impl MeshControl {
 
 /// The state of the mesh, for metrics.
 #[derive(Debug)]
-pub(crate) struct MeshFigures {
-    pub(crate) has_quorum: bool,
+pub struct MeshFigures {
+    /// Whether a majority of the masters can be reached.
+    pub has_quorum: bool,
     /// The number of members with each role and state; empty on an attached host.
-    pub(crate) members: Vec<([&'static str; 2], u64)>,
-    pub(crate) certificate_end_s: Option<u64>,
+    pub members: Vec<([&'static str; 2], u64)>,
+    /// When this host's certificate ends, in Unix seconds.
+    pub certificate_end_s: Option<u64>,
 }
 
 impl MeshControl {
     /// `None` if this host is in no mesh.
-    pub(crate) async fn figures(&self) -> Option<MeshFigures> {
+    pub async fn figures(&self) -> Option<MeshFigures> {
         let mesh = self.mesh_handle.mesh()?;
         let status = Some(mesh_status(&mesh)).filter(|status| status["stage"] != "left")?;
         // Every host is scraped, and the leader cannot send each of thousands the list of all.

@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use mgmt_consensus::RaftMember;
 use mgmt_engine::runner::core::EngineState;
 
-use crate::mesh::control::api::DOWN_MS;
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::messages::peer_query::{ConvergenceReport, PeerQuery, PeerQueryAnswer};
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_members};
-use crate::mesh::replica::attached_hosts;
-use crate::mesh::state::{Mesh, MeshState};
+use crate::control::api::DOWN_MS;
+use crate::control::handle::MeshHandle;
+use crate::messages::peer_query::{ConvergenceReport, PeerQuery, PeerQueryAnswer};
+use crate::node::Node;
+use crate::queries::server::{MemberQueryResult, QueryError, query_members};
+use crate::replica::attached_hosts;
+use crate::state::{Mesh, MeshState};
 
 /// Pause between two queries while the mesh is not converged.
 const PAUSE: Duration = Duration::from_millis(200);

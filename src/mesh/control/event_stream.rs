@@ -10,20 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::control::EventLines;
+use mgmt_base::control::event_lines::EventLine;
+use mgmt_base::event_log::{EventHistory, EventPage, EventPosition, EventRecord};
 use mgmt_consensus::RaftMember;
+use mgmt_consensus::identity::RaftId;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use mgmt_consensus::identity::RaftId;
-
-use crate::common::event_log::{EventHistory, EventPage, EventPosition, EventRecord};
-use crate::control::EventLines;
-use crate::control::event_lines::EventLine;
-use crate::mesh::messages::peer_query::{EventSelection, PeerQuery, PeerQueryAnswer};
-use crate::mesh::queries::server::{QueryError, query_attached, query_member};
-use crate::mesh::replica::{StoreReplica, attached_hosts};
-use crate::mesh::state::Mesh;
+use crate::messages::peer_query::{EventSelection, PeerQuery, PeerQueryAnswer};
+use crate::queries::server::{QueryError, query_attached, query_member};
+use crate::replica::{StoreReplica, attached_hosts};
+use crate::state::Mesh;
 
 /// Limit for lines that wait for the reader. With a slow reader, hosts keep their events and later report lost ones.
 const EVENT_LINES_MAX: usize = 256;

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use mgmt_resources::HostServices;
 
-use crate::mesh::node::Node;
-use crate::mesh::state::{Mesh, MeshState};
+use crate::node::Node;
+use crate::state::{Mesh, MeshState};
 
 /// A handle to a mesh that may start later. Clones share it.
 #[derive(Clone)]

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile};
 
-use crate::common::failure::{Exit, Failure};
-use crate::mesh::node::Node;
-use crate::mesh::settings::{MeshFlags, MeshSettings};
-use crate::mesh::state::Mesh;
+use crate::node::Node;
+use crate::settings::{MeshFlags, MeshSettings};
+use crate::state::Mesh;
 
 /// Starts a mesh with these settings, does the work as a member, and stops it.
 ///
@@ -41,7 +41,7 @@ pub fn check_no_identity(settings: &MeshSettings) -> Result<(), Failure> {
     let cannot = |e: &dyn std::fmt::Display| {
         Failure::new(Exit::CannotCreate, format!("cannot use {}: {e}", settings.state.display()))
     };
-    crate::mesh::members::versions::check_formats(&settings.state)?;
+    crate::members::versions::check_formats(&settings.state)?;
     let disk = FsDisk::open(&settings.state).map_err(|e| cannot(&e))?;
     let host = &settings.host;
     match identity::load(&disk).map_err(|e| cannot(&e))? {
@@ -60,7 +60,7 @@ pub fn check_no_identity(settings: &MeshSettings) -> Result<(), Failure> {
 /// The mesh flags of such a short membership.
 #[must_use]
 pub fn one_shot_flags(
-    seeds: Vec<crate::mesh::discovery::seeds::Seed>,
+    seeds: Vec<crate::discovery::seeds::Seed>,
     token: Option<String>,
     new_cluster: bool,
 ) -> MeshFlags {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, CertificateClaims, KeyPair};
@@ -24,16 +25,15 @@ use mgmt_consensus::types::RaftMember;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::{HostName, StoreHandle};
 
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::claims::{registered_claims, signing_time_s};
-use crate::mesh::credentials::keyring::{CaUpdateError, Keyring};
-use crate::mesh::credentials::member_credentials::decode_ca_certificates;
-use crate::mesh::members::member_health::MemberHealthTable;
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::messages::join::{IssuedCredentials, RejectionKind};
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
-use crate::mesh::messages::{HexBlob, printable};
-use crate::mesh::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request};
+use crate::credentials::claims::{registered_claims, signing_time_s};
+use crate::credentials::keyring::{CaUpdateError, Keyring};
+use crate::credentials::member_credentials::decode_ca_certificates;
+use crate::members::member_health::MemberHealthTable;
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::messages::join::{IssuedCredentials, RejectionKind};
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::messages::{HexBlob, printable};
+use crate::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request};
 
 use policy::{CaRequesterRights, KeyNeedTracker};
 

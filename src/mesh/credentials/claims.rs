@@ -4,7 +4,7 @@ use mgmt_consensus::pki::{CertificateClaims, key_hash};
 use mgmt_consensus::{ClusterId, PeerId};
 use mgmt_store::{HostName, Keyspace};
 
-use crate::mesh::messages::join::RejectionKind;
+use crate::messages::join::RejectionKind;
 
 /// Why a host gets no certificate: for programs, and as a sentence.
 pub(crate) type JoinRejection = (RejectionKind, String);

@@ -5,7 +5,7 @@ use std::io;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::pki::{KeyPair, key_from_pem, key_to_pem};
 
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// This host's key. An earlier attempt to join may have made it: retries with the same key use the token only once.
 ///

@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority, KeyPair, certificates_to_pem, key_to_pem};
 
-use crate::mesh::credentials::member_credentials::{self, MemberCredentials};
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::credentials::member_credentials::{self, MemberCredentials};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// The current credentials, and the CA if this host has its key.
 #[derive(Debug)]

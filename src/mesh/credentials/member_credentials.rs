@@ -2,6 +2,8 @@
 
 use std::io;
 
+use mgmt_base::hex::HexBlob;
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::{
     Certificate, CertificateAuthority, CertificateClaims, KeyPair, PeerRole, certificates_from_pem,
     certificates_to_pem, key_from_pem, key_to_pem,
@@ -9,9 +11,7 @@ use mgmt_consensus::pki::{
 use mgmt_consensus::quic::TlsCredentials;
 use mgmt_consensus::{ClusterId, PeerId};
 
-use crate::common::hex::HexBlob;
-use crate::common::time::unix_ms;
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Decodes received CA certificates.
 pub(crate) fn decode_ca_certificates(received: &[HexBlob]) -> Result<Vec<Certificate>, String> {

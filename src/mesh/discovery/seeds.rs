@@ -4,11 +4,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::Fault;
 use mgmt_resources::system::blocking::run_blocking;
 use mgmt_resources::system::host_names::resolve_host;
-
-use crate::common::failure::{Exit, Failure};
 
 /// The port that members listen at by default.
 pub const DEFAULT_PORT: u16 = 6468;
@@ -179,7 +178,7 @@ async fn resolve_seed(seed: &Seed) -> Result<Vec<IpAddr>, Fault> {
 }
 
 /// Parses the address to listen on: `IP:PORT`, `IP` or `PORT`, also in the URL form of the original mgmt.
-pub(crate) fn parse_listen_address(text: &str) -> Result<SocketAddr, Failure> {
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, Failure> {
     let address_text = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://")).unwrap_or(text);
     let address_text = address_text.trim_end_matches('/');
     let on_all_addresses = |port| SocketAddr::from(([0, 0, 0, 0], port));

@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use mgmt_base::failure::Exit;
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{Certificate, KeyPair, key_hash};
 use mgmt_store::command::admission_statement;
 
-use crate::common::failure::Exit;
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::member_credentials::{MemberCredentials, decode_ca_certificates, decode_certificate};
-use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::messages::join::{
+use crate::credentials::member_credentials::{MemberCredentials, decode_ca_certificates, decode_certificate};
+use crate::members::own_host::OwnHost;
+use crate::messages::join::{
     JoinRequest, JoinServerReply, JoinServerRequest, MemberAddresses, RejectionKind, RenewalRequest,
 };
-use crate::mesh::messages::{self, HexBlob, HexBytes, printable};
+use crate::messages::{self, HexBlob, HexBytes, printable};
 
-pub use crate::mesh::join::preauth_client::PreauthClient;
+pub use crate::join::preauth_client::PreauthClient;
 
 /// Time limit for one answer: a few disk syncs and an election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -214,7 +214,7 @@ async fn ask_members(
     trusted_ca_hashes: &[[u8; 32]],
     make_request: &(impl Fn(&[u8; 32]) -> Result<Bytes, messages::MessageError> + Sync),
     timeout: Duration,
-    check: impl Fn(&crate::mesh::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
+    check: impl Fn(&crate::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
 ) -> Result<JoinResult, JoinError> {
     if seeds.is_empty() {
         return Err(JoinError::NoSeeds);
@@ -265,7 +265,7 @@ async fn ask_member(
     trusted_ca_hashes: &[[u8; 32]],
     make_request: &(impl Fn(&[u8; 32]) -> Result<Bytes, messages::MessageError> + Sync),
     limit: Duration,
-    check: &impl Fn(&crate::mesh::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
+    check: &impl Fn(&crate::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
 ) -> Result<MemberAnswer, JoinError> {
     let mut why = String::new();
     for ca_hash in trusted_ca_hashes {
@@ -287,7 +287,7 @@ async fn ask_member(
 fn interpret_answer(
     address: SocketAddr,
     answer: &[u8],
-    check: &impl Fn(&crate::mesh::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
+    check: &impl Fn(&crate::messages::join::IssuedCredentials) -> Result<JoinResult, String>,
 ) -> Result<MemberAnswer, JoinError> {
     match JoinServerReply::read(answer) {
         Ok(JoinServerReply::Joined(issued)) => match check(&issued) {
@@ -307,7 +307,7 @@ fn interpret_answer(
 /// Checks received credentials for the owner of this key. A CA with one of the key hashes in `trusted_ca_hashes` must
 /// have signed the certificate, because any member may have sent it; `None` if the sender is known to be a master.
 pub(super) fn check_credentials(
-    issued: &crate::mesh::messages::join::IssuedCredentials,
+    issued: &crate::messages::join::IssuedCredentials,
     key: &KeyPair,
     trusted_ca_hashes: Option<&[[u8; 32]]>,
 ) -> Result<JoinResult, String> {

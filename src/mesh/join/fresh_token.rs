@@ -5,24 +5,24 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
-
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::host_key::peer_id_of_key;
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::discovery::seeds::{Seed, parse_seeds, resolve_seeds};
-use crate::mesh::join::client;
-use crate::mesh::members::address_book::any_address_towards;
-use crate::mesh::members::versions::load_saved_level;
-use crate::mesh::settings::MeshSettings;
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
 use mgmt_resources::system::files::{create_private_directory, ignore_missing, sync_directory};
+
+use crate::credentials::host_key::peer_id_of_key;
+use crate::credentials::member_credentials::MemberCredentials;
+use crate::discovery::seeds::{Seed, parse_seeds, resolve_seeds};
+use crate::join::client;
+use crate::members::address_book::any_address_towards;
+use crate::members::versions::load_saved_level;
+use crate::settings::MeshSettings;
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// How many ids of used tokens are remembered.
 const USED_TOKEN_IDS_MAX: usize = 64;

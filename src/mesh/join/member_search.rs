@@ -12,11 +12,11 @@ use futures_util::future::join_all;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::quic::{Endpoint, PeerAuthorizer as _};
 
-use crate::mesh::credentials::keyring::Keyring;
-use crate::mesh::discovery::seeds::{SEEDS_MAX, Seed, SeedHost, resolve_seeds};
-use crate::mesh::join::client::{self, JoinError, PreauthClient as _};
-use crate::mesh::members::address_book::AddressBook;
-use crate::mesh::messages::join::{JoinServerReply, JoinServerRequest, RejectionKind};
+use crate::credentials::keyring::Keyring;
+use crate::discovery::seeds::{SEEDS_MAX, Seed, SeedHost, resolve_seeds};
+use crate::join::client::{self, JoinError, PreauthClient as _};
+use crate::members::address_book::AddressBook;
+use crate::messages::join::{JoinServerReply, JoinServerRequest, RejectionKind};
 
 /// Time limit for one question.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);

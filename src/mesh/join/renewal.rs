@@ -14,21 +14,21 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::{CLOCK_SKEW_S, Certificate, DAY_S, RENEW_AFTER_DAYS};
 use mgmt_consensus::quic::{Endpoint, QuicTransport};
 use mgmt_engine::schedule::backoff::ExponentialBackoff;
 
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::ca_keys::{CaKeyManager, RenewalReply, request_ca};
-use crate::mesh::credentials::keyring::Keyring;
-use crate::mesh::credentials::member_credentials::{self, MemberCredentials};
-use crate::mesh::join::client::{self, JoinResult};
-use crate::mesh::members::address_book::AddressBook;
-use crate::mesh::messages::HexBytes;
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::replica::{StoreReplica, check_pause};
-use crate::mesh::state_dir::StateFile;
+use crate::credentials::ca_keys::{CaKeyManager, RenewalReply, request_ca};
+use crate::credentials::keyring::Keyring;
+use crate::credentials::member_credentials::{self, MemberCredentials};
+use crate::join::client::{self, JoinResult};
+use crate::members::address_book::AddressBook;
+use crate::messages::HexBytes;
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::replica::{StoreReplica, check_pause};
+use crate::state_dir::StateFile;
 
 /// Pause between two checks of the clock, which may be changed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -201,8 +201,7 @@ impl RenewalContext {
             let keyring = self.keyring.clone();
             let result = match member_credentials::decode_ca_certificates(&authorities) {
                 Ok(certificates) => {
-                    crate::mesh::credentials::ca_keys::run_blocking(move || keyring.update_trusted_cas(certificates))
-                        .await
+                    crate::credentials::ca_keys::run_blocking(move || keyring.update_trusted_cas(certificates)).await
                 }
                 Err(why) => Err(why),
             };
@@ -223,7 +222,7 @@ impl RenewalContext {
         if !credentials.certificate.is_valid_at(unix_ms() / 1000) {
             return Err("the clocks of this host and a master differ by days: see `mgmt doctor HOST`".to_owned());
         }
-        crate::mesh::credentials::ca_keys::run_blocking(move || {
+        crate::credentials::ca_keys::run_blocking(move || {
             keyring.replace_certificate(credentials.certificate, credentials.ca_certificates)
         })
         .await?;

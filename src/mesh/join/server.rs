@@ -30,14 +30,14 @@ use mgmt_store::{
     StoreHandle,
 };
 
-use crate::mesh::credentials::claims::signing_time_s;
-use crate::mesh::credentials::keyring::Keyring;
-use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::messages::join::{
+use crate::credentials::claims::signing_time_s;
+use crate::credentials::keyring::Keyring;
+use crate::members::own_host::OwnHost;
+use crate::messages::join::{
     ADDRESSES_MAX, IssuedCredentials, JoinRequest, JoinServerReply, JoinServerRequest, MEMBERS_MAX, MemberAddresses,
     MemberInfo, RejectionKind, SignedRequest,
 };
-use crate::mesh::messages::{HexBlob, MESSAGE_BYTES_MAX};
+use crate::messages::{HexBlob, MESSAGE_BYTES_MAX};
 
 use attempts::FailedAttempts;
 

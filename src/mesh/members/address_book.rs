@@ -11,21 +11,20 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::time::unix_ms;
+use mgmt_consensus::pki::{Certificate, CertificateClaims};
+use mgmt_consensus::quic::{AuthenticatedPeer, PeerAuthorizer};
 use mgmt_consensus::types::LogId;
+use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
 use mgmt_store::{Key, Keyspace, PeerRole};
 use serde::{Deserialize, Serialize};
 
-use mgmt_consensus::pki::{Certificate, CertificateClaims};
-use mgmt_consensus::quic::{AuthenticatedPeer, PeerAuthorizer};
-use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_store::{CommandBody, HostName, Revision, StoreHandle};
-
-use crate::common::time::unix_ms;
-use crate::mesh::members::member_health::MemberHealthTable;
-use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::members::removed_peers::RemovedPeers;
-use crate::mesh::replica::{StoreClient, StoreReplica, check_pause};
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::members::member_health::MemberHealthTable;
+use crate::members::own_host::OwnHost;
+use crate::members::removed_peers::RemovedPeers;
+use crate::replica::{StoreClient, StoreReplica, check_pause};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Pause between two reads of a registry that changes.
 const REGISTRY_PAUSE: Duration = Duration::from_millis(200);

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mgmt_base::hex::hex;
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::autopilot::{ClusterView, MasterProfile, MastersPolicy, MembershipChange, check_leave};
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::pki::PeerRole;
@@ -14,18 +16,16 @@ use mgmt_consensus::{Incarnation, PeerId};
 use mgmt_store::model::record::PeerRecord;
 use mgmt_store::{HostName, Keyspace, StoreHandle};
 
-use crate::common::hex::hex;
-use crate::common::time::unix_ms;
-use crate::mesh::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
+use crate::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest, LeaderResponse};
 
 /// A member is up if the leader has heard from it within this time.
 pub(crate) const UP_MS: u64 = 2_000;
 
 /// A member is down if the leader has not heard from it for longer. A master is replaced by then.
-pub(in crate::mesh) const DOWN_MS: u64 = 30_000;
+pub(crate) const DOWN_MS: u64 = 30_000;
 
 /// A larger difference of two clocks is reported, because tokens and certificates depend on the time.
-pub(in crate::mesh) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
+pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 /// A leader without a quorum for longer reports that. Longer than an election.
 pub const QUORUM_LOSS_MS: u64 = 2_000;

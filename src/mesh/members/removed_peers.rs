@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::pki::{CERTIFICATE_VALIDITY_DAYS, DAY_S};
 
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// How long a removal is remembered: one day is added for differences of clocks.
 const REMEMBERED_MS: u64 = (CERTIFICATE_VALIDITY_DAYS + 1) * DAY_S * 1000;
@@ -59,7 +59,7 @@ impl RemovedPeers {
         mesh_dir: &MeshStateDir,
     ) -> io::Result<()> {
         self.registered = peers;
-        self.follow(BTreeSet::new(), revision, crate::common::time::unix_ms());
+        self.follow(BTreeSet::new(), revision, mgmt_base::time::unix_ms());
         self.save(mesh_dir)
     }
 

@@ -7,11 +7,11 @@
 
 use std::sync::Arc;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_store::{Keyspace, Revision, StoreHandle};
 
-use crate::common::failure::{Exit, Failure};
-use crate::mesh::state_dir::{MeshStateDir, StateFile, describe_newer_file};
+use crate::state_dir::{MeshStateDir, StateFile, describe_newer_file};
 
 /// The feature levels that this program supports.
 pub const SUPPORTED_LEVELS: FeatureLevels = FeatureLevels { min: 0, max: mgmt_store::model::limits::LEVEL_ATTACHED };

@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use mgmt_base::hex::{HexBytes, HexId};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::identity::check_host_name;
 use mgmt_consensus::pki::proof::{ConnectionSide, SharedSecret};
 
-use crate::common::hex::{HexBytes, HexId};
-use crate::mesh::messages::{MessageError, Version, read_message, write_message};
+use crate::messages::{MessageError, Version, read_message, write_message};
 
 /// Limit for the hosts in a message.
 pub const KNOWN_MAX: usize = 128;
@@ -169,7 +169,7 @@ fn unseal(
 
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, SealError> {
     serde_json::from_str(text)
-        .map_err(|error| MessageError::Unsupported(crate::mesh::messages::printable(&error.to_string())).into())
+        .map_err(|error| MessageError::Unsupported(crate::messages::printable(&error.to_string())).into())
 }
 
 /// Checks and decodes a request.
@@ -269,7 +269,7 @@ mod tests {
         let too_many = BootstrapRequest { seen: vec![request("a").seen[0].clone(); KNOWN_MAX + 1], ..request("a") };
         assert!(matches!(read(&too_many), Err(SealError::Invalid(_))));
         assert!(matches!(open_request(&secret, &[1; 32], b"{}"), Err(SealError::Message(_))));
-        let long = "x".repeat(crate::mesh::messages::MESSAGE_BYTES_MAX);
+        let long = "x".repeat(crate::messages::MESSAGE_BYTES_MAX);
         assert!(seal(&secret, ConnectionSide::Server, &[1; 32], &BootstrapAnswer::Refused { why: long }).is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Requests between members about certificates and the CA key. The certificate of the connection identifies the sender.
 
+use mgmt_base::hex::{HexBlob, HexBytes};
 use serde::{Deserialize, Serialize};
 
-use crate::common::hex::{HexBlob, HexBytes};
-use crate::mesh::messages::join::{IssuedCredentials, RejectionKind};
+use crate::messages::join::{IssuedCredentials, RejectionKind};
 
 /// A CA request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_base::hex::{HexBlob, HexBytes, HexId};
 
-use crate::common::hex::{HexBlob, HexBytes, HexId};
-use crate::mesh::messages::{MessageError, Version, read_message, write_message};
+use crate::messages::{MessageError, Version, read_message, write_message};
 
 /// Limit for the addresses of one peer in a message.
 pub const ADDRESSES_MAX: usize = 16;
@@ -324,28 +323,4 @@ fn unsupported_error(error: serde_json::Error) -> MessageError {
 
 fn signed_bytes(context: &[u8], keying_material: &[u8; 32], text: &str) -> Vec<u8> {
     [context, keying_material, text.as_bytes()].concat()
-}
-
-impl From<ClusterId> for HexId {
-    fn from(id: ClusterId) -> Self {
-        Self(id.0)
-    }
-}
-
-impl From<PeerId> for HexId {
-    fn from(id: PeerId) -> Self {
-        Self(id.0)
-    }
-}
-
-impl From<HexId> for ClusterId {
-    fn from(id: HexId) -> Self {
-        Self(id.0)
-    }
-}
-
-impl From<HexId> for PeerId {
-    fn from(id: HexId) -> Self {
-        Self(id.0)
-    }
 }

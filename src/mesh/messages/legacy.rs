@@ -10,14 +10,12 @@ mod tests;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::mesh::messages::ca::CaResponse;
-use crate::mesh::messages::join::RejectionKind;
-use crate::mesh::messages::leader::LeaderResponse;
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse, QUERY_ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::mesh::messages::peer_query::PeerQueryAnswer;
-use crate::mesh::messages::{
-    MessageError, Version, read_message, read_message_within, write_message, write_message_within,
-};
+use crate::messages::ca::CaResponse;
+use crate::messages::join::RejectionKind;
+use crate::messages::leader::LeaderResponse;
+use crate::messages::member_request::{MemberRequest, MemberResponse, QUERY_ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::messages::peer_query::PeerQueryAnswer;
+use crate::messages::{MessageError, Version, read_message, read_message_within, write_message, write_message_within};
 
 /// A renewal is only the id of a lease.
 const RENEWAL_BYTES: usize = size_of::<u64>();

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::messages::join::RejectionKind;
-use crate::mesh::messages::leader::{LeaderRequest, LeaderResponse};
-use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
-use crate::mesh::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::messages::join::RejectionKind;
+use crate::messages::leader::{LeaderRequest, LeaderResponse};
+use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+use crate::messages::{MESSAGE_BYTES_MAX, MessageError, Version, read_message_within, write_message_within};
 
 /// Size limit of all requests except CA requests and fleet requests.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 << 10;
@@ -137,5 +137,31 @@ impl MemberResponse {
         let may_be_long = message.starts_with(QUERY_ANSWER_START) || message.starts_with(MEMBER_VIEWS_START);
         let bytes_max = if may_be_long { QUERY_ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX };
         read_message_within::<ResponseMessage<Self>>(message, bytes_max).map(|message| message.response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use mgmt_base::event_log::{EventHistory, EventRecord};
+    use mgmt_engine::report::{Report, ReportKind};
+    use mgmt_engine::{Id, Moment};
+
+    use super::*;
+
+    #[test]
+    fn a_page_of_long_texts_fits_into_an_answer() {
+        let report = Report { id: Id::new("noop", "a"), at: Moment::START, kind: ReportKind::Recovered };
+        let event = EventRecord::from_report(&report, SystemTime::UNIX_EPOCH);
+        let events = EventHistory::new();
+        for _ in 0..100 {
+            let text = "\u{1}".repeat(100 << 10);
+            events.push(EventRecord { drift: Some(text.clone()), text: Some(text), ..event.clone() });
+        }
+        let page = events.page(None, usize::MAX);
+        assert!(page.more && !page.events.is_empty());
+        let answer = MemberResponse::Query(PeerQueryAnswer::Events(page));
+        assert_eq!(MemberResponse::decode(&answer.encode()), Ok(answer));
     }
 }

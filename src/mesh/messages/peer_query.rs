@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_base::event_log::{EventPage, EventPosition};
 use serde::{Deserialize, Serialize};
 
-use crate::common::event_log::{EventPage, EventPosition};
-use crate::mesh::messages::join::RejectionKind;
+use crate::messages::join::RejectionKind;
 
 /// The convergence report of a host. Fields that its version does not send have defaults that mean "not converged".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

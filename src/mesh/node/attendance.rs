@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::participant::AttachedHost;
 use mgmt_consensus::transport::{Lane, Transport as _};
@@ -11,11 +12,10 @@ use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, HostName};
 use tokio::task::JoinSet;
 
-use crate::common::time::unix_ms;
-use crate::mesh::members::member_health::{DOWN_MS, UP_MS};
-use crate::mesh::messages::leader::LeaderMemberView;
-use crate::mesh::node::Node;
-use crate::mesh::replica::{StoreGroupReplica, attached_hosts};
+use crate::members::member_health::{DOWN_MS, UP_MS};
+use crate::messages::leader::LeaderMemberView;
+use crate::node::Node;
+use crate::replica::{StoreGroupReplica, attached_hosts};
 
 /// After this absence, a host no longer holds back the feature level.
 const AWAY_MS: u64 = 7 * 86_400_000;

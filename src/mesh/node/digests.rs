@@ -6,9 +6,9 @@ use mgmt_consensus::RaftId;
 use mgmt_consensus::platform::random_u64;
 use mgmt_store::StoreHandle;
 
-use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
-use crate::mesh::queries::server::query_members;
-use crate::mesh::replica::StoreReplica;
+use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+use crate::queries::server::query_members;
+use crate::replica::StoreReplica;
 
 /// Pause between two comparisons.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);

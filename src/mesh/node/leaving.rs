@@ -3,18 +3,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record::PeerAbsence;
 use mgmt_store::{CommandBody, PeerRole, Space};
 
-use crate::common::time::unix_ms;
-use crate::mesh::messages::leader::{LeaderRequest, LeaderResponse};
-use crate::mesh::messages::peer_query::PeerQuery;
-use crate::mesh::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
-use crate::mesh::queries::server::{MemberQueryResult, query_all_members};
-use crate::mesh::replica::attached_hosts;
-use crate::mesh::state_dir::StateFile;
+use crate::messages::leader::{LeaderRequest, LeaderResponse};
+use crate::messages::peer_query::PeerQuery;
+use crate::node::{LEADER_TRANSFER_TIMEOUT, LEAVE_TIMEOUT, Node, TRANSFER_POLL};
+use crate::queries::server::{MemberQueryResult, query_all_members};
+use crate::replica::attached_hosts;
+use crate::state_dir::StateFile;
 
 /// Time limit for telling other members that this run ends: one round trip and some reserve.
 const ANNOUNCE_END_TIMEOUT: Duration = Duration::from_millis(300);

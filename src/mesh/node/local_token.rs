@@ -9,16 +9,16 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::DAY_S;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::limits::TOKEN_AGE_MS_MAX;
 use mgmt_store::model::record;
 use mgmt_store::{CommandBody, Keyspace, PeerRole, Proposer, ReplicatedStoreClient, StoreCallError, StoreHandle};
 
-use crate::common::time::unix_ms;
-use crate::mesh::discovery::local::{Announcement, AnnouncementGuard};
-use crate::mesh::settings::FOUNDER_COMMAND_TIMEOUT;
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::discovery::local::{Announcement, AnnouncementGuard};
+use crate::settings::FOUNDER_COMMAND_TIMEOUT;
+use crate::state_dir::{MeshStateDir, StateFile};
 
 const DAY_MS: u64 = DAY_S * 1000;
 /// Validity of the token: the longest that the store accepts, minus one day for clock differences.
@@ -168,8 +168,8 @@ mod tests {
     use mgmt_consensus::{ClusterId, PeerId};
 
     use super::*;
-    use crate::mesh::discovery::local::LocalDiscovery;
-    use crate::mesh::replica::single_host::SingleHostLog;
+    use crate::discovery::local::LocalDiscovery;
+    use crate::replica::single_host::SingleHostLog;
 
     /// A host with a token file, and the store with the record of its token.
     struct TestHost {

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::time::{rfc3339_of_ms, rough_duration, unix_ms};
 use mgmt_consensus::PeerId;
 use mgmt_engine::Clock;
 use mgmt_store::{HostName, PeerRole};
 
-use crate::common::event_log::EventRecord;
-use crate::common::time::{rfc3339_of_ms, rough_duration, unix_ms};
-use crate::mesh::members::member_health::{CLOCK_SKEW_MS_MAX, DOWN_MS, UP_MS};
-use crate::mesh::node::attendance::HostAttendance;
-use crate::mesh::node::{HEALTH_INTERVAL, Node};
-use crate::mesh::replica::StoreGroupReplica;
+use crate::members::member_health::{CLOCK_SKEW_MS_MAX, DOWN_MS, UP_MS};
+use crate::node::attendance::HostAttendance;
+use crate::node::{HEALTH_INTERVAL, Node};
+use crate::replica::StoreGroupReplica;
 
 /// Pause between two events about the clock of one host, which that host could cause at will.
 const CLOCK_EVENT_PAUSE_MS: u64 = 3_600_000;

@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::quic::{PreauthProtocol, PreauthRequest, PreauthRequests};
 use mgmt_store::{PeerRole, StoreHandle};
 
-use crate::common::time::unix_ms;
-use crate::mesh::bootstrap::{self, BootstrapConfig};
-use crate::mesh::join::server::{JoinServer, JoinServerFacts};
-use crate::mesh::members::address_book;
-use crate::mesh::messages::bootstrap::MeshInvitation;
-use crate::mesh::messages::{HexId, bootstrap as messages_bootstrap};
-use crate::mesh::replica::{StoreProposer, StoreReplica};
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::bootstrap::{self, BootstrapConfig};
+use crate::join::server::{JoinServer, JoinServerFacts};
+use crate::members::address_book;
+use crate::messages::bootstrap::MeshInvitation;
+use crate::messages::{HexId, bootstrap as messages_bootstrap};
+use crate::replica::{StoreProposer, StoreReplica};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Limit for requests that are answered at the same time.
 const PREAUTH_REQUESTS_MAX: usize = 64;

@@ -18,13 +18,13 @@ use mgmt_consensus::types::RaftMember;
 use mgmt_store::LeaseId;
 use mgmt_store::leader::LeaderService;
 
-use crate::mesh::credentials::ca_keys::CaKeySender;
-use crate::mesh::members::address_book::AddressBook;
-use crate::mesh::members::member_health::MemberHealthTable;
-use crate::mesh::messages::join::RejectionKind;
-use crate::mesh::messages::legacy::LegacyForm;
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
-use crate::mesh::queries::server::PeerQueryServer;
+use crate::credentials::ca_keys::CaKeySender;
+use crate::members::address_book::AddressBook;
+use crate::members::member_health::MemberHealthTable;
+use crate::messages::join::RejectionKind;
+use crate::messages::legacy::LegacyForm;
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::queries::server::PeerQueryServer;
 
 /// The parts of this member that answer requests: those of other members, and those of its own autopilot.
 pub struct MemberRequestRouter {
@@ -147,9 +147,9 @@ mod tests {
     use mgmt_consensus::{Incarnation, PeerId};
 
     use super::*;
-    use crate::mesh::credentials::ca_keys::CaKeyReceiver;
-    use crate::mesh::messages::ca::CaRequest;
-    use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+    use crate::credentials::ca_keys::CaKeyReceiver;
+    use crate::messages::ca::CaRequest;
+    use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 
     const TIME: LeaderTime = LeaderTime { now_ms: 0, unix_ms: 0 };
 

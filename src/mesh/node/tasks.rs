@@ -7,15 +7,15 @@ use mgmt_consensus::replica::autopilot::run_autopilot;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::mesh::bootstrap;
-use crate::mesh::credentials::ca_keys::{CaKeyManager, CaKeyReceiver};
-use crate::mesh::join::renewal::{self, RenewalContext};
-use crate::mesh::join::server::JoinServer;
-use crate::mesh::members::member_health::LeaderTransferRequest;
-use crate::mesh::members::{address_book, versions};
-use crate::mesh::messages::bootstrap::BootstrapHost;
-use crate::mesh::node::requests::MemberRequestRouter;
-use crate::mesh::node::{Node, NodeSetup, preauth_server};
+use crate::bootstrap;
+use crate::credentials::ca_keys::{CaKeyManager, CaKeyReceiver};
+use crate::join::renewal::{self, RenewalContext};
+use crate::join::server::JoinServer;
+use crate::members::member_health::LeaderTransferRequest;
+use crate::members::{address_book, versions};
+use crate::messages::bootstrap::BootstrapHost;
+use crate::node::requests::MemberRequestRouter;
+use crate::node::{Node, NodeSetup, preauth_server};
 
 impl Node {
     /// Runs the tasks of a member of the Raft group whenever this host is one, until dropped.

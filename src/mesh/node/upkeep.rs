@@ -4,16 +4,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::hex::hex;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::log_store::DiskSpace;
 use mgmt_store::PeerRole;
 
-use crate::common::hex::hex;
-use crate::mesh::join::member_search::{MemberSearch, SEARCH_PAUSE};
-use crate::mesh::members::address_book::{self};
-use crate::mesh::messages::leader::{HealthReport, LeaderRequest, LeaderResponse};
-use crate::mesh::node::{HEALTH_INTERVAL, Node, NodeEnd};
-use crate::mesh::replica::check_pause;
+use crate::join::member_search::{MemberSearch, SEARCH_PAUSE};
+use crate::members::address_book::{self};
+use crate::messages::leader::{HealthReport, LeaderRequest, LeaderResponse};
+use crate::node::{HEALTH_INTERVAL, Node, NodeEnd};
+use crate::replica::check_pause;
 
 /// How long a member hears no leader before it asks others whether it is still a member.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -73,7 +73,7 @@ impl Node {
             draining: self.draining.load(Ordering::Relaxed),
             gone: releases_id,
             signer: self.keyring.issuer_hash().map(|hash| hex(&hash)).unwrap_or_default(),
-            unix_ms: Some(crate::common::time::unix_ms()),
+            unix_ms: Some(mgmt_base::time::unix_ms()),
             ..HealthReport::default()
         };
         match self.request_leader(LeaderRequest::Health(health)).await {

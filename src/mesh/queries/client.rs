@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mgmt_consensus::identity::RaftId;
+use mgmt_consensus::replica::ProposeError;
+use mgmt_consensus::types::RaftMember;
 use mgmt_consensus::wire::NO_RAFT_ID;
 use mgmt_store::StoreHandle;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use mgmt_consensus::identity::RaftId;
-use mgmt_consensus::replica::ProposeError;
-use mgmt_consensus::types::RaftMember;
-
-use crate::mesh::messages::join::RejectionKind;
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
-use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
-use crate::mesh::messages::printable;
-use crate::mesh::replica::{Recipient, StoreReplica, attached_hosts, send_request, send_to_attached};
+use crate::messages::join::RejectionKind;
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+use crate::messages::printable;
+use crate::replica::{Recipient, StoreReplica, attached_hosts, send_request, send_to_attached};
 
 /// Why there is no answer to a query.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -17,20 +17,20 @@ use futures_util::future::BoxFuture;
 use mgmt_consensus::Incarnation;
 use tokio::time::Instant;
 
+use mgmt_base::event_log::EventHistory;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::types::RaftMember;
 use mgmt_store::{PeerRole, StoreHandle};
 
-use crate::common::event_log::EventHistory;
-use crate::mesh::messages::join::RejectionKind;
-use crate::mesh::messages::peer_query::{
+use crate::messages::join::RejectionKind;
+use crate::messages::peer_query::{
     CollectedExports, ConvergenceReport, EventSelection, HostStatus, PeerQuery, PeerQueryAnswer,
 };
-use crate::mesh::queries::convergence_report::{ExchangeProbe, last_exports_revision};
+use crate::queries::convergence_report::{ExchangeProbe, last_exports_revision};
 
 use limit::ConcurrencyLimit;
 
-pub use crate::mesh::queries::client::{
+pub use crate::queries::client::{
     MemberQueryResult, QueryError, query_all_members, query_attached, query_member, query_members,
 };
 
@@ -132,7 +132,7 @@ impl PeerQueryServer {
     }
 
     /// Adds an event to the history of the agent, if one runs.
-    pub fn record_event(&self, event: crate::common::event_log::EventRecord) {
+    pub fn record_event(&self, event: mgmt_base::event_log::EventRecord) {
         if let Ok(agent) = self.agent() {
             agent.events().push(event);
         }
@@ -268,7 +268,7 @@ impl PeerQueryServer {
         from: PeerId,
         events: &EventHistory,
         selection: EventSelection,
-    ) -> crate::common::event_log::EventPage {
+    ) -> mgmt_base::event_log::EventPage {
         let last = usize::try_from(selection.last).unwrap_or(usize::MAX);
         let page = events.page(selection.after, last);
         let wait = Duration::from_millis(selection.wait_ms.into()).min(EVENT_WAIT_MAX);

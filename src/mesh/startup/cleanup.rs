@@ -8,9 +8,9 @@ use mgmt_consensus::replica::startup::archive_old_state;
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 use mgmt_consensus::{disk, identity};
 
-use crate::mesh::node::Node;
-use crate::mesh::state::{MembershipAttempt, Mesh};
-use crate::mesh::state_dir::MeshStateDir;
+use crate::node::Node;
+use crate::state::{MembershipAttempt, Mesh};
+use crate::state_dir::MeshStateDir;
 
 impl Mesh {
     /// Stops the node of this attempt, if it has started one, and removes what the next start must not find.

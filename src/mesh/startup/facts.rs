@@ -2,17 +2,17 @@
 
 use std::io;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile};
 
-use crate::common::failure::{Exit, Failure};
-use crate::mesh::admin::recovery;
-use crate::mesh::bootstrap;
-use crate::mesh::discovery::local::{Announcement, LocalDiscovery, LocalHosts};
-use crate::mesh::members::versions;
-use crate::mesh::settings::MeshSettings;
-use crate::mesh::startup::start_decision::{self, PriorIdentity, StartDecision, StartFacts};
-use crate::mesh::state_dir::{MeshStateDir, describe_newer_file};
+use crate::admin::recovery;
+use crate::bootstrap;
+use crate::discovery::local::{Announcement, LocalDiscovery, LocalHosts};
+use crate::members::versions;
+use crate::settings::MeshSettings;
+use crate::startup::start_decision::{self, PriorIdentity, StartDecision, StartFacts};
+use crate::state_dir::{MeshStateDir, describe_newer_file};
 
 impl MeshSettings {
     /// Decides how this host takes part in a mesh: from the flags, the graph, the state directory, and the other hosts

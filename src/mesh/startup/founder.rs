@@ -1,14 +1,14 @@
 //! The first commands of a founder: they add it to the registry, and create the first tokens.
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::model::record::{PeerRecord, TokenRecord};
 use mgmt_store::{CommandBody, PeerRole, Revision, StoreCallError};
 
-use crate::common::time::unix_ms;
-use crate::mesh::members::address_book::reachable_addresses;
-use crate::mesh::node::{Node, local_token};
-use crate::mesh::settings::FOUNDER_COMMAND_TIMEOUT;
-use crate::mesh::state_dir::StateFile;
+use crate::members::address_book::reachable_addresses;
+use crate::node::{Node, local_token};
+use crate::settings::FOUNDER_COMMAND_TIMEOUT;
+use crate::state_dir::StateFile;
 
 /// Why the founder's first commands failed.
 #[derive(Debug, thiserror::Error)]

@@ -4,18 +4,18 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use mgmt_base::control::mesh::JsonBytes;
+use mgmt_base::hex::hex;
 use mgmt_consensus::platform::random_u64;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
 
-use crate::common::hex::hex;
-use crate::control::mesh::JsonBytes;
-use crate::mesh::bootstrap::BootstrapConfig;
-use crate::mesh::discovery::seeds::{DEFAULT_PORT, Seed, resolve_seeds};
-use crate::mesh::members::address_book::{any_address_towards, is_address_gone};
-use crate::mesh::settings::MeshSettings;
-use crate::mesh::startup::start_decision::StartDecision;
-use crate::mesh::state::MembershipAttempt;
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::bootstrap::BootstrapConfig;
+use crate::discovery::seeds::{DEFAULT_PORT, Seed, resolve_seeds};
+use crate::members::address_book::{any_address_towards, is_address_gone};
+use crate::settings::MeshSettings;
+use crate::startup::start_decision::StartDecision;
+use crate::state::MembershipAttempt;
+use crate::state_dir::{MeshStateDir, StateFile};
 
 /// How often a bind is retried while the address is in use.
 const BIND_TRIES_MAX: u32 = 30;

@@ -7,15 +7,15 @@
 
 use std::net::IpAddr;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::pki::proof::SharedSecret;
 use mgmt_consensus::pki::token::JoinToken;
 
-use crate::common::failure::{Exit, Failure};
-use crate::mesh::bootstrap::BootstrapConfig;
-use crate::mesh::discovery::local::{Announcement, DiscoveryDecision, LocalHosts, decide_discovery};
-use crate::mesh::discovery::seeds::Seed;
-use crate::mesh::settings::{GraphMeshUse, MeshFlags};
+use crate::bootstrap::BootstrapConfig;
+use crate::discovery::local::{Announcement, DiscoveryDecision, LocalHosts, decide_discovery};
+use crate::discovery::seeds::Seed;
+use crate::settings::{GraphMeshUse, MeshFlags};
 
 /// The largest number of hosts that can bootstrap a mesh together.
 pub const BOOTSTRAP_HOSTS_MAX: u16 = 64;
@@ -65,7 +65,7 @@ pub enum StartDecision {
     },
     /// Found a mesh, if [`LocalDiscovery::discover`] still permits it: another host may start at the same time.
     ///
-    /// [`LocalDiscovery::discover`]: crate::mesh::discovery::local::LocalDiscovery::discover
+    /// [`LocalDiscovery::discover`]: crate::discovery::local::LocalDiscovery::discover
     FoundMesh,
     /// Join a member on this machine.
     JoinLocal(Announcement),
@@ -80,7 +80,7 @@ pub enum StartDecision {
     Bootstrap(BootstrapConfig),
     /// Wait until one of these hosts runs. [`LocalDiscovery::discover`] does that.
     ///
-    /// [`LocalDiscovery::discover`]: crate::mesh::discovery::local::LocalDiscovery::discover
+    /// [`LocalDiscovery::discover`]: crate::discovery::local::LocalDiscovery::discover
     Wait {
         /// The hosts; any of them is enough.
         hosts: Vec<String>,

@@ -7,12 +7,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use foldhash::{HashMap, HashMapExt as _};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::{Edge, Graph};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::automatic::shipped::{ancestors, parent};
-use crate::graph::assemble::model::VertexTable;
+use crate::assemble::automatic::shipped::{ancestors, parent};
+use crate::assemble::model::VertexTable;
 
 use shipped::ShippingPackages;
 
@@ -151,7 +151,7 @@ pub(super) fn report_left_out(
 
 #[cfg(test)]
 mod tests {
-    use crate::graph::assemble::automatic::shipped::ancestors;
+    use crate::assemble::automatic::shipped::ancestors;
 
     #[test]
     fn ancestors_end_at_the_root() {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use mgmt_resources::HostServices;
 
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::options::AssembleOptions;
+use crate::known_exports::KnownExports;
 
 /// Builds vertices.
 pub(super) struct VertexBuilder<'a> {

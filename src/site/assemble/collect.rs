@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::unknown_keys::DELETE_GRAPH_LINE;
-use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::unknown_keys::{self, KeyOwner};
-use crate::graph::assemble::{convert, glob};
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::unknown_keys::{self, KeyOwner};
+use crate::assemble::{convert, glob};
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 /// The `allow` value for set-uid, set-gid and sticky bits.
 pub(super) const SETUID: &str = "setuid";
 
 /// Keys of an item. The first three mean the same.
-pub(crate) const ITEM_KEYS: [&str; 7] = ["kind", "res", "type", "pattern", "name", "hosts", "allow"];
+pub const ITEM_KEYS: [&str; 7] = ["kind", "res", "type", "pattern", "name", "hosts", "allow"];
 
 /// What happens to an item with a key that must not be ignored.
 const COLLECTS_NOTHING: &str = "this item collects nothing";

@@ -11,20 +11,18 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashSet, HashSetExt as _};
+use mgmt_base::diagnostic::Printable;
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{KeptState, ParamValue, Params};
 use mgmt_resources::system::paths::{is_within, normalize_path, overlap};
 
-use crate::common::diagnostic::Printable;
-use crate::graph::assemble::builder::VertexBuilder;
-use crate::graph::assemble::collect::CollectItem;
-use crate::graph::assemble::meta;
-use crate::graph::assemble::model::{
-    BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin, VertexTable,
-};
-use crate::graph::export_record;
-use crate::graph::exports::{CollectedResource, ExportedResource, SkippedExport};
+use crate::assemble::builder::VertexBuilder;
+use crate::assemble::collect::CollectItem;
+use crate::assemble::meta;
+use crate::assemble::model::{BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin, VertexTable};
+use crate::export_record;
+use crate::exports::{CollectedResource, ExportedResource, SkippedExport};
 
 /// Longest name of a collected vertex: the exported name and its host.
 const NAME_MAX: usize = 1024;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use mgmt_store::Key;
 
-use crate::graph::assemble::collect::CollectItem;
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::collect::CollectItem;
+use crate::known_exports::KnownExports;
 
 /// The exports that a graph collects. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -34,8 +34,8 @@ mod tests {
     use mgmt_store::{ExportView, Revision, ValueBytes};
 
     use super::*;
-    use crate::graph::assemble::tests::fake::host;
-    use crate::graph::assemble::{AssembleOptions, parse_and_assemble};
+    use crate::assemble::tests::fake::host;
+    use crate::assemble::{AssembleOptions, parse_and_assemble};
 
     fn known(entries: &[(&str, &str)]) -> KnownExports {
         let entries = entries.iter().map(|(key, value)| (Key::parse(key).unwrap(), ValueBytes::from(value.as_bytes())));

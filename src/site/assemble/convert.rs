@@ -4,23 +4,24 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::{ParamType, ParamValue};
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::{foreign_words, glob};
-use crate::graph::document::{YamlNode, YamlScalar, YamlValue};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::{foreign_words, glob};
+use crate::document::{YamlNode, YamlScalar, YamlValue};
 
 /// Why a value does not fit: its position, a message and a hint.
-pub(crate) struct ValueError {
+pub struct ValueError {
     location: SourceLocation,
     message: String,
     hint: Option<String>,
 }
 
 impl ValueError {
-    pub(crate) fn new(location: SourceLocation, message: impl Into<String>) -> Self {
+    /// An error at a place of a file, without a hint.
+    pub fn new(location: SourceLocation, message: impl Into<String>) -> Self {
         Self { location, message: message.into(), hint: None }
     }
 
@@ -51,7 +52,7 @@ impl ValueError {
     }
 
     /// Turns it into a problem with the key of a subject.
-    pub(crate) fn into_problem(self, subject: &str, key: impl Display) -> GraphProblem {
+    pub fn into_problem(self, subject: &str, key: impl Display) -> GraphProblem {
         GraphProblem::error(self.location, subject, format!("{key}: {}", self.message)).hint(self.hint)
     }
 }
@@ -93,12 +94,12 @@ fn scalar<'d>(node: YamlNode<'d>, wanted: &str) -> Result<YamlScalar<'d>, ValueE
 }
 
 /// Any scalar, as spelled in the file.
-pub(crate) fn text(node: YamlNode<'_>) -> Result<&str, ValueError> {
+pub fn text(node: YamlNode<'_>) -> Result<&str, ValueError> {
     Ok(scalar(node, "a text")?.text)
 }
 
 /// A list of texts. A single text counts as a list of one, null as an empty list.
-pub(crate) fn texts(node: YamlNode<'_>) -> Result<Vec<(&str, SourceLocation)>, ValueError> {
+pub fn texts(node: YamlNode<'_>) -> Result<Vec<(&str, SourceLocation)>, ValueError> {
     match node.value() {
         YamlValue::Scalar(scalar) if scalar.is_null() => Ok(Vec::new()),
         YamlValue::Scalar(scalar) => Ok(vec![(scalar.text, node.place())]),
@@ -125,7 +126,7 @@ fn map(node: YamlNode<'_>) -> Result<BTreeMap<String, String>, ValueError> {
 }
 
 /// A boolean of YAML 1.1.
-pub(crate) fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
+pub fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
     const WANTED: &str = "yes or no";
     let scalar = scalar(node, WANTED)?;
     match scalar.text {
@@ -137,7 +138,7 @@ pub(crate) fn boolean(node: YamlNode<'_>) -> Result<bool, ValueError> {
 }
 
 /// A whole number ≥ 0 of YAML 1.1: `010` is 8, `0x10` is 16, `1_000` is 1000.
-pub(crate) fn count(node: YamlNode<'_>) -> Result<u64, ValueError> {
+pub fn count(node: YamlNode<'_>) -> Result<u64, ValueError> {
     const WANTED: &str = "a whole number, not below 0";
     let scalar = scalar(node, WANTED)?;
     Some(scalar.text).filter(|_| scalar.plain).and_then(parse_whole).ok_or_else(|| ValueError::expected(node, WANTED))
@@ -195,7 +196,7 @@ fn choice(node: YamlNode<'_>, words: &[&str]) -> Result<Option<String>, ValueErr
 }
 
 /// An absolute path. Its spelling is kept, above all a trailing slash.
-pub(crate) fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
+pub fn absolute(text: &str, location: SourceLocation, directory: &Path) -> Result<String, ValueError> {
     if text.is_empty() || text.starts_with('/') {
         return Ok(text.to_owned());
     }
@@ -265,7 +266,7 @@ pub(super) fn parse_reference(text: &str, location: SourceLocation) -> Result<Id
 }
 
 /// Reads the limit `removals`: a count, or `.inf`.
-pub(crate) fn removal_limit(node: YamlNode<'_>) -> Result<u32, ValueError> {
+pub fn removal_limit(node: YamlNode<'_>) -> Result<u32, ValueError> {
     if float(node, "").is_ok_and(|number| number == f64::INFINITY) {
         return Ok(u32::MAX);
     }

@@ -5,17 +5,17 @@ mod manifest_order;
 
 use std::collections::HashMap;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::{Cycle, Edge, Graph};
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
-use crate::graph::assemble::collect::CollectItem;
-use crate::graph::assemble::convert;
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::model::{MissingVertex, ORDER_AFTER, RequestedEdge, VertexTable};
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::unknown_keys::KeyOwner;
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::assemble::collect::CollectItem;
+use crate::assemble::convert;
+use crate::assemble::kinds::KindTable;
+use crate::assemble::model::{MissingVertex, ORDER_AFTER, RequestedEdge, VertexTable};
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::unknown_keys::KeyOwner;
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 /// The positions of a graph's edges in the file, and the edges that may be left out.
 pub(super) struct EdgeLocations {

@@ -20,11 +20,8 @@ mod site;
 mod values;
 mod write;
 
-#[cfg(test)]
-pub(crate) use collect::MESH_ITEM_KEYS;
-#[cfg(test)]
-pub(crate) use layers::LAYER_KEYS;
-#[cfg(test)]
-pub(crate) use modules::USE_KEYS;
+pub use collect::MESH_ITEM_KEYS;
+pub use layers::LAYER_KEYS;
+pub use modules::USE_KEYS;
 pub use output::{Expansion, HostInputs, ShownValue};
 pub use site::GraphSite;

@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn remedies_for_kinds_name_existing_ones() {
         for (_, here) in KINDS {
-            assert!(crate::kinds::KINDS.iter().any(|info| info.name == *here), "{here}");
+            assert!(mgmt_resources::KINDS.iter().any(|info| info.name == *here), "{here}");
         }
         assert_eq!(kind_remedy("ansible.builtin.copy"), Some("file"));
         assert_eq!(kind_remedy("zebra"), None);

@@ -1,6 +1,6 @@
 //! Patterns for names: `*` matches any text, `?` one character.
 
-use crate::common::host_name::normalize_hostname;
+use mgmt_base::host_name::normalize_hostname;
 
 /// Whether a host name matches `pattern`.
 pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
@@ -8,7 +8,7 @@ pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
 }
 
 /// Whether the whole of `text` matches `pattern`. Case is ignored, as in host names.
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     if pattern.is_ascii() && text.is_ascii() {
         return matches_letters(pattern.as_bytes(), text.as_bytes(), |byte| byte.to_ascii_lowercase().into());
     }
@@ -44,7 +44,7 @@ fn matches_letters<T: Copy>(pattern: &[T], text: &[T], lower: impl Fn(T) -> char
 
 #[cfg(test)]
 mod tests {
-    use crate::graph::assemble::glob::matches;
+    use crate::assemble::glob::matches;
 
     #[test]
     fn patterns() {

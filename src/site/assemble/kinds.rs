@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word};
 use mgmt_resources::KindInfo;
 
-use crate::common::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word};
-use crate::graph::assemble::foreign_words;
+use crate::assemble::foreign_words;
 
 /// The table of supported kinds.
 #[derive(Clone, Copy)]

@@ -4,17 +4,17 @@ use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation};
+use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::{Limit, Meta, Semaphore};
 use mgmt_store::Key;
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation};
-use crate::common::time_window::TimeWindow;
-use crate::graph::assemble::convert::{self, ValueError};
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::unknown_keys::{KeyOwner, META_KEYS_SUPPORTED, META_KEYS_UNSUPPORTED, NOT_APPLIED};
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::assemble::convert::{self, ValueError};
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::unknown_keys::{KeyOwner, META_KEYS_SUPPORTED, META_KEYS_UNSUPPORTED, NOT_APPLIED};
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 /// What `meta` says besides the settings of the engine.
 #[derive(Default)]

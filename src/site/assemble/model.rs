@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use mgmt_base::diagnostic::SourceLocation;
+use mgmt_base::diagnostic::{GraphProblem, Severity};
+use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::{Meta, Semaphore};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations};
 
-use crate::common::diagnostic::SourceLocation;
-use crate::common::diagnostic::{GraphProblem, Severity};
-use crate::common::time_window::TimeWindow;
-use crate::graph::assemble::collect::CollectItem;
-use crate::graph::document::YamlNode;
-use crate::graph::exports::GraphExchange;
+use crate::assemble::collect::CollectItem;
+use crate::document::YamlNode;
+use crate::exports::GraphExchange;
 
 /// The format of a graph file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

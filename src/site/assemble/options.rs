@@ -4,12 +4,12 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::graph::catalog::CatalogOptions;
-use crate::graph::facts::FactSettings;
-use crate::graph::fleet::AssumedHost;
-use crate::graph::secrets::OperatorIdentities;
-use crate::graph::site_files::graph_path;
-use crate::graph::site_files::is_graph_directory;
+use crate::catalog::CatalogOptions;
+use crate::facts::FactSettings;
+use crate::fleet::AssumedHost;
+use crate::secrets::OperatorIdentities;
+use crate::site_files::graph_path;
+use crate::site_files::is_graph_directory;
 
 /// What a graph depends on besides its file and the kinds.
 #[derive(Debug, Clone, Default)]

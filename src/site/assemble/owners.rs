@@ -12,13 +12,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::Graph;
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, split_path};
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::automatic::linked_paths::real_paths_of;
-use crate::graph::assemble::model::VertexTable;
+use crate::assemble::automatic::linked_paths::real_paths_of;
+use crate::assemble::model::VertexTable;
 
 /// Reports each vertex that manages what already belongs to an earlier vertex, or contradicts it.
 pub(super) fn check_owners(graph: &Graph, vertices: &VertexTable, problems: &mut GraphProblems) {

@@ -2,20 +2,20 @@
 
 use std::collections::HashMap;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::id::{Id, Kind};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 
 use super::model::ResourceNote;
 use super::unknown_keys::DELETE_GRAPH_LINE;
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::convert::ValueError;
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::model::{DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, RequestedEdge};
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::unknown_keys::{self, KeyOwner, NOT_APPLIED};
-use crate::graph::assemble::{convert, foreign_words, meta};
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::assemble::convert::ValueError;
+use crate::assemble::kinds::KindTable;
+use crate::assemble::model::{DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, RequestedEdge};
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::unknown_keys::{self, KeyOwner, NOT_APPLIED};
+use crate::assemble::{convert, foreign_words, meta};
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 pub(super) mod defaults;
 mod names;
@@ -24,8 +24,7 @@ mod original;
 use names::ResourceNames;
 
 /// Keys that resources of all kinds have.
-pub(crate) const COMMON_KEYS: [&str; 8] =
-    ["name", "names", "meta", "hosts", "after", "order_after", "notify", "sensitive"];
+pub const COMMON_KEYS: [&str; 8] = ["name", "names", "meta", "hosts", "after", "order_after", "notify", "sensitive"];
 
 /// Keys of a resource that only the second format has.
 const SECOND_FORMAT_KEYS: [&str; 5] = ["for", "when", "template", "check", "once"];

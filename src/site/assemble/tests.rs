@@ -16,8 +16,8 @@ use expect_test::{Expect, expect};
 use mgmt_engine::graph::id::Id;
 
 use super::*;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::options::AssembleOptions;
+use crate::known_exports::KnownExports;
 
 use fake::{KINDS, host};
 

@@ -4,18 +4,19 @@ mod tags;
 
 use std::path::Path;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, closest_word};
+
 use super::unknown_keys::DELETE_GRAPH_LINE;
-use crate::common::diagnostic::{GraphProblem, GraphProblems, closest_word};
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::model::GraphFormat;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::unknown_keys::KeyOwner;
-use crate::graph::assemble::{convert, foreign_words};
-use crate::graph::deploy_settings::DeploySettings;
-use crate::graph::document::{Document, YamlNode, YamlPair, YamlValue};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::model::GraphFormat;
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::unknown_keys::KeyOwner;
+use crate::assemble::{convert, foreign_words};
+use crate::deploy_settings::DeploySettings;
+use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 
 /// The keys of the first format.
-pub(crate) const TOP_KEYS: [&str; 9] =
+pub const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
@@ -183,7 +184,7 @@ impl<'d> TopLevelKeys<'d> {
 }
 
 /// Whether a file has the key `graph`, which marks the first format.
-pub(crate) fn declares_name(document: &Document) -> bool {
+pub fn declares_name(document: &Document) -> bool {
     match document.root().value() {
         YamlValue::Map(mut pairs) => pairs.any(|pair| pair.key == "graph"),
         _ => false,

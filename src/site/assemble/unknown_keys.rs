@@ -3,15 +3,16 @@
 //! A key that resembles a known one, or that decides something in another tool, must not be ignored: the item that has
 //! it is not applied. All other unknown keys are reported and ignored.
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, Printable, Severity, SourceLocation, closest_word};
-use crate::graph::assemble::foreign_words;
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, Severity, SourceLocation, closest_word};
+
+use crate::assemble::foreign_words;
 
 /// The remedy for a key of the second format in a file of the first.
 pub(super) const DELETE_GRAPH_LINE: &str =
     "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The keys of `meta`.
-pub(crate) const META_KEYS_SUPPORTED: [&str; 13] = [
+pub const META_KEYS_SUPPORTED: [&str; 13] = [
     "noop",
     "retry",
     "delay",
@@ -28,7 +29,7 @@ pub(crate) const META_KEYS_SUPPORTED: [&str; 13] = [
 ];
 
 /// Keys of `meta` that only the original mgmt supports.
-pub(crate) const META_KEYS_UNSUPPORTED: [&str; 7] =
+pub const META_KEYS_UNSUPPORTED: [&str; 7] =
     ["rewatch", "reset", "realize", "reverse", "export", "dollar", "retryreset"];
 
 /// Meta parameters that restrict a resource, so that they must not be ignored outside of `meta`.

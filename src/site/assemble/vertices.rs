@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt as _};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Graph, Vertex};
@@ -19,18 +20,17 @@ use mgmt_resources::kind::{
 };
 
 use super::model::ExpansionGaps;
-use crate::common::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
-use crate::graph::assemble::builder::VertexBuilder;
-use crate::graph::assemble::collect::CollectItem;
-use crate::graph::assemble::collect_exports::ExportCollector;
-use crate::graph::assemble::convert;
-use crate::graph::assemble::meta::SemaphoreCounts;
-use crate::graph::assemble::model::{
+use crate::assemble::builder::VertexBuilder;
+use crate::assemble::collect::CollectItem;
+use crate::assemble::collect_exports::ExportCollector;
+use crate::assemble::convert;
+use crate::assemble::meta::SemaphoreCounts;
+use crate::assemble::model::{
     BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
 };
-use crate::graph::assemble::resources::{ResourceReader, defaults};
-use crate::graph::document::{YamlNode, YamlValue};
-use crate::graph::exports::ExportedResource;
+use crate::assemble::resources::{ResourceReader, defaults};
+use crate::document::{YamlNode, YamlValue};
+use crate::exports::ExportedResource;
 
 impl VertexBuilder<'_> {
     /// Builds all resources, and adds those for this host to the graph.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::{Printable, suggest_word};
 use serde_json::Value;
 
 use super::index::{CatalogIndex, managed_path};
 use super::item::{CatalogProblem, ResourceFate};
-use crate::common::diagnostic::{Printable, suggest_word};
 
 /// How a catalog is read.
 #[derive(Debug, Clone, Default)]

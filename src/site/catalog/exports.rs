@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::foreign::{marked_parameters, puppet_item};
 use super::format::CatalogResource;
 use super::item::CatalogItem;
-use crate::graph::export_record::decode_export;
-use crate::graph::known_exports::KnownExports;
+use crate::export_record::decode_export;
+use crate::known_exports::KnownExports;
 use crate::puppet::values::{any_part, from_parameters, rich_type};
 
 /// The kind of these exports.

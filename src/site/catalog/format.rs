@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mgmt_base::diagnostic::GraphProblem;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-use crate::common::diagnostic::GraphProblem;
-use crate::graph::document::{self, YamlValue};
+use crate::document::{self, YamlValue};
 use crate::puppet::values::{OrderedValue, json_starts};
 
 /// The newest `catalog_format` that is known.

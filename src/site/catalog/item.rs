@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
+use mgmt_base::diagnostic::Severity;
 use mgmt_engine::Id;
 use serde_json::{Map, Value};
-
-use crate::common::diagnostic::Severity;
 
 /// Longest name in bytes. A title may be a whole script.
 const NAME_BYTES_MAX: usize = 240;

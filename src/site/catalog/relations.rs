@@ -7,12 +7,12 @@ mod relays;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_base::diagnostic::Printable;
 use serde_json::Value;
 
 use super::index::{CatalogIndex, flatten};
 use super::item::{CatalogItem, CatalogProblem, ResourceFate, make_names_unique};
 use super::parameters::RELATIONS;
-use crate::common::diagnostic::Printable;
 use relays::RelayGraph;
 
 /// A dependency between two items.

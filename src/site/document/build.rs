@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 use saphyr_parser::{Event, ScalarStyle, Tag};
 
-use crate::common::diagnostic::{GraphProblem, SourceLocation};
-use crate::graph::document::{
+use crate::document::{
     ALIAS_NODES_MAX, Document, GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX, NodeKind, YamlEntry, syntax_help,
 };
 
@@ -288,7 +288,7 @@ impl DocumentBuilder {
         match repeated {
             None => Ok(()),
             Some((first, key)) => {
-                let message = format!("duplicate key '{}'", crate::common::diagnostic::Printable(self.key(key)));
+                let message = format!("duplicate key '{}'", mgmt_base::diagnostic::Printable(self.key(key)));
                 let first = self.document.entry(first).location;
                 Err(GraphProblem::error(self.document.entry(key).location, "", message)
                     .hint(format!("also at {first}")))

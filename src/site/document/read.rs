@@ -5,10 +5,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use mgmt_base::diagnostic::GraphProblem;
 use rustix::fs::OFlags;
 
-use crate::common::diagnostic::GraphProblem;
-use crate::graph::document::GRAPH_FILE_BYTES_MAX;
+use crate::document::GRAPH_FILE_BYTES_MAX;
 
 /// The hint for files that are too large.
 pub(super) const LARGE_FILE_HINT: &str = "put long contents into a separate file, and name it with `source`";

@@ -6,9 +6,10 @@
 
 use std::borrow::Cow;
 
-use crate::common::diagnostic::SourceLocation;
-use crate::graph::document::NodeKind;
-use crate::graph::document::build::DocumentBuilder;
+use mgmt_base::diagnostic::SourceLocation;
+
+use crate::document::NodeKind;
+use crate::document::build::DocumentBuilder;
 
 /// YAML limits keys to 1,024 characters.
 const KEY_BYTES_MAX: usize = 1000;

@@ -1,7 +1,7 @@
 //! Explains errors of the YAML parser in terms of what people type: its own messages name the rule, not the mistake, and
 //! often the line after it.
 
-use crate::common::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 
 /// Characters that look like a space, or like nothing, but are not spaces in YAML.
 const ODD_SPACES: [char; 8] =
@@ -134,7 +134,7 @@ impl<'t> NearbyLines<'t> {
 
 #[cfg(test)]
 mod tests {
-    use crate::graph::document::parse;
+    use crate::document::parse;
 
     /// Checks the line of a mistake, and a part of its explanation.
     fn check(text: &str, line: u32, expected: &str) {

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 
+use mgmt_base::diagnostic::Escaped;
 use mgmt_engine::graph::{Edge, Graph};
 use serde_json::Value;
 
 use super::scalars::{after_key, inline_text};
-use crate::common::diagnostic::Escaped;
-use crate::graph::catalog::{CatalogItem, TranslatedCatalog};
+use crate::catalog::{CatalogItem, TranslatedCatalog};
 use crate::puppet::values::decode_base64;
 
 /// Longer contents become files.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::graph::document::TEXT_TAG;
+use crate::document::TEXT_TAG;
 
 /// Most characters of a list or map in one line.
 const LINE_CHARS_MAX: usize = 90;
@@ -95,7 +95,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::graph::document;
+    use crate::document;
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(7), cases: 2000, ..ProptestConfig::default() })]

@@ -6,14 +6,14 @@ use std::fmt;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use mgmt_base::diagnostic::SourceLocation;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Error, ErrorKind, Value};
 use serde::{Serialize, Serializer};
 use serde_json::Value as Json;
 
 use super::trace::{FailedLookup, Marks, add_marks, with_trace};
-use crate::common::diagnostic::SourceLocation;
-use crate::graph::document::{GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX};
+use crate::document::{GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX};
 
 /// Maps with more keys get an index.
 const LINEAR_SEARCH_MAX: usize = 12;

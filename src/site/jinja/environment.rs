@@ -1,5 +1,6 @@
 //! The settings and functions that expressions and templates share.
 
+use mgmt_base::diagnostic::SourceLocation;
 use minijinja::value::Rest;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior};
 
@@ -7,7 +8,6 @@ use super::data::Datum;
 use super::rewrite::{PATH_FUNCTION, SYNTAX};
 use super::trace::{Marks, add_marks, with_trace};
 use super::{compare, filters};
-use crate::common::diagnostic::SourceLocation;
 
 /// Most steps of one expression or template. 64 bytes of new text count as a step, so this also limits memory.
 pub(super) const STEPS_MAX: u64 = 3_000_000;

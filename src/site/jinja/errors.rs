@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use mgmt_base::diagnostic::{Printable, closest_word, suggest_word};
 use minijinja::machinery::Token;
 use minijinja::{Error, ErrorKind};
 
@@ -12,7 +13,6 @@ use super::filters::FILTER_NAMES;
 use super::rewrite::{self, SourceEdits};
 use super::scope::ValueScope;
 use super::trace::{EvaluationTrace, FailedLookup, Marks, Unavailable};
-use crate::common::diagnostic::{Printable, closest_word, suggest_word};
 
 const MANUAL: &str = "see `mgmt explain templates`";
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
+use mgmt_base::diagnostic::SourceLocation;
 use minijinja::{Environment, Expression, Value};
 
 use super::data::Datum;
@@ -12,7 +13,6 @@ use super::errors::{FailedEvaluation, JinjaError, JinjaFailure};
 use super::rewrite::SourceEdits;
 use super::scope::ValueScope;
 use super::trace::{Marks, traced};
-use crate::common::diagnostic::SourceLocation;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(new_environment);
 

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use mgmt_base::diagnostic::SourceLocation;
+use mgmt_base::hex::hex;
 use minijinja::value::{Kwargs, Rest};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 use regex::bytes::{Regex, RegexBuilder};
@@ -11,8 +13,6 @@ use sha2::{Digest, Sha256};
 
 use super::data::{DataType, Datum, scalar_text};
 use super::trace::add_marks;
-use crate::common::diagnostic::SourceLocation;
-use crate::common::hex::hex;
 
 /// The names of all filters, for suggestions.
 pub(super) const FILTER_NAMES: &str = "default join json yaml quote int string length map sort unique replace abs attr b64encode basename \

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
+use mgmt_base::diagnostic::SourceLocation;
 use mgmt_resources::system::paths::normalize_path;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
@@ -12,8 +13,7 @@ use minijinja::{Error, ErrorKind, Value};
 use super::data::Datum;
 use super::rewrite::FILE_FUNCTION;
 use super::trace::{FailedLookup, Marks, TemplateInput, Unavailable, add_marks, with_trace};
-use crate::common::diagnostic::SourceLocation;
-use crate::graph::host_files::HostFiles;
+use crate::host_files::HostFiles;
 
 /// What a name stands for.
 pub(crate) type Binding = Result<Datum, Unavailable>;
@@ -94,7 +94,7 @@ pub(crate) struct ValueScope {
 
 impl ValueScope {
     /// The scope of a graph file in `directory`, without values. Without `files`, every file of the host is empty.
-    pub(in crate::graph) fn new(
+    pub(crate) fn new(
         host: &str,
         facts: Arc<LazyFacts>,
         files: Option<Arc<HostFiles>>,

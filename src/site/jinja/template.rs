@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use mgmt_base::diagnostic::{SourceLocation, SourceText};
 use mgmt_resources::system::paths::normalize_path;
 use minijinja::machinery::Token;
 use minijinja::{Environment, Error, ErrorKind, Value};
@@ -14,8 +15,7 @@ use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded};
 use super::rewrite::{self, SourceEdits};
 use super::scope::{ValueScope, is_function};
 use super::trace::{EvaluationTrace, Marks, TemplateInput, add_marks, traced, with_trace};
-use crate::common::diagnostic::{SourceLocation, SourceText};
-use crate::graph::site_files::SiteFiles;
+use crate::site_files::SiteFiles;
 
 /// The templates of a site, by absolute path.
 pub(crate) struct TemplateSet {
@@ -103,7 +103,7 @@ fn prepare(source: &str) -> Result<SourceEdits, Box<JinjaError>> {
 }
 
 impl TemplateSet {
-    pub(in crate::graph) fn new(files: Arc<SiteFiles>) -> Self {
+    pub(crate) fn new(files: Arc<SiteFiles>) -> Self {
         Self { environment: OnceLock::new(), sources: Arc::new(TemplateSources { files, known: Mutex::default() }) }
     }
 
@@ -218,6 +218,6 @@ impl TemplateSet {
                 ..JinjaError::unknown_name(&name, tokens[*first].1.clone(), scope)
             })
         };
-        unknown.take(crate::common::diagnostic::PROBLEMS_SHOWN_MAX).filter_map(first_use).collect()
+        unknown.take(mgmt_base::diagnostic::PROBLEMS_SHOWN_MAX).filter_map(first_use).collect()
     }
 }

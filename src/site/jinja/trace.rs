@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use minijinja::Value;
 
-use crate::common::diagnostic::SourceLocation;
+use mgmt_base::diagnostic::SourceLocation;
 
 /// What a value was made from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]

@@ -179,6 +179,6 @@ async fn run(command: Command) -> Result<String, String> {
     if !status.success() {
         return Err(error_lines(&messages));
     }
-    messages.lines().for_each(|line| tracing::debug!("puppet: {}", crate::common::diagnostic::Escaped(line)));
+    messages.lines().for_each(|line| tracing::debug!("puppet: {}", mgmt_base::diagnostic::Escaped(line)));
     Ok(output)
 }

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
+use mgmt_site::assemble::AssembleOptions;
+use mgmt_site::site_files::is_graph_directory;
 use tokio::sync::oneshot;
 
-use crate::agent::settings::{GraphSource, RunSettings};
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
-use crate::graph::assemble::AssembleOptions;
-use crate::graph::site_files::is_graph_directory;
+use crate::settings::{GraphSource, RunSettings};
 
 /// Where a graph comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::agent) struct GraphChoice {
-    pub(in crate::agent) source: GraphSource,
+pub(crate) struct GraphChoice {
+    pub(crate) source: GraphSource,
     /// Its name in messages.
     shown: String,
     directory: PathBuf,
@@ -22,13 +22,13 @@ pub(in crate::agent) struct GraphChoice {
 }
 
 impl GraphChoice {
-    pub(in crate::agent) fn of(settings: &RunSettings) -> Self {
+    pub(crate) fn of(settings: &RunSettings) -> Self {
         let AssembleOptions { file, directory, is_directory, .. } = settings.options.clone();
         Self { source: settings.source.clone(), shown: file, directory, is_directory, is_watched: settings.watch_file }
     }
 
     /// The graph of a version. Edits of it are not followed.
-    pub(in crate::agent) fn unpacked(graph: PathBuf) -> Self {
+    pub(crate) fn unpacked(graph: PathBuf) -> Self {
         let (graph, is_directory) = (std::path::absolute(&graph).unwrap_or_default(), is_graph_directory(&graph));
         let directory = if is_directory { graph.clone() } else { graph.parent().map(Into::into).unwrap_or_default() };
         let shown = graph.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -36,16 +36,16 @@ impl GraphChoice {
     }
 
     /// A graph that does not exist.
-    pub(in crate::agent) fn unavailable(missing: PathBuf) -> Self {
+    pub(crate) fn unavailable(missing: PathBuf) -> Self {
         Self { shown: "the deployed version".to_owned(), ..Self::unpacked(missing) }
     }
 
-    pub(in crate::agent) fn point(&self, options: &mut AssembleOptions) {
+    pub(crate) fn point(&self, options: &mut AssembleOptions) {
         (options.file, options.directory, options.is_directory) =
             (self.shown.clone(), self.directory.clone(), self.is_directory);
     }
 
-    pub(in crate::agent) fn apply_to(self, settings: &mut RunSettings) {
+    pub(crate) fn apply_to(self, settings: &mut RunSettings) {
         self.point(&mut settings.options);
         (settings.source, settings.watch_file) = (self.source, self.is_watched);
     }
@@ -53,7 +53,7 @@ impl GraphChoice {
 
 /// A request to the agent's loop.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::agent) enum SiteSwitch {
+pub(crate) enum SiteSwitch {
     /// Run the version with these files and this number, or else the host's own graph.
     Load(Option<(BundleId, u64)>),
     /// Run nothing until the next load, and cancel what runs.
@@ -65,4 +65,4 @@ pub(in crate::agent) enum SiteSwitch {
 }
 
 /// The reply says whether the service is about to start again, or why the request has failed.
-pub(in crate::agent) type SiteSwitchRequest = (SiteSwitch, oneshot::Sender<Result<bool, String>>);
+pub(crate) type SiteSwitchRequest = (SiteSwitch, oneshot::Sender<Result<bool, String>>);

@@ -9,10 +9,10 @@ use tokio::task::AbortHandle;
 use crate::deploy::messages::FleetAnswer;
 use crate::deploy::signed::hash::ContentHash;
 
-pub(in crate::agent) struct OrderResult {
-    pub(in crate::agent) time_ms: u64,
-    pub(in crate::agent) answer: watch::Receiver<FleetAnswer>,
-    pub(in crate::agent) task: AbortHandle,
+pub(crate) struct OrderResult {
+    pub(crate) time_ms: u64,
+    pub(crate) answer: watch::Receiver<FleetAnswer>,
+    pub(crate) task: AbortHandle,
 }
 
 impl Drop for OrderResult {
@@ -23,4 +23,4 @@ impl Drop for OrderResult {
 
 /// The orders that still count, with their answers.
 #[derive(Default)]
-pub(in crate::agent) struct OrderResults(pub(in crate::agent) Mutex<BTreeMap<ContentHash, OrderResult>>);
+pub(crate) struct OrderResults(pub(crate) Mutex<BTreeMap<ContentHash, OrderResult>>);

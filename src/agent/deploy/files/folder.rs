@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
-use crate::common::diagnostic::Printable;
-use crate::common::failure::{Exit, Failure};
 use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
-use crate::graph::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
 use super::bundle::{
     BUNDLE_BYTES_MAX, BUNDLE_DEPTH_MAX, BUNDLE_ENTRIES_MAX, BUNDLE_LIST_BYTES_MAX, BundleEntry, BundleList,

@@ -15,6 +15,8 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
 use mgmt_resources::safety::restore_point::restore;
 use mgmt_resources::system::files::{
     Durability, create_private_directories, if_present, ignore_missing, replace_file, sync_directory,
@@ -25,8 +27,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::some_of;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
@@ -177,7 +177,7 @@ impl DeployDirectory {
             problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
         }
         for problem in &problems {
-            tracing::error!("deploy: not restored: {}", crate::common::diagnostic::Escaped(problem));
+            tracing::error!("deploy: not restored: {}", mgmt_base::diagnostic::Escaped(problem));
         }
         // After a failure its copies may be the only ones, so they stay until the next one.
         let result = match problems.is_empty() {

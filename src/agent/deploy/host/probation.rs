@@ -6,7 +6,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::common::time::rough_duration;
+use mgmt_base::time::rough_duration;
+
 use crate::deploy::signed::manifest::DeployPolicy;
 
 /// The same failure, or loss of a port, this many times ends the trial.

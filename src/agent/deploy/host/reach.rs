@@ -9,15 +9,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
+use mgmt_mesh::node::Node;
 use tokio::net::TcpStream;
 
-use crate::common::plural::some_of;
 use crate::deploy::leader::task::HostPresence;
 use crate::deploy::messages::{FleetRequest, ReachResult};
 use crate::deploy::peers::call_hosts;
 use crate::deploy::signed::manifest::POLICY_ITEMS_MAX;
-use crate::mesh::node::Node;
 
 use super::probation::ReachOutcome;
 

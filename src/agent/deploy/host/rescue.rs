@@ -8,13 +8,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
+use mgmt_base::time::unix_ms;
 use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
 use mgmt_resources::system::tools::Tool;
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_dir::{HostDir, HostDirArgs, LockedHostDir};
-use crate::common::time::unix_ms;
-use crate::control::connect_to_agent;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::program::RUNNING_PROGRAM;
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_mesh::messages::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::deploy::messages::ReachResult;
@@ -11,7 +12,6 @@ use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
-use crate::mesh::messages::printable;
 
 /// Beyond this number of refused versions, all up to the oldest of them are refused.
 const REFUSED_MAX: usize = 64;

@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::unix_ms;
+use mgmt_mesh::node::Node;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Txn, TxnOp};
 use mgmt_store::model::limits::LEVEL_DEPLOYS;
 use mgmt_store::{Keyspace, PeerRole, StoreCallError};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::unix_ms;
 use crate::deploy::messages::Publication;
 use crate::deploy::peers::STORE_TIMEOUT;
 use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key};
@@ -21,7 +22,6 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
-use crate::mesh::node::Node;
 
 use super::rollout::apply_decision;
 use super::task::{HostPresence, step_transaction};

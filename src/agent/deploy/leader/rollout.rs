@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::common::time::rough_duration;
+use mgmt_base::time::rough_duration;
+
 use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, OfferReport, TurnState};
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::order::DeployDecision;

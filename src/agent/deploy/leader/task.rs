@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_mesh::node::Node;
 use mgmt_store::command::Txn;
 use mgmt_store::{Space, StoreCallError};
 use tokio::time::{Instant, sleep};
 
-use crate::common::diagnostic::Escaped;
 use crate::deploy::peers::{STORE_TIMEOUT, changed_below};
 use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, put_record};
 use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
-use crate::mesh::node::Node;
 
 use super::rollout::{RolloutHost, RolloutStep, decide_rollout};
 
@@ -43,7 +43,7 @@ impl HostPresence {
         node.store.read(|keyspace| {
             let absences =
                 keyspace.hosts().filter_map(|(host, ..)| Some((host.to_string(), keyspace.absence(host)?.since_ms)));
-            let now_ms = crate::common::time::unix_ms();
+            let now_ms = mgmt_base::time::unix_ms();
             presence.silent.extend(
                 absences.map(|(host, since_ms)| (host, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
             );

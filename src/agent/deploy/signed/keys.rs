@@ -106,7 +106,7 @@ impl SignedKind for KeyList {
         match [KeyRight::Keys, KeyRight::Deploy].into_iter().find(is_short) {
             Some(right) => Err(format!(
                 "the list needs at least {} with the right `{}`: add another key first",
-                crate::common::plural::counted(self.need as u64, "key"),
+                mgmt_base::plural::counted(self.need as u64, "key"),
                 right.word()
             )),
             None => Ok(()),

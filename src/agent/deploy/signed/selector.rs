@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::graph::assemble::glob;
+use mgmt_site::assemble::glob;
 
 const SELECTOR_BYTES_MAX: usize = 1024;
 

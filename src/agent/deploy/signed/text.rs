@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use ssh_key::{Algorithm, EcdsaCurve, HashAlg, PublicKey, SshSig};
 
-use crate::mesh::messages::printable;
+use mgmt_mesh::messages::printable;
 
 use super::hash::ContentHash;
 

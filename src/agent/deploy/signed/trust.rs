@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::plural::counted;
-use crate::common::time::rfc3339_of_ms;
+use mgmt_base::plural::counted;
+use mgmt_base::time::rfc3339_of_ms;
 
 use super::hash::ContentHash;
 use super::keys::{KeyList, KeyRight};

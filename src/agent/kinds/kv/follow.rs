@@ -7,12 +7,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use mgmt_engine::resource::{Fault, Signal};
+use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::node::Node;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::Filter;
 use mgmt_store::{CommandError, Key, Revision, StoreCallError, StoreWatch};
-
-use crate::mesh::control::handle::MeshHandle;
-use crate::mesh::node::Node;
 
 /// What the resource writes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use expect_test::expect;
 use mgmt_engine::resource::Drift as _;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 use super::*;
-use crate::graph::assemble::{self, AssembleOptions, KnownExports};
 use crate::kinds::kv::follow::KvTarget;
 
 fn value(text: &str) -> ValueBytes {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
+use mgmt_base::control::host::{HostControlRequest, PendingWork};
+use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Id;
 use serde_json::{Value, json};
 
-use crate::agent::plan::{PlannedResult, plan_vertex};
-use crate::common::diff::{DIFF_LINES_MAX, format_diff};
-use crate::common::failure::{Exit, Failure};
-use crate::control::host::{HostControlRequest, PendingWork};
+use crate::run::plan::{PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest};
 use crate::service::metrics::AgentFigures;
 
@@ -116,7 +116,7 @@ impl AgentControlHandler {
         figures.render().map_err(|error| Failure::new(Exit::Failed, format!("cannot gather the metrics: {error}")))
     }
 
-    pub(in crate::agent) async fn answer_http(&self, request: HttpRequest) -> HttpAnswer {
+    pub(in crate::run) async fn answer_http(&self, request: HttpRequest) -> HttpAnswer {
         match &*request.path {
             "/metrics" => match self.metrics().await {
                 Ok(text) => HttpAnswer::success("text/plain; version=0.0.4; charset=utf-8", text),

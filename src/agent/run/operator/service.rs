@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Graph;
 use mgmt_engine::report::VertexState;
 use mgmt_resources::system::reaper::running::take_over_commands;
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 
-use crate::agent::Agent;
-use crate::agent::file_watches::FileSetWatch;
-use crate::agent::loading::untrusted_part;
-use crate::common::diagnostic::Escaped;
-use crate::common::failure::{Exit, Failure};
+use crate::run::Agent;
+use crate::run::file_watches::FileSetWatch;
+use crate::run::loading::untrusted_part;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::count_in_state;
 use crate::service::settings::AgentSettings;
@@ -26,7 +26,7 @@ const RESTART_PATIENCE: Duration = Duration::from_secs(600);
 
 impl Agent {
     /// Fails only if the host's stored data or its mesh forbid this program to run.
-    pub(in crate::agent) async fn start_service(&mut self) -> Result<(), Failure> {
+    pub(in crate::run) async fn start_service(&mut self) -> Result<(), Failure> {
         let directory = self.settings.host_directory.join("running");
         if let Err(error) = take_over_commands(directory.clone()).await {
             tracing::warn!("cannot end the commands that {} names: {error}", directory.display());
@@ -39,8 +39,8 @@ impl Agent {
         self.operator.settings = FileSetWatch::of_paths(&self.host, files);
         self.reload_service().await;
         // A member takes part in its mesh even without a graph.
-        let decision = self.settings.mesh.as_ref().map(crate::mesh::MeshSettings::decide_start);
-        if !matches!(decision, Some(Ok(crate::mesh::startup::start_decision::StartDecision::NoMesh { .. })))
+        let decision = self.settings.mesh.as_ref().map(mgmt_mesh::MeshSettings::decide_start);
+        if !matches!(decision, Some(Ok(mgmt_mesh::startup::start_decision::StartDecision::NoMesh { .. })))
             && let Err(failure @ Failure { exit: Exit::Outdated, .. }) = self.try_mesh(false)
         {
             return Err(failure);
@@ -54,7 +54,7 @@ impl Agent {
     }
 
     /// Reads the settings and the program again.
-    pub(in crate::agent) async fn reload_service(&mut self) {
+    pub(in crate::run) async fn reload_service(&mut self) {
         let Some(start) = &self.settings.service else { return };
         let (version, problem) = match start.program.other_version().await {
             Ok(version) => (version, None),
@@ -122,7 +122,7 @@ impl Agent {
         let token_file =
             self.settings.service.as_ref().and_then(|start| start.settings.as_ref()?.mesh.token_file.as_ref());
         if let (Some(mesh), Some(file)) = (&mut self.settings.mesh, token_file) {
-            let token = Some(crate::mesh::settings::read_secret(file));
+            let token = Some(mgmt_mesh::settings::read_secret(file));
             if std::mem::replace(&mut mesh.flags.token, token) != mesh.flags.token && self.try_mesh(false).is_ok() {
                 self.update_requests();
             }
@@ -168,7 +168,7 @@ impl Agent {
     }
 
     /// Tells the history and systemd that the start is complete. Waiting for convergence would block apt and the boot.
-    pub(in crate::agent) fn notify_ready(&mut self) {
+    pub(in crate::run) fn notify_ready(&mut self) {
         if std::mem::replace(&mut self.operator.is_ready, true) || self.settings.exit_when_converged {
             return;
         }
@@ -180,7 +180,7 @@ impl Agent {
         }
     }
 
-    pub(in crate::agent) fn notify_status(&self) {
+    pub(in crate::run) fn notify_status(&self) {
         if !self.host.is_service {
             return;
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mgmt_engine::Graph;
 use mgmt_engine::resource::{Cause, CheckContext, ContentChange, PlannedEffect, Purpose};
 
-use crate::agent::plan::predict::{PlannedResult, Prediction, predict};
+use crate::run::plan::predict::{PlannedResult, Prediction, predict};
 
 /// The packages of a plan.
 pub(super) struct PlannedPackages {

@@ -1,12 +1,13 @@
 //! Gives the engine each new catalog of Puppet code. While a compilation fails, the last good one stays in force.
 
-use crate::agent::Agent;
-use crate::agent::site_watch::puppet_code::{PuppetEvent, PuppetFollower};
-use crate::common::diagnostic::Severity;
+use mgmt_base::diagnostic::Severity;
+
+use crate::run::Agent;
+use crate::run::site_watch::puppet_code::{PuppetEvent, PuppetFollower};
 use crate::service::catalog_compiler::CompileFailure;
 
 impl Agent {
-    pub(in crate::agent) fn follow_puppet_code(&mut self) {
+    pub(in crate::run) fn follow_puppet_code(&mut self) {
         let Some(start) = self.settings.puppet.take() else { return };
         self.site_watch.catalog_file = Some(start.compiler.file.clone());
         self.report_compilation(start.failure.clone());
@@ -14,7 +15,7 @@ impl Agent {
     }
 
     /// Returns whether a new graph runs now.
-    pub(in crate::agent) async fn handle_puppet(&mut self, event: PuppetEvent) -> bool {
+    pub(in crate::run) async fn handle_puppet(&mut self, event: PuppetEvent) -> bool {
         let (Some(follower), known) = (&mut self.puppet, self.exchange.state.status().exports.known) else {
             return false;
         };

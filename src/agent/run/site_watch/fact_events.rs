@@ -10,7 +10,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinSet;
 
-use crate::agent::file_watches::ChangeSignal;
+use crate::run::file_watches::ChangeSignal;
 
 /// The netlink groups for links, and for the addresses and routes of IPv4 and IPv6.
 const ROUTE_GROUPS: u32 = 0x1 | 0x10 | 0x40 | 0x100 | 0x400;

@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_resources::system::paths::{RealPaths, normalize_path, remote_mounts};
+use mgmt_site::site_files::is_graph_member;
 use notify::event::ModifyKind;
 use notify::{
     Config, Event, EventHandler, EventKind, EventKindMask, INotifyWatcher, PollWatcher, RecursiveMode, Watcher,
 };
 
-use crate::agent::file_watches::ChangeSignal;
-use crate::graph::site_files::is_graph_member;
+use crate::run::file_watches::ChangeSignal;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

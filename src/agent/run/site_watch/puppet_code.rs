@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::KnownExports;
+use mgmt_site::catalog::CompileNotes;
+use mgmt_site::catalog::exports::fingerprint;
+use mgmt_site::puppet::code_files::CodeFiles;
+use mgmt_site::puppet::resident::forget_code;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep};
 
-use crate::agent::file_watches::FileSetWatch;
-use crate::graph::assemble::KnownExports;
-use crate::graph::catalog::CompileNotes;
-use crate::graph::catalog::exports::fingerprint;
-use crate::puppet::code_files::CodeFiles;
-use crate::puppet::resident::forget_code;
+use crate::run::file_watches::FileSetWatch;
 use crate::service::catalog_compiler::{CatalogCompiler, CompileFailure, PuppetStart};
 use crate::service::trust::untrusted_file;
 
@@ -22,7 +22,7 @@ const COMPILE_INTERVAL: Duration = Duration::from_secs(1800);
 /// After a failure. Its cause may be outside of the code.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(in crate::agent) enum PuppetEvent {
+pub(in crate::run) enum PuppetEvent {
     /// A file may have changed.
     Touched,
     /// It is time to compile.
@@ -30,7 +30,7 @@ pub(in crate::agent) enum PuppetEvent {
     Compiled(Result<(), CompileFailure>),
 }
 
-pub(in crate::agent) struct PuppetFollower {
+pub(in crate::run) struct PuppetFollower {
     compiler: CatalogCompiler,
     /// Of the catalog in force.
     notes: CompileNotes,
@@ -45,7 +45,7 @@ pub(in crate::agent) struct PuppetFollower {
 }
 
 impl PuppetFollower {
-    pub(in crate::agent) fn start(start: PuppetStart, watches_edits: bool, host: &HostServices) -> Self {
+    pub(in crate::run) fn start(start: PuppetStart, watches_edits: bool, host: &HostServices) -> Self {
         let pause = match (&start.compiled_files, &start.failure) {
             (None, _) => Duration::ZERO,
             (Some(_), Some(_)) => RETRY_INTERVAL,
@@ -68,12 +68,12 @@ impl PuppetFollower {
     }
 
     /// Whether the catalog in force may be about to change.
-    pub(in crate::agent) fn is_busy(&self) -> bool {
+    pub(in crate::run) fn is_busy(&self) -> bool {
         self.is_due_again || !self.compilation.is_empty()
     }
 
     /// Cancel safe.
-    pub(in crate::agent) async fn next(&mut self) -> PuppetEvent {
+    pub(in crate::run) async fn next(&mut self) -> PuppetEvent {
         if self.is_due_again && self.compilation.is_empty() {
             return PuppetEvent::Due;
         }
@@ -86,21 +86,21 @@ impl PuppetFollower {
         }
     }
 
-    pub(in crate::agent) const fn ask_for_compilation(&mut self) {
+    pub(in crate::run) const fn ask_for_compilation(&mut self) {
         self.is_due_again = true;
     }
 
-    pub(in crate::agent) async fn check_files(&mut self, host: &HostServices) {
+    pub(in crate::run) async fn check_files(&mut self, host: &HostServices) {
         self.watch.changes.settled().await;
         self.is_due_again |= self.list_files(host).fingerprint != self.files;
     }
 
-    pub(in crate::agent) fn check_exports(&mut self, known: &KnownExports) {
+    pub(in crate::run) fn check_exports(&mut self, known: &KnownExports) {
         let types = &self.notes.collects;
         self.is_due_again |= !types.is_empty() && fingerprint(&self.compiler.collectable(known), types) != self.exports;
     }
 
-    pub(in crate::agent) fn compile(&mut self, known: Arc<KnownExports>, host: &Arc<HostServices>) {
+    pub(in crate::run) fn compile(&mut self, known: Arc<KnownExports>, host: &Arc<HostServices>) {
         let files = self.list_files(host);
         if std::mem::replace(&mut self.files, files.fingerprint) != files.fingerprint {
             forget_code();
@@ -115,7 +115,7 @@ impl PuppetFollower {
     }
 
     /// Call it after each compilation. The new catalog may have other modules, and collect other types.
-    pub(in crate::agent) fn compiled(&mut self, has_succeeded: bool, known: &KnownExports, host: &HostServices) {
+    pub(in crate::run) fn compiled(&mut self, has_succeeded: bool, known: &KnownExports, host: &HostServices) {
         self.timer.as_mut().reset(Instant::now() + if has_succeeded { COMPILE_INTERVAL } else { RETRY_INTERVAL });
         if let Some(notes) = self.compiler.last_notes().filter(|_| has_succeeded) {
             (self.exports, self.notes) = (notes.collected, notes);
@@ -137,7 +137,7 @@ impl PuppetFollower {
 }
 
 /// Never returns without Puppet code. Cancel safe.
-pub(in crate::agent) async fn next_puppet_event(follower: &mut Option<PuppetFollower>) -> PuppetEvent {
+pub(in crate::run) async fn next_puppet_event(follower: &mut Option<PuppetFollower>) -> PuppetEvent {
     match follower {
         Some(follower) => follower.next().await,
         None => std::future::pending().await,

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use mgmt_base::event_log::EventRecord;
+use mgmt_base::hex::hex;
+use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::common::event_log::EventRecord;
-use crate::common::hex::hex;
-use crate::common::time::rfc3339;
 use crate::service::index::IndexedResource;
 
 /// The last field of a line. Its value covers the text before it.

@@ -8,11 +8,10 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use mgmt_base::failure::Failure;
+use mgmt_base::time::parse_past;
 use mgmt_resources::system::files::{create_private_directories, if_present, paths_in};
 use serde::{Deserialize, Serialize};
-
-use crate::common::failure::Failure;
-use crate::common::time::parse_past;
 
 use super::entry::{HistoryEntry, HistoryHead};
 
@@ -121,7 +120,7 @@ impl HistoryFiles {
     }
 
     /// Begins a new file if the present one has had its share, and removes the files beyond the limits.
-    pub(crate) fn rotate(&self, limits: HistoryLimits, now: SystemTime) -> io::Result<()> {
+    pub fn rotate(&self, limits: HistoryLimits, now: SystemTime) -> io::Result<()> {
         let _lock = self.lock()?;
         let Some(current) = if_present(self.current().metadata())?.filter(|file| file.len() > 0) else { return Ok(()) };
         let days_since = |time| now.duration_since(time).map_or(0, |age| age.as_secs() / 86_400);

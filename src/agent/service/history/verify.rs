@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::common::failure::{Exit, Failure};
+use mgmt_base::failure::{Exit, Failure};
 
 use super::entry::{HistoryEntry, HistoryHead, verified_hash};
 use super::files::HistoryFiles;

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use mgmt_base::host_name;
+use mgmt_mesh::discovery::seeds::{parse_listen_address, parse_seeds};
+use mgmt_site::assemble::convert::{self, ValueError};
+use mgmt_site::document::YamlNode;
 use serde_json::{Value, json};
 
-use crate::common::host_name;
-use crate::graph::assemble::convert::{self, ValueError};
-use crate::graph::document::YamlNode;
-use crate::mesh::discovery::seeds::{parse_listen_address, parse_seeds};
 use crate::service::metrics::parse_metrics_address;
 
 /// Relative paths start at `directory`.

@@ -6,19 +6,19 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_agent::kinds::KINDS;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use mgmt_engine::graph::Edge;
 use mgmt_engine::{Graph, Meta};
 use mgmt_resources::HostServices;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_site::catalog::CatalogOptions;
+use mgmt_site::import::catalog::{SideFile, write_graph};
+use mgmt_site::import::implied::needed_edges;
 
 use crate::cli::graph::problems::print_problems;
 use crate::cli::print;
-use crate::common::failure::{Exit, Failure};
-use crate::common::plural::counted;
-use crate::graph::assemble::{self, AssembleOptions, KnownExports};
-use crate::graph::catalog::CatalogOptions;
-use crate::graph::import::catalog::{SideFile, write_graph};
-use crate::graph::import::implied::needed_edges;
-use crate::kinds::KINDS;
 
 pub(super) fn run(
     bytes: &[u8],

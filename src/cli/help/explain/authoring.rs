@@ -313,13 +313,13 @@ layers:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::graph::assemble::expand::{LAYER_KEYS, MESH_ITEM_KEYS, USE_KEYS};
+    use mgmt_site::assemble::expand::{LAYER_KEYS, MESH_ITEM_KEYS, USE_KEYS};
 
     #[test]
     fn the_tables_have_the_keys_that_are_read() {
         for (topic, keys) in [
             (LAYERS, &LAYER_KEYS[..]),
-            (DEPLOY, &crate::graph::deploy_settings::DEPLOY_KEYS),
+            (DEPLOY, &mgmt_site::deploy_settings::DEPLOY_KEYS),
             (MODULES, &USE_KEYS),
             (COLLECT, &MESH_ITEM_KEYS),
         ] {

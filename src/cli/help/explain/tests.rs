@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use expect_test::{Expect, expect};
 
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::kinds::noop;
+use mgmt_site::assemble;
 
 use super::*;
 use crate::cli::args;
 use crate::cli::help::explain::topics::{self, KeyDoc};
 use crate::cli::help::explain::{collect, format};
-use crate::graph::assemble;
-use crate::kinds::KINDS;
 
 fn explain_topic(topic: Option<&str>, json: bool, width: usize) -> Result<String, Failure> {
     let args = args::ExplainArgs { topic: topic.map(str::to_owned), output: args::OutputArgs { json, format: None } };

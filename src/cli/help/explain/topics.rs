@@ -105,7 +105,7 @@ Example:
 
 /// The text of the topic.
 pub(super) fn meta(width: usize) -> String {
-    let unsupported = crate::graph::assemble::META_UNSUPPORTED.join(", ");
+    let unsupported = mgmt_site::assemble::META_UNSUPPORTED.join(", ");
     [
         paragraph(INTRODUCTION, width),
         table(&META_KEY_DOCS, 13, width),
@@ -130,6 +130,6 @@ pub(super) fn meta_record() -> MetaTopicRecord {
     MetaTopicRecord {
         format_version: FORMAT_VERSION,
         meta: &META_KEY_DOCS,
-        unsupported: &crate::graph::assemble::META_UNSUPPORTED,
+        unsupported: &mgmt_site::assemble::META_UNSUPPORTED,
     }
 }

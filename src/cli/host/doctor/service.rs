@@ -2,21 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
+use mgmt_agent::service::history::files::HistoryFiles;
+use mgmt_agent::service::history::verify::verify_history;
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
+use mgmt_agent::service::trust::untrusted_file;
+use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives, sandbox_directives};
+use mgmt_base::failure::Failure;
+use mgmt_base::host_dir::HostDirArgs;
+use mgmt_mesh::admin::doctor::Finding;
 use mgmt_resources::system::files::paths_in;
+use mgmt_site::site_files::is_graph_member;
 use serde_json::Value;
 
 use crate::cli::host::monitoring::{PluginResult, agent_problems};
 use crate::cli::operate::local::OperatedHost;
-use crate::common::failure::Failure;
-use crate::common::host_dir::HostDirArgs;
-use crate::graph::site_files::is_graph_member;
-use crate::mesh::admin::doctor::Finding;
-use crate::service::history::files::HistoryFiles;
-use crate::service::history::verify::verify_history;
-use crate::service::selector::ResourceSelector;
-use crate::service::settings::{SETTINGS_FILE, SettingsSource};
-use crate::service::trust::untrusted_file;
-use crate::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives, sandbox_directives};
 
 /// `status` is null if no agent answers.
 pub(super) fn check_service(args: &HostDirArgs, status: &Value) -> Vec<Finding> {

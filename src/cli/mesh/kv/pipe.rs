@@ -5,11 +5,12 @@
 use std::io::{BufRead as _, Read, Write};
 use std::net::Shutdown;
 
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::pipe_ends::PipeEnds;
+use mgmt_base::control::{ControlStream, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+
 use crate::cli::args::keys;
-use crate::common::failure::{Exit, Failure};
-use crate::control::mesh::MeshControlRequest;
-use crate::control::pipe_ends::PipeEnds;
-use crate::control::{ControlStream, connect_to_agent};
 
 /// Bytes copied at a time.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -7,8 +7,8 @@ use mgmt_consensus::StateMachine as _;
 use mgmt_store::{CommandBody, StoreMachine};
 
 use super::*;
-use crate::mesh::admin::recovery;
-use crate::mesh::admin::recovery::tests::{admit, member, put};
+use crate::admin::recovery;
+use crate::admin::recovery::tests::{admit, member, put};
 
 /// A store with this number of keys of a thousand bytes, and its state machine.
 fn filled(keys: u64) -> (StoreMachine, Arc<StoreHandle>) {

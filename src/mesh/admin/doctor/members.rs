@@ -1,9 +1,9 @@
 //! Checks of the mesh as a whole: what is down, and what the next failure would cost.
 
+use mgmt_base::plural::counted;
 use serde_json::Value;
 
-use crate::common::plural::counted;
-use crate::mesh::admin::doctor::Finding;
+use crate::admin::doctor::Finding;
 
 /// The findings in the output of `mgmt members`. A mesh of one host has none.
 #[must_use]

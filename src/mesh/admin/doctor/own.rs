@@ -3,12 +3,12 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use mgmt_base::time::unix_ms;
 use serde_json::Value;
 
-use crate::common::time::unix_ms;
-use crate::mesh::admin::doctor::Finding;
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::state_dir::MeshStateDir;
+use crate::admin::doctor::Finding;
+use crate::credentials::member_credentials::MemberCredentials;
+use crate::state_dir::MeshStateDir;
 
 /// Less free disk space for the state directory is reported.
 const FREE_BYTES_MIN: u64 = 512 << 20;
@@ -104,7 +104,7 @@ fn certificate_finding(state_dir: &Path) -> Option<Finding> {
 
 fn local_clock_finding() -> Finding {
     let now_ms = unix_ms();
-    let time = crate::common::time::rfc3339(std::time::UNIX_EPOCH + std::time::Duration::from_millis(now_ms));
+    let time = mgmt_base::time::rfc3339(std::time::UNIX_EPOCH + std::time::Duration::from_millis(now_ms));
     if now_ms >= CLOCK_MS_MIN {
         Finding::good("clock", time)
     } else {

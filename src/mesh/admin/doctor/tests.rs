@@ -3,7 +3,7 @@
 use expect_test::expect;
 
 use super::*;
-use crate::mesh::messages::HexId;
+use crate::messages::HexId;
 
 const OWN_CA: [u8; 32] = [1; 32];
 const OTHER_CA: [u8; 32] = [2; 32];

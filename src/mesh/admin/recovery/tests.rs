@@ -9,7 +9,7 @@ use mgmt_store::{Command, CommandBody, HostName, Key, Keyspace, Origin, PeerRole
 use super::*;
 
 /// Creates the state directory of a member. Its state is the result of these commands, at log index 5,000.
-pub(in crate::mesh) async fn member(state_dir: &Path, commands: Vec<CommandBody>) {
+pub(crate) async fn member(state_dir: &Path, commands: Vec<CommandBody>) {
     let mut keyspace = Keyspace::default();
     let origin = Origin { host: HostName::parse("a").unwrap(), peer: PeerId(7), role: PeerRole::Admin };
     let mut events = Vec::new();
@@ -40,20 +40,20 @@ pub(in crate::mesh) async fn member(state_dir: &Path, commands: Vec<CommandBody>
         .unwrap();
 }
 
-pub(in crate::mesh) fn admit(host: &str, peer: u128) -> CommandBody {
+pub(crate) fn admit(host: &str, peer: u128) -> CommandBody {
     let peer = mgmt_store::model::record::PeerRecord {
         peer: PeerId(peer),
         role: PeerRole::Admin,
         addresses: Vec::new(),
         zone: Vec::new(),
-        versions: crate::mesh::members::versions::SUPPORTED_LEVELS,
+        versions: crate::members::versions::SUPPORTED_LEVELS,
         key_hash: [0; 32],
         admitted: Revision(0),
     };
     CommandBody::PeerAdmit { host: HostName::parse(host).unwrap(), peer, replace: false }
 }
 
-pub(in crate::mesh) fn put(key: &str, value: &str) -> CommandBody {
+pub(crate) fn put(key: &str, value: &str) -> CommandBody {
     CommandBody::Put { key: Key::parse(key).unwrap(), value: value.as_bytes().into(), lease: None }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mgmt_engine::Moment;
 
-use crate::mesh::messages::HexId;
-use crate::mesh::messages::bootstrap::{ADDRESSES_MAX, BootstrapHost, KNOWN_MAX, KnownBootstrapHost};
+use crate::messages::HexId;
+use crate::messages::bootstrap::{ADDRESSES_MAX, BootstrapHost, KNOWN_MAX, KnownBootstrapHost};
 
 /// A host that has been silent for longer does not count as present.
 pub(super) const PRESENT_SILENCE_MAX: Duration = Duration::from_secs(5);

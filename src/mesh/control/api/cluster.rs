@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_name::normalize_hostname;
+use mgmt_base::plural::counted;
+use mgmt_base::time::unix_ms;
 use mgmt_store::{CommandBody, HostName, Key, Keyspace, PeerRole, StoreHandle};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::host_name::normalize_hostname;
-use crate::common::plural::counted;
-use crate::common::time::unix_ms;
-use crate::mesh::admin::backup;
-use crate::mesh::control::api::errors::{self, ADMIN_TIMEOUT};
-use crate::mesh::control::api::keys::request_caller;
-use crate::mesh::messages::leader::LeaderRequest;
-use crate::mesh::node::{LeaveError, Node};
+use crate::admin::backup;
+use crate::control::api::errors::{self, ADMIN_TIMEOUT};
+use crate::control::api::keys::request_caller;
+use crate::messages::leader::LeaderRequest;
+use crate::node::{LeaveError, Node};
 
 pub(super) fn parse_host(name: &str) -> Result<HostName, Failure> {
     HostName::parse(&normalize_hostname(name)).map_err(|error| Failure::new(Exit::Usage, error))
@@ -153,7 +153,7 @@ pub(super) fn rules(store: &StoreHandle) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::control::api::errors::shell_quoted;
+    use crate::control::api::errors::shell_quoted;
 
     #[test]
     fn words_are_quoted_for_a_shell() {

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_store::model::outcome::{CommandError, Denied};
 use mgmt_store::{PeerRole, StoreCallError};
 
-use crate::common::failure::{Exit, Failure};
-
 /// Time limit for an admin command.
-pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Quotes a word for a shell if needed.
 pub(super) fn shell_quoted(word: &str) -> String {
@@ -22,17 +21,17 @@ pub(super) fn shell_quoted(word: &str) -> String {
 
 /// The caller, for the message.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestCaller<'a> {
+pub struct RequestCaller<'a> {
     /// The host that sent the request.
-    pub(crate) host: &'a str,
+    pub host: &'a str,
     /// The role in its certificate.
-    pub(crate) role: PeerRole,
+    pub role: PeerRole,
     /// The key or prefix to write, in the form that people use.
-    pub(crate) key: Option<&'a str>,
+    pub key: Option<&'a str>,
 }
 
 /// The message and the exit code for an error.
-pub(crate) fn store_failure(error: StoreCallError, caller: RequestCaller<'_>) -> Failure {
+pub fn store_failure(error: StoreCallError, caller: RequestCaller<'_>) -> Failure {
     let RequestCaller { host, role, key } = caller;
     let exit = match error {
         StoreCallError::Refused(refusal) => match refusal {

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::RaftMember;
 use mgmt_store::{CommandBody, Space};
 
-use crate::common::failure::{Exit, Failure};
-use crate::mesh::control::api::cluster;
-use crate::mesh::control::api::errors::{self, ADMIN_TIMEOUT};
-use crate::mesh::control::api::keys::request_caller;
-use crate::mesh::messages::peer_query::{CollectedExport, CollectedExports, PeerQuery, PeerQueryAnswer};
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_members};
-use crate::mesh::state::Mesh;
+use crate::control::api::cluster;
+use crate::control::api::errors::{self, ADMIN_TIMEOUT};
+use crate::control::api::keys::request_caller;
+use crate::messages::peer_query::{CollectedExport, CollectedExports, PeerQuery, PeerQueryAnswer};
+use crate::node::Node;
+use crate::queries::server::{MemberQueryResult, QueryError, query_members};
+use crate::state::Mesh;
 
 /// Time limit for the answer of a host.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use mgmt_base::control::ControlConnection;
+use mgmt_base::control::mesh::JsonBytes;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::hex::hex;
 use mgmt_store::client::watch::{Filter, WatchError};
 use mgmt_store::client::{LockError, ReadConsistency};
 use mgmt_store::command::Prefix;
 use mgmt_store::model::event::{KeyChange, KeyEntry};
 use mgmt_store::{Key, Revision, StoreCallError, StoreHandle};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::hex::hex;
-use crate::control::ControlConnection;
-use crate::control::mesh::JsonBytes;
-use crate::mesh::control::api::errors::{self, RequestCaller};
-use crate::mesh::control::api::members::state_age_ms;
-use crate::mesh::control::pipe::USER_KEY_PREFIX;
-use crate::mesh::node::Node;
-use crate::mesh::state::Mesh;
+use crate::control::api::errors::{self, RequestCaller};
+use crate::control::api::members::state_age_ms;
+use crate::control::pipe::USER_KEY_PREFIX;
+use crate::node::Node;
+use crate::state::Mesh;
 
 /// Keys in one line of a list: with their values, a few megabytes at most.
 const PAGE_KEYS: usize = 512;
@@ -35,7 +35,7 @@ pub(super) fn request_caller<'a>(node: &'a Node, key: Option<&'a str>) -> Reques
 /// The store key for a name that people use.
 fn parse_user_key(name: &str) -> Result<Key, Failure> {
     let invalid_key = |error| {
-        Failure::new(Exit::Usage, format!("'{}' cannot be a key: {error}", crate::common::diagnostic::Printable(name)))
+        Failure::new(Exit::Usage, format!("'{}' cannot be a key: {error}", mgmt_base::diagnostic::Printable(name)))
     };
     Key::parse(&format!("{USER_KEY_PREFIX}{name}")).map_err(invalid_key)
 }

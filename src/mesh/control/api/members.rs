@@ -4,23 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mgmt_store::StoreHandle;
-use serde_json::{Value, json};
-
+use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
+use mgmt_store::StoreHandle;
+use serde_json::{Value, json};
 
-use crate::common::time::{rfc3339_of_ms, unix_ms};
-use crate::mesh::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
-use crate::mesh::members::own_host::OwnHost;
-use crate::mesh::messages::leader::LeaderMemberView;
-use crate::mesh::messages::peer_query::{PeerQuery, PeerQueryAnswer};
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::query_all_members;
-use crate::mesh::replica::{StoreReplica, attached_hosts};
-use crate::mesh::state::Mesh;
+use crate::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
+use crate::members::own_host::OwnHost;
+use crate::messages::leader::LeaderMemberView;
+use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
+use crate::node::Node;
+use crate::queries::server::query_all_members;
+use crate::replica::{StoreReplica, attached_hosts};
+use crate::state::Mesh;
 
 /// Time limit for the answer of a member while there is no leader.
 const DIRECT_QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::mesh::control::api::members;
-use crate::mesh::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
-use crate::mesh::node::Node;
-use crate::mesh::queries::server::{MemberQueryResult, QueryError, query_all_members, query_members};
-use crate::mesh::state::Mesh;
+use crate::control::api::members;
+use crate::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
+use crate::node::Node;
+use crate::queries::server::{MemberQueryResult, QueryError, query_all_members, query_members};
+use crate::state::Mesh;
 
 /// Time limit for the answer of a member.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -118,7 +118,7 @@ mod tests {
     use mgmt_consensus::{Incarnation, PeerId};
 
     use super::*;
-    use crate::mesh::messages::peer_query::ResourceProblem;
+    use crate::messages::peer_query::ResourceProblem;
 
     fn result(host: &str, id: u64, answer: Result<PeerQueryAnswer, QueryError>) -> MemberQueryResult {
         let member = mgmt_consensus::RaftMember {

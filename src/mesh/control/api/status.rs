@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
+use mgmt_base::time::rfc3339_of_ms;
 use mgmt_store::Keyspace;
 use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
 
-use crate::common::time::rfc3339_of_ms;
-use crate::mesh::control::api::members::{self, state_age_ms};
-use crate::mesh::members::member_health::QUORUM_LOSS_MS;
-use crate::mesh::node::Node;
-use crate::mesh::replica::attached_hosts;
-use crate::mesh::state::{Mesh, MeshState};
+use crate::control::api::members::{self, state_age_ms};
+use crate::members::member_health::QUORUM_LOSS_MS;
+use crate::node::Node;
+use crate::replica::attached_hosts;
+use crate::state::{Mesh, MeshState};
 
 /// The mesh part of the output of `mgmt status`.
 #[must_use]

@@ -5,28 +5,28 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::Key;
 use mgmt_store::model::record;
 use mgmt_store::{CommandBody, PeerRole, StoreHandle};
 
-use crate::common::failure::{Exit, Failure};
-use crate::common::time::{rfc3339_of_ms, unix_ms};
-use crate::mesh::control::api::cluster::parse_host;
-use crate::mesh::control::api::errors::{self, ADMIN_TIMEOUT};
-use crate::mesh::control::api::keys::request_caller;
-use crate::mesh::credentials::ca_keys::request_ca;
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::members::address_book::reachable_addresses;
-use crate::mesh::messages::HexBytes;
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::node::Node;
+use crate::control::api::cluster::parse_host;
+use crate::control::api::errors::{self, ADMIN_TIMEOUT};
+use crate::control::api::keys::request_caller;
+use crate::credentials::ca_keys::request_ca;
+use crate::credentials::member_credentials::MemberCredentials;
+use crate::members::address_book::reachable_addresses;
+use crate::messages::HexBytes;
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::node::Node;
 
 /// How many seeds are named with a new token.
 const SEEDS_SHOWN_MAX: usize = 3;
 
 /// Creates a token. Only the answer contains its secret.
-pub(crate) async fn create(
+pub async fn create(
     node: &Node,
     role: &str,
     ttl_s: u64,

@@ -3,7 +3,7 @@
 use expect_test::{Expect, expect};
 
 use super::*;
-use crate::mesh::messages::peer_query::ConvergenceReport;
+use crate::messages::peer_query::ConvergenceReport;
 
 fn quiet(quiet_ms: u64) -> ConvergenceReport {
     ConvergenceReport {
@@ -28,7 +28,7 @@ fn check(own: ConvergenceReport, others: &[PeerReport], expect: Expect) {
 
 #[test]
 fn the_shortest_quiet_time_counts() {
-    use crate::mesh::control::convergence::PeerReport::Received;
+    use crate::control::convergence::PeerReport::Received;
     check(quiet(5_000), &[], expect!["converged"]);
     check(quiet(4_999), &[], expect!["in 1 ms"]);
     check(quiet(9_000), &[Received(quiet(7_000)), Received(quiet(1_500))], expect!["in 3500 ms"]);
@@ -37,7 +37,7 @@ fn the_shortest_quiet_time_counts() {
 
 #[test]
 fn a_busy_or_silent_host_prevents_convergence() {
-    use crate::mesh::control::convergence::PeerReport::{Ignored, NoAnswer, Received};
+    use crate::control::convergence::PeerReport::{Ignored, NoAnswer, Received};
     let busy = ConvergenceReport { converged: false, quiet_ms: None, ..quiet(0) };
     let just_started = ConvergenceReport { converged: false, ..quiet(100) };
     check(busy, &[Received(quiet(9_000))], expect!["this host is not converged"]);
@@ -52,7 +52,7 @@ fn a_busy_or_silent_host_prevents_convergence() {
 
 #[test]
 fn a_host_without_the_latest_exports_prevents_convergence() {
-    use crate::mesh::control::convergence::PeerReport::Received;
+    use crate::control::convergence::PeerReport::Received;
     let publishing = ConvergenceReport { publishing: true, ..quiet(9_000) };
     check(quiet(9_000), &[Received(publishing)], expect!["b has changes to publish"]);
     check(publishing, &[Received(quiet(9_000))], expect!["this host has changes to publish"]);

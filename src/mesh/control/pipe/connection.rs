@@ -7,11 +7,11 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
+use mgmt_base::control::ControlConnection;
+use mgmt_base::control::pipe_ends::PipeEnds;
 use mgmt_store::Proposer;
 
-use crate::control::ControlConnection;
-use crate::control::pipe_ends::PipeEnds;
-use crate::mesh::control::pipe::{PipeStore, serve_pipe};
+use crate::control::pipe::{PipeStore, serve_pipe};
 
 /// Serves requests that come through the socket. `buffered` was read from it already.
 ///

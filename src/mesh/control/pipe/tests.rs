@@ -5,8 +5,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, DuplexStream, ReadHalf, WriteHa
 use mgmt_consensus::PeerId;
 
 use super::*;
-use crate::mesh::control::pipe::line;
-use crate::mesh::replica::single_host::SingleHostLog;
+use crate::control::pipe::line;
+use crate::replica::single_host::SingleHostLog;
 
 /// A client of the pipe.
 struct PipeClient {

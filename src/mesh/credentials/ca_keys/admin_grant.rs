@@ -2,14 +2,14 @@
 
 use std::sync::PoisonError;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_store::model::limits::LEVEL_SHARES;
 use mgmt_store::model::record::TokenRecord;
 use mgmt_store::{CommandBody, HostName, Keyspace, PeerRole};
 
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::ca_keys::{CaKeyManager, MEMBER_REQUEST_TIMEOUT};
-use crate::mesh::messages::ca::CaResponse;
+use crate::credentials::ca_keys::{CaKeyManager, MEMBER_REQUEST_TIMEOUT};
+use crate::messages::ca::CaResponse;
 
 /// How long an approval counts.
 const APPROVAL_MS: u64 = 600_000;

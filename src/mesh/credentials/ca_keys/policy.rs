@@ -5,7 +5,7 @@ use std::time::Duration;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_consensus::types::RaftMember;
 
-use crate::mesh::messages::ca::CaRequest;
+use crate::messages::ca::CaRequest;
 
 /// What is known of the sender of a CA request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

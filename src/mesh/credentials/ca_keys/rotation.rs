@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use mgmt_base::time::unix_ms;
 use mgmt_consensus::pki::{Certificate, CertificateAuthority};
 use mgmt_consensus::types::RaftMember;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::{HostName, PeerRole};
 
-use crate::common::time::unix_ms;
-use crate::mesh::credentials::ca_keys::{
+use crate::credentials::ca_keys::{
     CaKeyManager, MEMBER_REQUEST_TIMEOUT, READ_TIMEOUT, check_saved, key_delivery, request_ca, run_blocking,
 };
-use crate::mesh::credentials::member_credentials::decode_ca_certificates;
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::messages::member_request::{MemberRequest, MemberResponse};
-use crate::mesh::replica::{StoreReplica, attached_hosts, check_pause, send_to_attached};
+use crate::credentials::member_credentials::decode_ca_certificates;
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::messages::member_request::{MemberRequest, MemberResponse};
+use crate::replica::{StoreReplica, attached_hosts, check_pause, send_to_attached};
 
 /// Pause between two checks whether a rotation is finished.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -6,13 +6,13 @@ use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::pki::{CertificateAuthority, KeyPair};
 use mgmt_consensus::{ClusterId, PeerId};
 
-use crate::mesh::credentials::ca_keys::policy::{CaRequesterRights, KeyAction, KeyNeedTracker, check_ca_request};
-use crate::mesh::credentials::ca_keys::{check_saved, key_delivery};
-use crate::mesh::credentials::keyring::Keyring;
-use crate::mesh::credentials::member_credentials::MemberCredentials;
-use crate::mesh::messages::ca::{CaRequest, CaResponse};
-use crate::mesh::messages::{HexBlob, HexBytes};
-use crate::mesh::state_dir::{MeshStateDir, StateFile};
+use crate::credentials::ca_keys::policy::{CaRequesterRights, KeyAction, KeyNeedTracker, check_ca_request};
+use crate::credentials::ca_keys::{check_saved, key_delivery};
+use crate::credentials::keyring::Keyring;
+use crate::credentials::member_credentials::MemberCredentials;
+use crate::messages::ca::{CaRequest, CaResponse};
+use crate::messages::{HexBlob, HexBytes};
+use crate::state_dir::{MeshStateDir, StateFile};
 
 fn founder() -> (tempfile::TempDir, Keyring) {
     let directory = tempfile::tempdir().unwrap();
@@ -91,7 +91,7 @@ fn a_received_key_is_saved_and_can_sign() {
     let delivery = key_delivery(&founder.ca().unwrap(), &founder.credentials().ca_certificates);
     assert!(!format!("{delivery:?}").contains("key:"));
     let CaRequest::Authority { authorities, key } = delivery else { panic!("expected the CA key") };
-    let authorities = crate::mesh::credentials::member_credentials::decode_ca_certificates(&authorities).unwrap();
+    let authorities = crate::credentials::member_credentials::decode_ca_certificates(&authorities).unwrap();
     member.save_ca(authorities, KeyPair::from_pkcs8(&key.0).unwrap()).unwrap();
     // The state after a restart.
     let reloaded = Keyring::open(mesh_dir.clone(), MemberCredentials::load(&mesh_dir).unwrap().unwrap());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mgmt_consensus::ClusterId;
 
-use crate::mesh::discovery::local::announcement::Announcement;
+use crate::discovery::local::announcement::Announcement;
 
 /// Hosts that a message names; the others are only counted.
 const HOSTS_NAMED_MAX: usize = 5;

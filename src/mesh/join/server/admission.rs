@@ -8,10 +8,10 @@ use mgmt_store::model::outcome::{Clash, Quota};
 use mgmt_store::model::record::{FeatureLevels, TokenRecord};
 use mgmt_store::{CommandError, HostName, Keyspace, PeerRole, StoreCallError};
 
-use crate::mesh::credentials::claims::{JoinRejection, registered_claims};
-use crate::mesh::members::versions;
-use crate::mesh::messages::join::{JoinRequest, JoinServerReply, RejectionKind, SignedRequest};
-use crate::mesh::messages::printable;
+use crate::credentials::claims::{JoinRejection, registered_claims};
+use crate::members::versions;
+use crate::messages::join::{JoinRequest, JoinServerReply, RejectionKind, SignedRequest};
+use crate::messages::printable;
 
 /// What this member knows when a request arrives.
 #[derive(Debug, Clone)]

@@ -11,11 +11,11 @@ use mgmt_consensus::pki::{DAY_S, GRACE_DAYS, KeyPair};
 use mgmt_store::model::record::FeatureLevels;
 
 use super::*;
-use crate::mesh::credentials::member_credentials;
-use crate::mesh::join::client::{self, JoinError, JoinResult, PreauthClient};
-use crate::mesh::messages::HexBytes;
-use crate::mesh::replica::single_host::SingleHostLog;
-use crate::mesh::state_dir::MeshStateDir;
+use crate::credentials::member_credentials;
+use crate::join::client::{self, JoinError, JoinResult, PreauthClient};
+use crate::messages::HexBytes;
+use crate::replica::single_host::SingleHostLog;
+use crate::state_dir::MeshStateDir;
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const FOUNDER: PeerId = PeerId(0xf0);

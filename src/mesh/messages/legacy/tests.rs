@@ -1,12 +1,13 @@
 //! The exact bytes of requests and answers, in the old and the new form. A released form never changes.
 
+use mgmt_base::event_log::{EventPage, EventPosition};
+
 use super::*;
-use crate::common::event_log::{EventPage, EventPosition};
-use crate::mesh::messages::ca::CaRequest;
-use crate::mesh::messages::join::IssuedCredentials;
-use crate::mesh::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest};
-use crate::mesh::messages::peer_query::{CollectedExports, ConvergenceReport, EventSelection, HostStatus, PeerQuery};
-use crate::mesh::messages::{HexBlob, HexBytes, MESSAGE_BYTES_MAX};
+use crate::messages::ca::CaRequest;
+use crate::messages::join::IssuedCredentials;
+use crate::messages::leader::{HealthReport, LeaderMemberView, LeaderRequest};
+use crate::messages::peer_query::{CollectedExports, ConvergenceReport, EventSelection, HostStatus, PeerQuery};
+use crate::messages::{HexBlob, HexBytes, MESSAGE_BYTES_MAX};
 
 fn text(message: &[u8]) -> String {
     message

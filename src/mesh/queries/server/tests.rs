@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mgmt_base::event_log::{EventPosition, EventRecord};
 use mgmt_engine::report::{Report, ReportKind};
 use mgmt_engine::{Id, Moment};
 
 use super::*;
-use crate::common::event_log::{EventPosition, EventRecord};
-use crate::mesh::messages::peer_query::ConvergenceReport;
-use crate::mesh::queries::convergence_report::ExchangeProgress;
+use crate::messages::peer_query::ConvergenceReport;
+use crate::queries::convergence_report::ExchangeProgress;
 
 #[derive(Default)]
 struct Agent {
@@ -33,7 +33,7 @@ impl StatusProvider for Agent {
         &self.events
     }
 
-    fn collected_exports(&self) -> crate::mesh::messages::peer_query::CollectedExports {
+    fn collected_exports(&self) -> crate::messages::peer_query::CollectedExports {
         Default::default()
     }
 

@@ -7,9 +7,9 @@ use expect_test::expect;
 use mgmt_consensus::PeerId;
 
 use super::*;
-use crate::mesh::discovery::local::HostWithIdentity;
-use crate::mesh::discovery::seeds::parse_seeds;
-use crate::mesh::settings::{GraphMeshUse, MeshFlags};
+use crate::discovery::local::HostWithIdentity;
+use crate::discovery::seeds::parse_seeds;
+use crate::settings::{GraphMeshUse, MeshFlags};
 
 const SECRET: &str = "0123456789abcdef0123";
 

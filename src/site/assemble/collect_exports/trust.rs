@@ -6,7 +6,7 @@
 
 use mgmt_resources::kind::{ParamValue, Params};
 
-use crate::graph::assemble::collect::{CollectItem, SETUID};
+use crate::assemble::collect::{CollectItem, SETUID};
 
 /// Kinds that any host may add to a graph, because they change nothing.
 const HARMLESS_KINDS: [&str; 2] = ["noop", "msg"];

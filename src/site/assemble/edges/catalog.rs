@@ -2,18 +2,18 @@
 
 use std::collections::HashMap;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::{Edge, Graph};
 
 use super::manifest_order::add_manifest_order;
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::automatic::reachable;
-use crate::graph::assemble::model::VertexTable;
-use crate::graph::catalog::{OrderRole, TranslatedCatalog};
+use crate::assemble::automatic::reachable;
+use crate::assemble::model::VertexTable;
+use crate::catalog::{OrderRole, TranslatedCatalog};
 
 /// A vertex with this many automatic edges loses those that the relations imply. The search costs one pass over the graph.
 const CROWDED_EDGES: usize = 256;
 
-pub(in crate::graph::assemble) fn finish(
+pub(in crate::assemble) fn finish(
     graph: &mut Graph,
     catalog: &TranslatedCatalog,
     vertices: &VertexTable,

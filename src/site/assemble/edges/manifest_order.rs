@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use mgmt_engine::graph::{Edge, Graph};
 use mgmt_resources::kind::ResourceRelations;
 
-use crate::graph::catalog::OrderRole;
+use crate::catalog::OrderRole;
 
 /// Most edges between two groups, for each of their members. Beyond it, the first member of the later group goes alone.
 const EDGES_PER_MEMBER_MAX: usize = 2;

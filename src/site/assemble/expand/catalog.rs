@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, ProblemSource, Severity, SourceLocation};
 use serde_json::Value;
 
 use super::output::Expansion;
-use crate::common::diagnostic::{GraphProblem, GraphProblems, ProblemSource, Severity, SourceLocation};
-use crate::graph::assemble::glob::matches_host;
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::catalog::exports::{EXPORT_KIND, collectable, fingerprint};
-use crate::graph::catalog::{self, Catalog, CatalogItem, TranslatedCatalog};
-use crate::graph::document::{Document, DocumentWriter};
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::glob::matches_host;
+use crate::assemble::kinds::KindTable;
+use crate::assemble::options::AssembleOptions;
+use crate::catalog::exports::{EXPORT_KIND, collectable, fingerprint};
+use crate::catalog::{self, Catalog, CatalogItem, TranslatedCatalog};
+use crate::document::{Document, DocumentWriter};
+use crate::known_exports::KnownExports;
 
 /// A catalog, and those of its resources that our kinds have refused, with the reasons.
 pub(super) struct OpenedCatalog {

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation};
 use mgmt_store::{Key, Space};
 
 use super::expander::Expander;
 use super::rounds::is_value_name;
 use super::shapes;
-use crate::common::diagnostic::{GraphProblem, Printable, SourceLocation};
-use crate::graph::assemble::glob;
-use crate::graph::document::{NESTING_MAX, YamlNode};
-use crate::graph::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
+use crate::assemble::glob;
+use crate::document::{NESTING_MAX, YamlNode};
+use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
 
 /// The keys of such an item.
-pub(crate) const MESH_ITEM_KEYS: [&str; 6] = ["map", "hosts", "min", "key", "default", "as"];
+pub const MESH_ITEM_KEYS: [&str; 6] = ["map", "hosts", "min", "key", "default", "as"];
 
 /// Most bytes that one host adds to one list. Without it, a host could push the graph of another past its limits.
 const HOST_BYTES_MAX: usize = 256 << 10;

@@ -4,10 +4,11 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+
 use super::expander::{ErrorHandling, Expander};
-use crate::common::diagnostic::{GraphProblem, SourceLocation};
-use crate::graph::document::{GRAPH_FILE_BYTES_MAX, YamlNode, YamlPairs, YamlValue};
-use crate::graph::jinja::{
+use crate::document::{GRAPH_FILE_BYTES_MAX, YamlNode, YamlPairs, YamlValue};
+use crate::jinja::{
     Binding, DataEntry, Datum, JinjaError, JinjaExpression, JinjaFailure, Marks, RenderedTemplate, TextPiece,
     Unavailable, ValueScope,
 };

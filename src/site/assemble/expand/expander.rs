@@ -6,22 +6,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::diagnostic::{
+    GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
+};
 use mgmt_resources::system::paths::normalize_path;
 use tokio::time::Instant;
 
 use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs};
-use crate::common::diagnostic::{
-    GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
-};
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::top_level::declares_name;
-use crate::graph::document::{Document, NODES_MAX, YamlNode, YamlPair, YamlValue};
-use crate::graph::jinja::{Datum, ExpressionCache, Marks, TemplateSet, Unavailable};
-use crate::graph::known_exports::KnownExports;
-use crate::graph::mesh_values::MeshValues;
-use crate::graph::secrets::is_secret_file;
-use crate::graph::site_files::{SiteFile, SiteFiles};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::top_level::declares_name;
+use crate::document::{Document, NODES_MAX, YamlNode, YamlPair, YamlValue};
+use crate::jinja::{Datum, ExpressionCache, Marks, TemplateSet, Unavailable};
+use crate::known_exports::KnownExports;
+use crate::mesh_values::MeshValues;
+use crate::secrets::is_secret_file;
+use crate::site_files::{SiteFile, SiteFiles};
 
 /// Most nodes of all values and items together.
 const EXPANDED_NODES_MAX: usize = 2 * NODES_MAX;

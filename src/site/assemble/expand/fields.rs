@@ -4,17 +4,17 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, Printable, Severity, closest_word};
 use mgmt_resources::kind::ParamType;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::evaluate::{all_of, has_expressions};
 use super::expander::{ErrorHandling, Expander};
 use super::output::{ExpandedItem, ItemSection};
-use crate::common::diagnostic::{GraphProblem, Printable, Severity, closest_word};
-use crate::graph::assemble::convert;
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
-use crate::graph::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
-use crate::graph::site_files::list_directory;
+use crate::assemble::convert;
+use crate::document::{YamlNode, YamlPair, YamlValue};
+use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
+use crate::site_files::list_directory;
 
 /// What a declaration has made last, by name.
 pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;

@@ -5,14 +5,15 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::Printable;
+
 use super::evaluate::has_expressions;
 use super::expander::{ErrorHandling, Expander};
 use super::fields::EarlierItems;
 use super::output::{ExpandedItem, ItemSection, ModuleUse};
 use super::rounds::ItemRound;
-use crate::common::diagnostic::Printable;
-use crate::graph::document::YamlNode;
-use crate::graph::jinja::{Datum, TextPiece, Unavailable, ValueScope};
+use crate::document::YamlNode;
+use crate::jinja::{Datum, TextPiece, Unavailable, ValueScope};
 
 /// The keys by which a declaration is recognised after its file was edited.
 const IDENTITY_KEYS: [&str; 5] = ["name", "path", "module", "for", "when"];
@@ -146,7 +147,7 @@ impl Expander<'_> {
         };
         let name = format!("{} at {}", Printable(label.trim()), self.problems.file_and_line(node.place()));
         item.set("name", Datum::new(name, node.place()));
-        item.note = crate::graph::assemble::model::ResourceNote {
+        item.note = crate::assemble::model::ResourceNote {
             waits_for: Some(reason),
             is_incomplete: true,
             is_placeholder: true,

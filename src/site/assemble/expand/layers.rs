@@ -3,20 +3,20 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{SourceLocation, suggest_word};
 use mgmt_resources::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
 use super::shapes::split_plus;
 use super::values::{AssignedValue, Assignment, ValueTable};
-use crate::common::diagnostic::{SourceLocation, suggest_word};
-use crate::graph::assemble::{convert, top_level};
-use crate::graph::document::{self, Document, YamlNode};
-use crate::graph::jinja::{Datum, Unavailable};
-use crate::graph::secrets::{self, SecretError, is_secret_file};
-use crate::graph::site_files::SiteFile;
+use crate::assemble::{convert, top_level};
+use crate::document::{self, Document, YamlNode};
+use crate::jinja::{Datum, Unavailable};
+use crate::secrets::{self, SecretError, is_secret_file};
+use crate::site_files::SiteFile;
 
 /// The keys of a layer.
-pub(crate) const LAYER_KEYS: [&str; 5] = ["hosts", "when", "values", "file", "optional"];
+pub const LAYER_KEYS: [&str; 5] = ["hosts", "when", "values", "file", "optional"];
 
 impl Expander<'_> {
     pub(super) fn apply_layers(&mut self, table: &mut ValueTable<'_>, document: &Arc<Document>, directory: &Path) {

@@ -3,24 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, closest_word};
 use mgmt_resources::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleUse};
 use super::rounds::ItemRound;
 use super::values::{AssignedValue, Assignment};
-use crate::common::diagnostic::{GraphProblem, closest_word};
-use crate::graph::assemble::collect::makes_value;
-use crate::graph::assemble::resources;
-use crate::graph::assemble::top_level::{TopLevelKeys, declares_name};
-use crate::graph::assemble::unknown_keys::META_KEYS_SUPPORTED;
-use crate::graph::document::{Document, YamlNode};
-use crate::graph::jinja::DataEntry;
-use crate::graph::jinja::{Datum, Marks, Unavailable, ValueScope};
-use crate::graph::site_files::{USUAL_GRAPH_FILE, list_directory};
+use crate::assemble::collect::makes_value;
+use crate::assemble::resources;
+use crate::assemble::top_level::{TopLevelKeys, declares_name};
+use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
+use crate::document::{Document, YamlNode};
+use crate::jinja::DataEntry;
+use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
+use crate::site_files::{USUAL_GRAPH_FILE, list_directory};
 
 /// The keys of an item of `use`.
-pub(crate) const USE_KEYS: [&str; 6] = ["module", "name", "with", "hosts", "for", "when"];
+pub const USE_KEYS: [&str; 6] = ["module", "name", "with", "hosts", "for", "when"];
 /// Deepest nesting of modules.
 const MODULE_DEPTH_MAX: usize = 16;
 /// What one use of a module counts against the limit of nodes.

@@ -5,17 +5,17 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblems, SourceLocation};
 use mgmt_resources::KindInfo;
 use serde::Serialize;
 
-use crate::common::diagnostic::{GraphProblems, SourceLocation};
-use crate::graph::assemble::model::{ExpansionGaps, ResourceNote};
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::catalog::TranslatedCatalog;
-use crate::graph::document::Document;
-use crate::graph::facts::{self, HostFacts};
-use crate::graph::host_files::HostFiles;
-use crate::graph::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, RenderedTemplate, Unavailable};
+use crate::assemble::model::{ExpansionGaps, ResourceNote};
+use crate::assemble::options::AssembleOptions;
+use crate::catalog::TranslatedCatalog;
+use crate::document::Document;
+use crate::facts::{self, HostFacts};
+use crate::host_files::HostFiles;
+use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, RenderedTemplate, Unavailable};
 
 /// The text that replaces a secret in output.
 pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
@@ -138,12 +138,12 @@ pub struct ShownValue {
 #[derive(Debug, Default)]
 pub struct Expansion {
     /// The files with `graph:`, and one plain document for all others.
-    pub(in crate::graph::assemble) documents: Vec<Arc<Document>>,
+    pub(in crate::assemble) documents: Vec<Arc<Document>>,
     /// Notes on the resources of that document, by their node numbers.
-    pub(in crate::graph::assemble) notes: HashMap<u32, ResourceNote>,
-    pub(in crate::graph::assemble) gaps: ExpansionGaps,
+    pub(in crate::assemble) notes: HashMap<u32, ResourceNote>,
+    pub(in crate::assemble) gaps: ExpansionGaps,
     /// The prefixes of the keys of the store that `collect` reads.
-    pub(in crate::graph::assemble) key_prefixes: BTreeSet<String>,
+    pub(in crate::assemble) key_prefixes: BTreeSet<String>,
     pub(super) secret_places: HashSet<SourceLocation>,
     pub(super) values: Vec<ResolvedValue>,
     pub(super) memory: ExpansionMemory,
@@ -181,7 +181,7 @@ impl Expansion {
     }
 
     /// Replaces the messages that may quote a secret. `expanded` problems come from the expansion, and quote none.
-    pub(in crate::graph::assemble) fn hide_secrets(&self, problems: &mut GraphProblems, expanded: usize) {
+    pub(in crate::assemble) fn hide_secrets(&self, problems: &mut GraphProblems, expanded: usize) {
         for problem in problems.iter_mut().skip(expanded) {
             if problem.location.is_some_and(|location| self.secret_places.contains(&location)) {
                 "this value does not fit, and the reason is hidden because it may contain a secret"

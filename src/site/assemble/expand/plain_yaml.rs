@@ -7,9 +7,9 @@ use serde_yaml::{Mapping, Value};
 
 use super::fields::SHOWN_KEYS;
 use super::output::{Expansion, HIDDEN_TEXT};
-use crate::graph::assemble::convert;
-use crate::graph::assemble::top_level::declares_name;
-use crate::graph::document::{TEXT_TAG, YamlNode, YamlValue};
+use crate::assemble::convert;
+use crate::assemble::top_level::declares_name;
+use crate::document::{TEXT_TAG, YamlNode, YamlValue};
 
 /// Further keys that are shown for a sensitive resource, unless they are made from a secret.
 const HARMLESS_KEYS: [&str; 8] = ["sensitive", "state", "mode", "owner", "group", "user", "mapped", "refreshonly"];

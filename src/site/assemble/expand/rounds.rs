@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::Printable;
+
 use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;
-use crate::common::diagnostic::Printable;
-use crate::graph::assemble::{convert, glob};
-use crate::graph::document::{YamlNode, YamlValue};
-use crate::graph::jinja::{DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
+use crate::assemble::{convert, glob};
+use crate::document::{YamlNode, YamlValue};
+use crate::jinja::{DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
 
 /// What a round of a loop counts against the limit of nodes.
 const ROUND_NODES: usize = 2;

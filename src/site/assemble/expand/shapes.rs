@@ -1,7 +1,8 @@
 //! The types of values: what a default and `entries` demand, and what `NAME+` does. Pure.
 
-use crate::common::diagnostic::{Printable, SourceLocation, suggest_word};
-use crate::graph::jinja::{DataEntry, DataType, Datum};
+use mgmt_base::diagnostic::{Printable, SourceLocation, suggest_word};
+
+use crate::jinja::{DataEntry, DataType, Datum};
 
 /// Why a value does not fit. The message names types and keys, never values.
 pub(super) struct ShapeError {

@@ -5,21 +5,21 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_resources::system::paths::normalize_path;
 
 use super::catalog::OpenedCatalog;
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
 use super::output::{Expansion, ExpansionMemory, HostInputs};
 use super::write::write_document;
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::top_level::declares_name;
-use crate::graph::catalog::Catalog;
-use crate::graph::document::{self, Document};
-use crate::graph::jinja::{Marks, TemplateSet};
-use crate::graph::known_exports::KnownExports;
-use crate::graph::site_files::{SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, list_directory};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::top_level::declares_name;
+use crate::catalog::Catalog;
+use crate::document::{self, Document};
+use crate::jinja::{Marks, TemplateSet};
+use crate::known_exports::KnownExports;
+use crate::site_files::{SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, list_directory};
 
 /// Where a graph starts.
 enum SiteRoot {
@@ -125,7 +125,7 @@ impl GraphSite {
     }
 
     /// Notes the resources of a catalog that have errors. Returns whether the next expansion differs because of that.
-    pub(in crate::graph::assemble) fn leave_refused_to_puppet(
+    pub(in crate::assemble) fn leave_refused_to_puppet(
         &mut self,
         expansion: &Expansion,
         problems: &GraphProblems,
@@ -147,7 +147,7 @@ impl GraphSite {
         Ok(self.catalog.as_ref())
     }
 
-    pub(in crate::graph::assemble) fn expand(
+    pub(in crate::assemble) fn expand(
         &mut self,
         options: &AssembleOptions,
         known_exports: &KnownExports,

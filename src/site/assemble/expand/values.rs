@@ -5,14 +5,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::{Printable, SourceLocation, suggest_word};
+
 use super::evaluate::has_expressions;
 use super::expander::{ErrorHandling, Expander};
 use super::output::ResolvedValue;
 use super::rounds::{NAME_RULE, is_value_name};
 use super::shapes::{self, ShapeError};
-use crate::common::diagnostic::{Printable, SourceLocation, suggest_word};
-use crate::graph::document::{Document, NESTING_MAX, YamlNode, YamlValue};
-use crate::graph::jinja::{Binding, DataType, Datum, TextPiece, Unavailable, ValueScope};
+use crate::document::{Document, NESTING_MAX, YamlNode, YamlValue};
+use crate::jinja::{Binding, DataType, Datum, TextPiece, Unavailable, ValueScope};
 
 /// One `NAME: VALUE` or `NAME+: VALUE` of a layer, of `with`, or of `--set`.
 #[derive(Clone)]
@@ -290,7 +291,7 @@ impl Expander<'_> {
                 let default = self.with_errors(ErrorHandling::Ignore, |this| this.evaluate(node, scope));
                 default
                     .ok()
-                    .filter(|datum| !datum.marks.has(crate::graph::jinja::Marks::OUTSIDE))
+                    .filter(|datum| !datum.marks.has(crate::jinja::Marks::OUTSIDE))
                     .map_or(DataType::Nothing, |datum| datum.data_type())
             }
         }

@@ -5,16 +5,16 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::Id;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::fields::PATH_KINDS;
 use super::output::{ExpandedItem, Expansion, ItemSection, ModuleUse};
-use crate::common::diagnostic::SourceLocation;
-use crate::graph::assemble::kinds::KindTable;
-use crate::graph::assemble::model::ResourceNote;
-use crate::graph::document::{Document, DocumentWriter, YamlScalar};
-use crate::graph::jinja::{DataEntry, Datum, Marks};
+use crate::assemble::kinds::KindTable;
+use crate::assemble::model::ResourceNote;
+use crate::document::{Document, DocumentWriter, YamlScalar};
+use crate::jinja::{DataEntry, Datum, Marks};
 
 /// The names and paths of all resources. They are indexed when a reference needs them.
 struct ResourceIndex<'i> {

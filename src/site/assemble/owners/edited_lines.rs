@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity};
 use mgmt_engine::graph::Graph;
 use mgmt_resources::system::lines::pattern::EditedLines;
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems, Severity};
-use crate::graph::assemble::model::VertexTable;
+use crate::assemble::model::VertexTable;
 
 /// How many resources of one file are compared with each other. More edits of one file are not checked.
 const COMPARED_MAX: usize = 500;
 
 /// Reports each resource that contradicts an earlier one: as an error if `strict`, otherwise as a warning.
-pub(in crate::graph::assemble) fn check_edited_lines(
+pub(in crate::assemble) fn check_edited_lines(
     graph: &Graph,
     vertices: &VertexTable,
     strict: bool,

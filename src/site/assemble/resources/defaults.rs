@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
+use mgmt_base::diagnostic::GraphProblem;
 use mgmt_resources::kind::{ParamValue, Params};
 
-use crate::common::diagnostic::GraphProblem;
-use crate::graph::assemble::convert;
-use crate::graph::assemble::model::{DeclaredResource, GraphFormat, ParameterOrigin};
-use crate::graph::document::{YamlNode, YamlValue};
+use crate::assemble::convert;
+use crate::assemble::model::{DeclaredResource, GraphFormat, ParameterOrigin};
+use crate::document::{YamlNode, YamlValue};
 
 /// Sets the parameters that the author left out. Returns a problem if they are missing or contradict each other.
-pub(in crate::graph::assemble) fn set_defaults(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem> {
+pub(in crate::assemble) fn set_defaults(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem> {
     if declared.info.name != "file" {
         return None;
     }
@@ -42,7 +42,7 @@ fn set_link_target(declared: &mut DeclaredResource<'_>) {
 }
 
 /// A warning if a link leads to nothing, although its target is there when it is taken as relative to the graph file.
-pub(in crate::graph::assemble) fn link_target_warning(
+pub(in crate::assemble) fn link_target_warning(
     declared: &DeclaredResource<'_>,
     directory: &Path,
 ) -> Option<GraphProblem> {

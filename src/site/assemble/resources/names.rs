@@ -1,8 +1,9 @@
 //! The names of a declaration. One with several names declares a resource for each of them.
 
-use crate::common::diagnostic::GraphProblem;
-use crate::graph::assemble::convert;
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use mgmt_base::diagnostic::GraphProblem;
+
+use crate::assemble::convert;
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 const NAME_MAX: usize = 1024;
 

@@ -5,11 +5,11 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 use mgmt_resources::kind::{ParamType, ParamValue, Params};
 
-use crate::common::diagnostic::{GraphProblem, SourceLocation};
-use crate::graph::assemble::convert::{self, ValueError};
-use crate::graph::document::{YamlNode, YamlPair, YamlValue};
+use crate::assemble::convert::{self, ValueError};
+use crate::document::{YamlNode, YamlPair, YamlValue};
 
 /// A translated resource.
 #[derive(Default)]
@@ -227,7 +227,7 @@ fn parse_time_span(text: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::graph::document;
+    use crate::document;
 
     /// The parameters and problems of a translated resource.
     fn show(kind: &str, item: &str) -> String {

@@ -6,10 +6,10 @@ use proptest::prelude::*;
 use mgmt_resources::KINDS;
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::tests::fake::host;
-use crate::graph::assemble::{AssembledGraph, parse_and_assemble};
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::tests::fake::host;
+use crate::assemble::{AssembledGraph, parse_and_assemble};
+use crate::known_exports::KnownExports;
 
 /// An export of another host: host, kind, name and record.
 type Export<'a> = (&'a str, &'a str, &'a str, &'a str);
@@ -55,7 +55,7 @@ fn show(assembled: &AssembledGraph) -> String {
             }
             out.push('\n');
         }
-        out += &crate::graph::assemble::tests::edges(graph);
+        out += &crate::assemble::tests::edges(graph);
     }
     let exchange = &assembled.exchange;
     for export in &exchange.exports {

@@ -22,7 +22,7 @@ fn watches() -> FileWatches {
 }
 
 /// This machine as a host.
-pub(in crate::graph::assemble) fn host() -> Arc<HostServices> {
+pub(in crate::assemble) fn host() -> Arc<HostServices> {
     Arc::new(HostServices::with(watches()))
 }
 

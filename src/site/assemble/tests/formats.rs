@@ -1,10 +1,11 @@
 //! Tests of the two formats, of keys that must not be ignored, and of words of other tools, with the real kinds.
 
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::assemble::tests::fake::host;
-use crate::graph::assemble::{AssembledGraph, parse_and_assemble};
-use crate::graph::known_exports::KnownExports;
-use crate::kinds::KINDS;
+use mgmt_resources::KINDS;
+
+use crate::assemble::options::AssembleOptions;
+use crate::assemble::tests::fake::host;
+use crate::assemble::{AssembledGraph, parse_and_assemble};
+use crate::known_exports::KnownExports;
 
 fn assemble(text: &str, strict: bool) -> AssembledGraph {
     let options = AssembleOptions {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::graph::assemble::options::AssembleOptions;
-use crate::graph::known_exports::KnownExports;
+use crate::assemble::options::AssembleOptions;
+use crate::known_exports::KnownExports;
 
 const VALID: &str = "
 graph: g
@@ -44,7 +44,7 @@ fn a_truncated_file_never_panics() {
 /// Parses a corpus of dangerous files, and every beginning of them.
 #[test]
 fn the_corpus_never_panics() {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/corpus/graph");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fuzz/corpus/graph");
     let host = host();
     let mut count = 0;
     for entry in std::fs::read_dir(directory).expect("the corpus is there") {
@@ -96,7 +96,7 @@ fn speed_of_many_files() {
     let mut times: Vec<_> = (0..21)
         .map(|_| {
             let start = cpu();
-            drop(crate::graph::document::parse(text.as_bytes()).expect("a document"));
+            drop(crate::document::parse(text.as_bytes()).expect("a document"));
             let (parsed, start) = (cpu() - start, cpu());
             let assembled = parse_and_assemble(text.as_bytes(), &options(), &KnownExports::default(), KINDS, &host);
             let total = cpu() - start;
@@ -119,7 +119,7 @@ fn speed_of_automatic_edges() {
         let path: String = n.to_string().chars().map(|c| format!("/{c}")).collect();
         text += &format!("  - {{name: '/{n}', path: '/x{path}'}}\n");
     }
-    let mut site = crate::graph::assemble::GraphSite::from_bytes(text.as_bytes());
+    let mut site = crate::assemble::GraphSite::from_bytes(text.as_bytes());
     let mut times: Vec<_> = [false, true]
         .map(|no_autoedge| {
             let start = cpu();

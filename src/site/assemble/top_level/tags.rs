@@ -1,9 +1,10 @@
 //! Reports YAML tags. Other tools replace a tagged value; here it would be used as it is written.
 
-use crate::common::diagnostic::{GraphProblem, GraphProblems};
-use crate::graph::assemble::model::GraphFormat;
-use crate::graph::document::Document;
-use crate::graph::document::TEXT_TAG;
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+
+use crate::assemble::model::GraphFormat;
+use crate::document::Document;
+use crate::document::TEXT_TAG;
 
 /// Parts of the names of tags whose value only stands for the real one, and what to write instead.
 const REPLACING_TAGS: [(&[&str], &str); 3] = [

@@ -3,8 +3,8 @@
 
 use mgmt_resources::kind::BuiltResource;
 
-use crate::graph::assemble::model::{DeclaredResource, GraphFormat};
-use crate::graph::exports::GraphExchange;
+use crate::assemble::model::{DeclaredResource, GraphFormat};
+use crate::exports::GraphExchange;
 
 /// A key, or this host's entry in a map.
 pub(super) struct MeshEntry {

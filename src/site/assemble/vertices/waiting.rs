@@ -9,7 +9,7 @@ use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fa
 use mgmt_resources::kind::{BuiltResource, DependencyKey, ParamValue, ResourceRelations};
 use mgmt_resources::system::paths::normalize_path;
 
-use crate::graph::assemble::model::DeclaredResource;
+use crate::assemble::model::DeclaredResource;
 
 #[derive(Debug, PartialEq)]
 struct WaitingResource {

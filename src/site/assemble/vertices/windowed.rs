@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mgmt_base::time::local_second_of_week;
+use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::resource::{
@@ -13,9 +15,6 @@ use mgmt_engine::resource::{
     PlannedEffect, Resource, ResourceWatch, Signal,
 };
 use tokio::time::Instant;
-
-use crate::common::time::local_second_of_week;
-use crate::common::time_window::TimeWindow;
 
 #[derive(Debug)]
 struct WindowedResource {

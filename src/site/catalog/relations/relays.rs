@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::graph::catalog::item::ResourceFate;
+use crate::catalog::item::ResourceFate;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VertexRole {

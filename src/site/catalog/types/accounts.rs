@@ -1,7 +1,7 @@
 //! `User` and `Group`.
 
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported};
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported};
 
 /// The parts that both have. An account that is removed needs nothing else.
 fn account(reader: &mut ParameterReader<'_>, kind: &str, provider: &str) -> Result<(CatalogItem, bool), Unsupported> {

@@ -3,18 +3,18 @@
 use std::collections::HashMap;
 
 use super::file;
-use crate::graph::catalog::format::CatalogResource;
-use crate::graph::catalog::index::CatalogIndex;
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported, has_secret};
-use crate::graph::catalog::sources::ModuleFiles;
-use crate::graph::document::{self, GRAPH_FILE_BYTES_MAX};
+use crate::catalog::format::CatalogResource;
+use crate::catalog::index::CatalogIndex;
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported, has_secret};
+use crate::catalog::sources::ModuleFiles;
+use crate::document::{self, GRAPH_FILE_BYTES_MAX};
 
 /// The fragments of a catalog, by their `target` and by their `tag`.
-pub(in crate::graph::catalog) struct FragmentTable<'c>(HashMap<(&'static str, &'c str), Vec<&'c CatalogResource>>);
+pub(in crate::catalog) struct FragmentTable<'c>(HashMap<(&'static str, &'c str), Vec<&'c CatalogResource>>);
 
 impl<'c> FragmentTable<'c> {
-    pub(in crate::graph::catalog) fn new(index: &CatalogIndex<'c>) -> Self {
+    pub(in crate::catalog) fn new(index: &CatalogIndex<'c>) -> Self {
         let mut table: HashMap<_, Vec<_>> = HashMap::new();
         for fragment in index.resources.iter().filter(|resource| resource.type_name == "Concat_fragment") {
             for (name, value) in ["target", "tag"].into_iter().filter_map(|name| Some((name, fragment.text(name)?))) {
@@ -25,7 +25,7 @@ impl<'c> FragmentTable<'c> {
     }
 
     /// The fragments of a file, by title.
-    pub(in crate::graph::catalog) fn of<'a>(&'a self, file: &'a CatalogResource) -> Vec<&'a CatalogResource> {
+    pub(in crate::catalog) fn of<'a>(&'a self, file: &'a CatalogResource) -> Vec<&'a CatalogResource> {
         let keys = [("target", Some(&*file.title)), ("target", file.text("path")), ("tag", file.text("tag"))];
         let found = keys.into_iter().filter_map(|(name, value)| self.0.get(&(name, value?)));
         let mut found: Vec<_> = found.flatten().copied().collect();

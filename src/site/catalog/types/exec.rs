@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::graph::catalog::item::{CatalogItem, POLL_SECONDS};
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported, quote};
+use crate::catalog::item::{CatalogItem, POLL_SECONDS};
+use crate::catalog::parameters::{ParameterReader, Unsupported, quote};
 
 const SHELL: &str = "/bin/sh";
 const DEFAULT_TIMEOUT_SECONDS: &str = "300";

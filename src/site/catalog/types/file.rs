@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::graph::catalog::index::clean_path;
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported, quote};
-use crate::graph::catalog::sources::ModuleFiles;
+use crate::catalog::index::clean_path;
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported, quote};
+use crate::catalog::sources::ModuleFiles;
 use crate::puppet::values::encode_contents;
 
 const SELINUX: [&str; 4] = ["seluser", "selrole", "seltype", "selrange"];

@@ -1,7 +1,7 @@
 //! The types that manage a part of a file: `File_line`, `Ini_setting`, `Host` and `Sshkey`.
 
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported};
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported};
 
 pub(super) fn file_line(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Unsupported> {
     let mut item = CatalogItem::new("line", &reader.resource.title);

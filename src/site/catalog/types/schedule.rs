@@ -1,14 +1,14 @@
 //! The parameters that all types have: `noop` and `schedule`.
 
-use crate::graph::catalog::index::CatalogIndex;
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported};
+use crate::catalog::index::CatalogIndex;
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported};
 
 const PERIODS: [(&str, u64); 5] =
     [("hourly", 3600), ("daily", 86_400), ("weekly", 604_800), ("monthly", 2_592_000), ("never", 0)];
 const DAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 
-pub(in crate::graph::catalog) fn set_metaparameters(
+pub(in crate::catalog) fn set_metaparameters(
     index: &CatalogIndex<'_>,
     number: usize,
     item: &mut CatalogItem,

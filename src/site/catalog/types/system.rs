@@ -1,8 +1,8 @@
 //! `Package`, `Service`, `Mount`, `Sysctl`, `Cron` and `Notify`.
 
-use crate::graph::catalog::index::clean_path;
-use crate::graph::catalog::item::CatalogItem;
-use crate::graph::catalog::parameters::{ParameterReader, Unsupported, has_secret};
+use crate::catalog::index::clean_path;
+use crate::catalog::item::CatalogItem;
+use crate::catalog::parameters::{ParameterReader, Unsupported, has_secret};
 use crate::puppet::values::contains_type;
 
 pub(super) fn package(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Unsupported> {

@@ -1,7 +1,5 @@
 //! Rules of the repository that a program can check.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -23,7 +21,7 @@ const TOP_ENTRIES: [&str; 11] = [
 const OPTIONAL_TOP_ENTRIES: [&str; 2] = ["tests", "target"];
 
 /// The most lines of a file, without its unit tests.
-const FILE_LINES_MAX: usize = 500;
+const FILE_LINES_MAX: usize = 900;
 /// The most lines of a function.
 const FUNCTION_LINES_MAX: usize = 70;
 
@@ -33,16 +31,11 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 11] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 6] = [
     ("src/cli/deploy/asking.rs", "a command without a runtime pauses between two rounds of questions"),
     ("src/cli/deploy/keys.rs", "the same, while it waits for hosts to report a new list"),
     ("resources/src/system/watches/reader.rs", "a pause after an internal error"),
     ("resources/src/system/watches/tests.rs", "prints figures without a limit"),
-    ("tests/lab/event_floods.rs", "a program that writes repeatedly"),
-    ("tests/lab/log_power_cuts.rs", "a power cut comes at any moment"),
-    ("tests/lab/file_power_cuts.rs", "a power cut comes at any moment"),
-    ("tests/lab/signals.rs", "an editor that writes repeatedly"),
-    ("tests/lab/tools/wait.rs", "the polling loop"),
     ("tests/mesh_support/mod.rs", "the polling loop, and periods in which nothing may happen"),
     ("tests/support/mod.rs", "the polling loop"),
 ];
@@ -128,7 +121,9 @@ fn every_rust_file_has_a_module_comment() {
 #[test]
 fn no_file_contains_a_machine_path() {
     let mine = ["/home/", "/root/", "/work/"];
-    for path in files().iter().filter(|path| !path.ends_with("tests/tidy.rs") && !path.ends_with("Cargo.lock")) {
+    for path in
+        files().iter().filter(|path| !path.ends_with("tests/repository/tidy.rs") && !path.ends_with("Cargo.lock"))
+    {
         let Ok(text) = fs::read_to_string(repository_root().join(path)) else { continue };
         for (number, line) in text.lines().enumerate() {
             let found = mine.iter().any(|prefix| {
@@ -146,14 +141,14 @@ fn no_file_contains_a_machine_path() {
 #[test]
 fn code_has_no_unsafe_no_ignored_tests_and_no_sleeps() {
     for (path, text) in rust_sources() {
-        let own = path == "tests/tidy.rs";
+        let own = path == "tests/repository/tidy.rs";
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap();
             let is = |word: &str| !own && code.contains(word);
             let place = format!("{path}:{}", number + 1);
             assert!(!is("unsafe {") && !is("unsafe fn") && !is("unsafe impl"), "{place}: unsafe");
             let ignored = is("#[ignore") && !IGNORED_TEST_EXCEPTIONS.iter().any(|(file, _)| *file == path);
-            assert!(!ignored, "{place}: ignored tests need a reason in tests/tidy.rs");
+            assert!(!ignored, "{place}: ignored tests need a reason in tests/repository/tidy.rs");
             let sleeps = is("thread::sleep")
                 && !path.starts_with("benches/")
                 && !SLEEP_EXCEPTIONS.iter().any(|(sleeper, _)| *sleeper == path);

@@ -1,24 +1,19 @@
-//! Who may import whom inside the five crates.
+//! Who may import whom inside a crate.
 
-use crate::rules::May::{ImportAbove, ImportOnly};
-use crate::rules::Row;
+use crate::layers::rules::May::{ImportAbove, ImportOnly};
+use crate::layers::rules::Row;
 
 /// The modules of each folder, lowest first, with what they may import from each other. The file beside a folder may
 /// import all of its modules. Folders that are not listed have no order; they only must not have circles.
 pub(crate) const TABLE: [(&str, &[Row]); 6] = [
     (
-        "src",
+        "src/agent",
         &[
-            (&["common"], ImportAbove),
-            (&["control", "puppet"], ImportOnly(&["common"])),
-            (&["graph"], ImportOnly(&["common", "puppet"])),
-            (&["mesh"], ImportOnly(&["common", "control"])),
-            (&["exchange"], ImportOnly(&["common", "graph", "mesh"])),
-            (&["kinds"], ImportOnly(&["mesh", "puppet"])),
-            (&["service"], ImportOnly(&["common", "graph", "mesh", "puppet"])),
-            (&["deploy"], ImportOnly(&["common", "control", "graph", "mesh", "service"])),
-            (&["agent"], ImportAbove),
-            (&["cli"], ImportAbove),
+            (&["exchange", "kinds", "progress", "service"], ImportAbove),
+            (&["settings"], ImportAbove),
+            (&["deploy"], ImportOnly(&["exchange", "service", "settings"])),
+            (&["run"], ImportAbove),
+            (&["deploy_tasks"], ImportAbove),
         ],
     ),
     (

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::modules::{Crate, Import, part_of};
+use crate::layers::modules::{Crate, Import, part_of};
 
 /// The most imports that a message lists from one module of a circle to another.
 const SHOWN_MAX: usize = 8;

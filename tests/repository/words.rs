@@ -1,7 +1,5 @@
 //! Keeps comments, messages and docs in plain English: finds phrases that are hard to read, and names a remedy.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,22 +1,14 @@
-//! Dependency rules: which crate may use which, which files may use each external dependency, and which modules of a
-//! crate may import which.
+//! The rules for dependencies that Cargo cannot check: which files of a crate may use an external dependency, and which
+//! modules of a crate may import which.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
-#[path = "layers/allowed_imports.rs"]
 mod allowed_imports;
-#[path = "layers/modules.rs"]
 mod modules;
-#[path = "layers/rule_tests.rs"]
 mod rule_tests;
-#[path = "layers/rules.rs"]
 mod rules;
-#[path = "layers/source.rs"]
 mod source;
-#[path = "layers/tokens.rs"]
 mod tokens;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -25,23 +17,24 @@ use allowed_imports::TABLE;
 use modules::{Crate, Files, Import};
 use source::Source;
 
-/// Workspace crates, and the workspace crates each may depend on.
-const ARROWS: [(&str, &str, &[&str]); 5] = [
-    ("mgmt-consensus", "consensus/Cargo.toml", &[]),
-    ("mgmt-engine", "engine/Cargo.toml", &[]),
-    ("mgmt-resources", "resources/Cargo.toml", &["mgmt-engine"]),
-    ("mgmt-store", "store/Cargo.toml", &["mgmt-consensus"]),
-    ("mgmt", "Cargo.toml", &["mgmt-consensus", "mgmt-engine", "mgmt-resources", "mgmt-store"]),
+/// The source folders of the program's crates. The first contains the next four.
+const CRATES: [&str; 9] = [
+    "src",
+    "src/agent",
+    "src/base",
+    "src/mesh",
+    "src/site",
+    "consensus/src",
+    "engine/src",
+    "resources/src",
+    "store/src",
 ];
 
-/// The source folders of these crates.
-const CRATES: [&str; 5] = ["src", "consensus/src", "engine/src", "resources/src", "store/src"];
-
 /// External dependencies, as code names them, and the files (or folders beside them) that may use them.
-const DOORS: [(&str, &[&str]); 37] = [
-    ("minijinja", &["src/graph/jinja"]),
-    ("age", &["src/graph/secrets"]),
-    ("notify", &["src/agent/site_watch"]),
+const DOORS: &[(&str, &[&str])] = &[
+    ("minijinja", &["src/site/jinja"]),
+    ("age", &["src/site/secrets"]),
+    ("notify", &["src/agent/run/site_watch"]),
     ("petgraph", &["engine/src/graph"]),
     ("inotify", &["resources/src/system/watches"]),
     ("shlex", &["resources/src/kinds/check_command", "resources/src/kinds/exec"]),
@@ -55,22 +48,22 @@ const DOORS: [(&str, &[&str]); 37] = [
             "resources/src/system/systemd",
         ],
     ),
-    ("saphyr_parser", &["src/graph/document"]),
-    ("strsim", &["src/common/diagnostic"]),
-    ("similar", &["src/common/diff"]),
-    ("httparse", &["src/service/http"]),
-    ("nix", &["src/service/program"]),
-    ("prometheus_client", &["src/service/metrics"]),
+    ("saphyr_parser", &["src/site/document"]),
+    ("strsim", &["src/base/diagnostic"]),
+    ("similar", &["src/base/diff"]),
+    ("httparse", &["src/agent/service/http"]),
+    ("nix", &["src/agent/service/program"]),
+    ("prometheus_client", &["src/agent/service/metrics"]),
     (
         "base64",
         &[
             "resources/src/kinds/file/desired/encoding",
             "src/cli/host/page",
-            "src/deploy/files/blobs",
-            "src/puppet/values",
-            "src/graph/jinja/filters",
-            "src/exchange/cache_file",
-            "src/graph/export_record",
+            "src/agent/deploy/files/blobs",
+            "src/site/puppet/values",
+            "src/site/jinja/filters",
+            "src/agent/exchange/cache_file",
+            "src/site/export_record",
         ],
     ),
     ("tar", &["resources/src/kinds/archive/format/tarball", "resources/src/kinds/archive/tests"]),
@@ -78,28 +71,26 @@ const DOORS: [(&str, &[&str]); 37] = [
     ("flate2", &["resources/src/kinds/archive"]),
     ("lzma_rust2", &["resources/src/kinds/archive/format"]),
     ("ruzstd", &["resources/src/kinds/archive/format"]),
-    ("regex", &["src/graph/jinja/filters", "resources/src/system/lines/pattern"]),
+    ("regex", &["src/site/jinja/filters", "resources/src/system/lines/pattern"]),
     ("ureq", &["resources/src/kinds/download"]),
     (
         "sha2",
         &[
             "resources/src/system/checksum",
             "src/cli/host/page",
-            "src/common/diff",
-            "src/deploy/signed/hash",
-            "src/service/history/entry",
-            "src/exchange/cache_file",
-            "src/graph/jinja/filters",
-            "src/kinds/once",
+            "src/base/diff",
+            "src/agent/deploy/signed/hash",
+            "src/agent/service/history/entry",
+            "src/agent/exchange/cache_file",
+            "src/site/jinja/filters",
+            "src/agent/kinds/once",
             "src/mesh/admin/backup",
         ],
     ),
-    ("ssh_key", &["src/deploy/signed/text"]),
+    ("ssh_key", &["src/agent/deploy/signed/text"]),
     ("indicatif", &["src/agent/progress"]),
-    ("jiff", &["src/common/time"]),
+    ("jiff", &["src/base/time"]),
     ("tracing_subscriber", &["src/cli/logging"]),
-    ("clap_complete", &["src/cli"]),
-    ("openraft", &["consensus/src"]),
     ("bincode", &["consensus/src/wire", "store/src/command"]),
     ("sled", &["consensus/src/log_store/index"]),
     ("rcgen", &["consensus/src/pki", "resources/src/kinds/download/tests"]),
@@ -110,22 +101,14 @@ const DOORS: [(&str, &[&str]); 37] = [
     ("rustls", &["consensus/src/pki/tests", "consensus/src/quic", "resources/src/kinds/download"]),
 ];
 
-/// Crates and formats that the code in these folders must not use.
-const UNKNOWN: [(&str, &[&str]); 4] = [
-    ("engine/src", &["mgmt_resources", "yaml", "inotify", "clap"]),
-    ("resources/src", &["clap", "yaml", "serde"]),
-    ("consensus/src", &["mgmt_store", "mgmt_engine", "yaml", "clap"]),
-    ("store/src", &["mgmt_engine", "openraft", "sled", "yaml", "clap"]),
-];
-
 /// The most Rust files in a folder, without tests.
 const FILES_MAX: usize = 20;
 
-/// All Rust files of the five crates.
+/// All Rust files of these crates.
 static FILES: LazyLock<Files> = LazyLock::new(|| CRATES.into_iter().flat_map(sources).collect());
 
-/// The five crates, each with the imports between its files.
-static CODE: LazyLock<[(Crate<'static>, Vec<Import>); 5]> = LazyLock::new(|| {
+/// These crates, each with the imports between its files.
+static CODE: LazyLock<[(Crate<'static>, Vec<Import>); CRATES.len()]> = LazyLock::new(|| {
     CRATES.map(|top| {
         let code = Crate::new(&FILES, top);
         let imports = code.imports();
@@ -159,29 +142,15 @@ fn report(violations: &[String]) {
     assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
 }
 
-/// Applies a rule to the imports inside each of the five crates.
+/// Applies a rule to the imports inside each of these crates.
 fn check_imports(rule: impl Fn(&Crate<'_>, &[Import]) -> Vec<String>) {
     report(&CODE.iter().flat_map(|(code, imports)| rule(code, imports)).collect::<Vec<_>>());
 }
 
 #[test]
-fn crates_depend_downwards_only() {
-    for (name, manifest, allowed) in ARROWS {
-        let text = fs::read_to_string(home().join(manifest)).unwrap();
-        let dependencies = text.split("\n[dependencies]\n").nth(1).unwrap().split("\n[").next().unwrap();
-        let of_us: BTreeSet<_> = dependencies
-            .lines()
-            .filter_map(|line| line.split(['.', ' ', '=']).next())
-            .filter(|dependency| dependency.starts_with("mgmt"))
-            .collect();
-        assert_eq!(of_us, allowed.iter().copied().collect(), "{name}: wrong dependencies on workspace crates");
-    }
-}
-
-#[test]
 fn each_dependency_is_used_in_its_own_files() {
     let mut wrong = Vec::new();
-    for (word, doors) in DOORS {
+    for (word, doors) in DOORS.iter().copied() {
         let behind =
             |path: &str| doors.iter().any(|door| path == format!("{door}.rs") || path.starts_with(&format!("{door}/")));
         let users: Vec<_> = FILES.iter().filter(|(_, source)| source.names(word)).map(|(path, _)| path).collect();
@@ -190,18 +159,6 @@ fn each_dependency_is_used_in_its_own_files() {
         }
         let outside = users.iter().filter(|path| !behind(path));
         wrong.extend(outside.map(|path| format!("{path} uses {word}, which only {doors:?} may use")));
-    }
-    report(&wrong);
-}
-
-#[test]
-fn crates_do_not_use_higher_layers() {
-    let mut wrong = Vec::new();
-    for (folder, words) in UNKNOWN {
-        for (path, source) in FILES.iter().filter(|(path, _)| path.starts_with(&format!("{folder}/"))) {
-            let used = words.iter().filter(|word| source.names(word));
-            wrong.extend(used.map(|word| format!("{path} must not use {word}")));
-        }
     }
     report(&wrong);
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::source::{Path, Source, Use};
+use crate::layers::source::{Path, Source, Use};
 
 /// A chain of `use` with more steps is a circle.
 const STEPS_MAX: usize = 20;

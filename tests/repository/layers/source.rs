@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::tokens::{Word, closing, is_name, words};
+use crate::layers::tokens::{Word, closing, is_name, words};
 
 /// A path in the code, such as `crate::mesh_support::Mesh`.
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
 //! Tests of the import rules themselves, on small made-up crates.
 
-use crate::modules::{Crate, Files};
-use crate::rules::{self, May};
-use crate::source::Source;
+use crate::layers::modules::{Crate, Files};
+use crate::layers::rules::{self, May};
+use crate::layers::source::Source;
 
 fn files(sources: &[(&str, &str)]) -> Files {
     sources.iter().map(|(path, text)| ((*path).to_owned(), Source::read(text))).collect()

@@ -1,7 +1,5 @@
 //! Links, paths and test names in the documentation lead to something that exists.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

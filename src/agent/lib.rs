@@ -1,0 +1,12 @@
+//! One running host: connects its graph with the engine and the mesh, and is the service that operators talk to.
+//!
+//! It must not know the command line.
+
+pub mod deploy;
+mod deploy_tasks;
+pub mod exchange;
+pub mod kinds;
+pub mod progress;
+pub mod run;
+pub mod service;
+pub mod settings;

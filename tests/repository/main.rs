@@ -1,0 +1,8 @@
+//! Checks of the repository itself: its layers, its rules of style, its words and its links.
+
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+mod layers;
+mod links;
+mod tidy;
+mod words;

@@ -22,8 +22,8 @@ pub(crate) enum Damage {
     Overwrite,
 }
 
-/// The pause between two changes. It is long enough for the sync of a repair, and for its threads to sleep again.
-pub(crate) const PROBE_PAUSE: Duration = Duration::from_millis(20);
+/// The delay between two changes. It is long enough for the sync of a repair, and for its threads to sleep again.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
     let count = bench.size_for(200, 15);
@@ -47,7 +47,7 @@ pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
         });
     drop(priority);
 
-    std::thread::sleep(PROBE_PAUSE);
+    std::thread::sleep(PROBE_INTERVAL);
     let ours: Vec<_> = agents.iter().map(|agent| median(&agent.repair_times(2 * count))).collect();
     let durable = Figure::new("damaged file restored and on disk, from the event", FigureUnit::Millis, &ours)
         .beside("rename, then sync", median(&guards[1].repair_times(2 * count)));
@@ -56,7 +56,7 @@ pub(crate) fn repairs(bench: &BenchRun) -> Vec<Figure> {
 
 /// Damages the file, and returns the milliseconds until it is repaired. It polls without sleeping.
 pub(crate) fn time_repair(path: &Path, number: usize, damage: Damage) -> f64 {
-    std::thread::sleep(PROBE_PAUSE);
+    std::thread::sleep(PROBE_INTERVAL);
     let wanted = contents(number);
     // The last close of a deleted file frees its blocks. On some disks that takes longer than the repair.
     let _held = File::open(path).expect("it exists");

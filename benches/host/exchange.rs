@@ -17,10 +17,10 @@ use crate::tools::{
     wait_until,
 };
 
-/// The pause between two checks of files.
-const POLL_PAUSE: Duration = Duration::from_micros(100);
-/// The pause between two changes. It includes the delayed work for a change, such as saving the known exports.
-const CHANGE_PAUSE: Duration = Duration::from_millis(150);
+/// The delay between two checks of files.
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
+/// The delay between two changes. It includes the delayed work for a change, such as saving the known exports.
+const CHANGE_DELAY: Duration = Duration::from_millis(150);
 /// The time for hosts to become idle before the next step.
 const IDLE_TIME: Duration = Duration::from_millis(500);
 /// The contents of all files at the start.
@@ -98,7 +98,7 @@ impl<'a> ExchangeHosts<'a> {
         self.changes += 1;
         let (before, name) = (ThreadCounters::read(&self.running), &self.exports[0]);
         let time = time_copies(&self.path("sources").join(name), &self.copies(name), self.changes);
-        sleep(CHANGE_PAUSE);
+        sleep(CHANGE_DELAY);
         [time, ThreadCounters::read(&self.running).since(&before).cpu_millis]
     }
 }
@@ -106,7 +106,7 @@ impl<'a> ExchangeHosts<'a> {
 /// Waits for one file after another, so that a check costs little however many there are.
 fn wait_for_files(files: &[PathBuf], is_ready: impl Fn(&Path) -> bool) {
     for file in files {
-        wait_until(text_of(file), POLL_PAUSE, || is_ready(file));
+        wait_until(text_of(file), POLL_INTERVAL, || is_ready(file));
     }
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn followed_event(bench: &BenchRun) -> Vec<Figure> {
             sleep(IDLE_TIME);
             let (before, began) = (shown(), Instant::now());
             fs::remove_file(hosts.path("h1/own1")).expect("it was repaired");
-            wait_until("the repair is shown", POLL_PAUSE, || shown() > before);
+            wait_until("the repair is shown", POLL_INTERVAL, || shown() > before);
             millis_since(began)
         };
         median(&(0..bench.size_for(15, 3)).map(time_event).collect::<Vec<_>>())
@@ -187,7 +187,7 @@ pub(crate) fn growth_with_hosts(bench: &BenchRun) -> Vec<Figure> {
         bench.two_cases(bench.size_for(15, 3), |at, case| meshes[case][at].time_change()[part] / counts[case] as f64)
     });
     let memory = bench.two_cases(1, |at, case| {
-        meshes[case][at].running.iter().map(|host| memory_mib(host)[1]).sum::<f64>() / counts[case] as f64
+        meshes[case][at].running.iter().map(memory_mib).sum::<f64>() / counts[case] as f64
     });
     let parts = [
         ("an export changed, until all have it", FigureUnit::Millis, time),

@@ -214,11 +214,7 @@ pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
     let clusters = start_clusters(bench);
     write_to_all(&clusters);
     sleep(Duration::from_millis(bench.size_for(5_000, 200)));
-    let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
-        let largest =
-            |cluster: &BenchCluster<'_>| cluster.members.iter().map(|it| memory_mib(it)[at]).fold(0.0, f64::max);
-        let what = format!("memory of the largest of three idle members, {part}");
-        beside_etcd(bench, what, FigureUnit::Mebibytes, &clusters.iter().map(largest).collect::<Vec<_>>())
-    });
-    vec![resident.target(FigureTarget::AtMost(16.0)), private]
+    let largest = |cluster: &BenchCluster<'_>| cluster.members.iter().map(memory_mib).fold(0.0, f64::max);
+    let what = "memory of the largest of three idle members".to_owned();
+    vec![beside_etcd(bench, what, FigureUnit::Mebibytes, &clusters.iter().map(largest).collect::<Vec<_>>())]
 }

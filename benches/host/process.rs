@@ -28,9 +28,9 @@ pub(crate) fn start_floor(mut command: Command) -> (TestProcess, BufReader<Child
     (process, output)
 }
 
-/// The resident memory in MiB, and the part of it that no other process can share.
-pub(crate) fn memory_mib(process: &TestProcess) -> [f64; 2] {
-    process.proc_folder().resident_and_private_kib().map(|kib| kib as f64 / 1024.0)
+/// The private memory in MiB: without the pages of the program, which the kernel can drop.
+pub(crate) fn memory_mib(process: &TestProcess) -> f64 {
+    process.proc_folder().resident_and_private_kib()[1] as f64 / 1024.0
 }
 
 /// The number of its descriptors, inotify watches and threads together.

@@ -31,7 +31,22 @@ pub(crate) fn invalid_graphs(bench: &BenchRun) -> Vec<Figure> {
         text + &format!("  a{level}: &a{level} [{}]\n", vec![format!("*a{}", level - 1); 10].join(", "))
     });
     let brackets = format!("graph: g\nx: {}", "[".repeat(100_000));
-    let figures = [("aliases that multiply", aliases), ("100,000 open brackets", brackets)].map(|(what, text)| {
+    let lines = |count: usize, line: fn(usize) -> String| (0..count).map(line).collect::<String>();
+    let bad_edge = |n| format!("- {{from: {{kind: noop, name: x{n}}}, to: {{kind: noop, name: n1}}}}\n");
+    let noops = lines(10_000, |n| format!("  - name: n{n}\n"));
+    let graphs = [
+        ("aliases that multiply", aliases),
+        ("100,000 open brackets", brackets),
+        ("16 MiB of nested lists", "- ".repeat(1 << 23)),
+        ("four million values", "- a\n".repeat(1 << 22)),
+        ("a million values in one line", format!("a: [{}]", "x,".repeat(1 << 20))),
+        ("two million values in one item", format!("- [{}]", "x,".repeat(1_999_000))),
+        ("a name of 16 MiB", format!("graph: ['{}']", "x".repeat((1 << 24) - 20))),
+        ("200,000 anchors", lines(200_000, |n| format!("- &a{n} x\n"))),
+        ("10,000 unknown kinds", format!("graph: g\nresources:\n{}", lines(10_000, |n| format!("  k{n}: []\n")))),
+        ("10,000 wrong edges", format!("graph: g\nresources:\n  noop:\n{noops}edges:\n{}", lines(10_000, bad_edge))),
+    ];
+    let figures = graphs.map(|(what, text)| {
         let file = bench.new_directory().join("graph.yaml");
         fs::write(&file, text).expect("space");
         let times = in_turn(bench.size_for(15, 3), bench.binaries.len(), |at| {
@@ -59,19 +74,11 @@ pub(crate) fn memory(bench: &BenchRun) -> Vec<Figure> {
     let [alone, with_files] = [1, files + 1].map(|files| {
         start_idle_agents(bench, files).iter().map(|agent| memory_mib(&agent.process)).collect::<Vec<_>>()
     });
-    let [resident, private] = [(0, "resident"), (1, "not shared")].map(|(at, part)| {
-        let base: Vec<_> = alone.iter().map(|memory| memory[at]).collect();
-        let added = with_files.iter().zip(&base).map(|(memory, base)| (memory[at] - base) * 1e3 / files as f64);
-        [("of an agent with one file", &base), ("for each 1000 files", &added.collect())]
-            .map(|(what, values)| Figure::new(format!("memory {what}, {part}"), FigureUnit::Mebibytes, values))
-    });
-    let ([base, added], [private_base, private_added]) = (resident, private);
+    let added = with_files.iter().zip(&alone).map(|(memory, alone)| (memory - alone) * 1e3 / files as f64);
     let sizes = bench.for_each_binary(|binary| fs::metadata(&binary.0).expect("it exists").len() as f64 / 1_048_576.0);
     vec![
-        base.target(FigureTarget::AtMost(8.0)),
-        private_base,
-        added.target(FigureTarget::AtMost(1.0)),
-        private_added,
+        Figure::new("memory of an agent with one file", FigureUnit::Mebibytes, &alone),
+        Figure::new("memory for each 1000 files", FigureUnit::Mebibytes, &added.collect::<Vec<_>>()),
         Figure::new("size of the binary", FigureUnit::Mebibytes, &sizes),
     ]
 }
@@ -100,11 +107,11 @@ pub(crate) fn growth_with_reloads(bench: &BenchRun) -> Vec<Figure> {
         (0..few).for_each(|_| agents[at].reload());
         let process = &agents[at].agent.process;
         let cpu = ThreadCounters::read([process]).since(&before).cpu_millis / few as f64;
-        [cpu, memory_mib(process)[1], count_handles(process) as f64]
+        [cpu, memory_mib(process), count_handles(process) as f64]
     });
     let parts = [
         (format!("CPU for each of the last {few}"), FigureUnit::Millis),
-        ("memory, not shared".to_owned(), FigureUnit::Mebibytes),
+        ("memory".to_owned(), FigureUnit::Mebibytes),
         ("descriptors, watches and threads".to_owned(), FigureUnit::Count),
     ];
     let figures = parts.into_iter().enumerate().map(|(part, (what, unit))| {

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use crate::agent::BenchAgent;
-use crate::drift::{Damage, PROBE_PAUSE, time_repair};
+use crate::drift::{Damage, PROBE_INTERVAL, time_repair};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::tools::{
     BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, NOT_DURABLE_LINE, free_addresses, median, millis_since, text_of,
@@ -34,7 +34,7 @@ pub(crate) fn undo(bench: &BenchRun) -> Vec<Figure> {
         let number = numbers.next().expect("a file for each round");
         time_repair(&site.file(number), number, Damage::Overwrite)
     });
-    std::thread::sleep(PROBE_PAUSE);
+    std::thread::sleep(PROBE_INTERVAL);
     let durable = services.map(|case| case.iter().map(|(agent, ..)| median(&agent.repair_times(count))).collect());
     let figures = [("restored", visible), ("restored and on disk", durable)].map(|(what, [with, without])| {
         Figure::new(format!("overwritten file {what}, with the undo store"), FigureUnit::Millis, &with)

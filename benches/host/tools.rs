@@ -138,12 +138,12 @@ pub(crate) fn millis_since(began: Instant) -> f64 {
     began.elapsed().as_secs_f64() * 1e3
 }
 
-/// Asks again after each pause, until the condition holds.
-pub(crate) fn wait_until(what: &str, pause: Duration, mut holds: impl FnMut() -> bool) {
+/// Asks again after each delay, until the condition holds.
+pub(crate) fn wait_until(what: &str, delay: Duration, mut holds: impl FnMut() -> bool) {
     let end = Instant::now() + STEP_TIME_MAX;
     while !holds() {
         assert!(Instant::now() < end, "timed out: {what}");
-        std::thread::sleep(pause);
+        std::thread::sleep(delay);
     }
 }
 

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_testkit::random::Random;
+
 use super::*;
 
 /// The latest time of a fault.
@@ -15,27 +17,6 @@ const REQUEST_TIMEOUT_MS: u64 = 1000;
 /// Members announce their mesh to the seeds at these intervals.
 const ANNOUNCE_MS_MIN: u64 = 1000;
 const ANNOUNCE_MS_MAX: u64 = 30_000;
-
-/// splitmix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-}
 
 #[derive(Default)]
 struct Host {
@@ -57,7 +38,7 @@ struct Host {
 /// An event of the simulation.
 enum SimulatedEvent {
     Tick(usize),
-    Announce { host: usize, restarts: u64, pause: u64 },
+    Announce { host: usize, restarts: u64, interval: u64 },
     Fault,
     Start(usize),
     VoteSaved { host: usize, restarts: u64 },
@@ -95,7 +76,7 @@ fn host_at(address: SocketAddr) -> usize {
 
 impl Simulation {
     fn new(seed: u64, contested: bool) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let count = usize::try_from(2 + random.below(6)).unwrap();
         let seeds: Vec<_> = match random.below(3) {
             0 => (0..count).map(address).collect(),
@@ -104,7 +85,7 @@ impl Simulation {
         };
         let mut simulation = Self {
             last_fault_ms: random.below(FAULTS_MS_MAX),
-            loses_messages: random.one_in(2),
+            loses_messages: random.chance(50),
             contested,
             random,
             now_ms: 0,
@@ -117,13 +98,13 @@ impl Simulation {
             clusters: Vec::new(),
         };
         for host in 0..count {
-            let peer = HexId(u128::from(simulation.random.next()));
+            let peer = HexId(u128::from(simulation.random.next_u64()));
             let identity = BootstrapHost { peer, host: format!("h{host}") };
-            if contested && simulation.random.one_in(2) {
+            if contested && simulation.random.chance(50) {
                 simulation.hosts[host].promised = Some(identity.clone());
             }
             simulation.hosts[host].identity = Some(identity);
-            let first = if simulation.random.one_in(2) { 0 } else { simulation.random.below(5000) };
+            let first = if simulation.random.chance(50) { 0 } else { simulation.random.below(5000) };
             simulation.schedule(first, SimulatedEvent::Start(host));
         }
         simulation.schedule(1, SimulatedEvent::Fault);
@@ -140,11 +121,11 @@ impl Simulation {
     }
 
     fn is_delivered(&mut self, from: usize, to: usize) -> bool {
-        !(self.has_faults() && (self.blocked.contains(&(from, to)) || (self.loses_messages && self.random.one_in(5))))
+        !(self.has_faults() && (self.blocked.contains(&(from, to)) || (self.loses_messages && self.random.chance(20))))
     }
 
     fn delay(&mut self) -> u64 {
-        if self.has_faults() && self.random.one_in(10) { 1 + self.random.below(900) } else { 1 + self.random.below(20) }
+        if self.has_faults() && self.random.chance(10) { 1 + self.random.below(900) } else { 1 + self.random.below(20) }
     }
 
     fn start(&mut self, host: usize) {
@@ -173,12 +154,12 @@ impl Simulation {
         (state.is_running, state.is_joining, state.election) = (false, false, None);
         // A write in progress may or may not have reached the disk.
         if let Some(candidate) = state.unsaved_vote.take()
-            && self.random.one_in(2)
+            && self.random.chance(50)
         {
             state.promised = Some(candidate);
         }
         if let Some(cluster) = self.hosts[host].unsaved_cluster.take()
-            && self.random.one_in(2)
+            && self.random.chance(50)
         {
             self.found_cluster(host, cluster);
         }
@@ -198,7 +179,7 @@ impl Simulation {
 
     fn announce_soon(&mut self, host: usize) {
         let restarts = self.hosts[host].restarts;
-        self.schedule(0, SimulatedEvent::Announce { host, restarts, pause: ANNOUNCE_MS_MIN });
+        self.schedule(0, SimulatedEvent::Announce { host, restarts, interval: ANNOUNCE_MS_MIN });
     }
 
     fn announce(&mut self, host: usize) {
@@ -244,11 +225,11 @@ impl Simulation {
                     self.hosts[host].unsaved_vote = Some(candidate);
                     // Slow writes are frequent, so that crashes hit unfinished ones.
                     let duration =
-                        1 + if self.random.one_in(3) { self.random.below(900) } else { self.random.below(30) };
+                        1 + if self.random.chance(33) { self.random.below(900) } else { self.random.below(30) };
                     self.schedule(duration, SimulatedEvent::VoteSaved { host, restarts });
                 }
                 ElectionAction::Finish(ElectionResult::FoundMesh) => {
-                    let (duration, cluster) = (10 + self.random.below(200), self.random.next());
+                    let (duration, cluster) = (10 + self.random.below(200), self.random.next_u64());
                     (self.hosts[host].election, self.hosts[host].unsaved_cluster) = (None, Some(cluster));
                     self.schedule(duration, SimulatedEvent::Founded { host, restarts });
                 }
@@ -288,7 +269,7 @@ impl Simulation {
             2 => self.blocked.clear(),
             3 => {
                 // Partition the hosts into two sides.
-                let side: Vec<_> = (0..self.hosts.len()).map(|_| self.random.one_in(2)).collect();
+                let side: Vec<_> = (0..self.hosts.len()).map(|_| self.random.chance(50)).collect();
                 let all = 0..self.hosts.len();
                 self.blocked = all
                     .flat_map(|a| (0..side.len()).map(move |b| (a, b)))
@@ -321,12 +302,12 @@ impl Simulation {
                     self.schedule(TICK_MS, SimulatedEvent::Tick(host));
                 }
             }
-            SimulatedEvent::Announce { host, restarts, pause } => {
+            SimulatedEvent::Announce { host, restarts, interval } => {
                 if self.hosts[host].restarts == restarts {
                     self.announce(host);
                     self.schedule(
-                        pause,
-                        SimulatedEvent::Announce { host, restarts, pause: (pause * 2).min(ANNOUNCE_MS_MAX) },
+                        interval,
+                        SimulatedEvent::Announce { host, restarts, interval: (interval * 2).min(ANNOUNCE_MS_MAX) },
                     );
                 }
             }

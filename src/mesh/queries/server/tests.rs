@@ -101,7 +101,7 @@ async fn a_member_counts_as_ended_until_it_is_seen_again() {
     assert!(server.convergence_report().unwrap().ended);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiting_queries_have_a_limit_of_their_own() {
     let (server, agent) = host();
     let events_query = |wait_ms| PeerQuery::Events(EventSelection { wait_ms, ..EventSelection::default() });

@@ -65,7 +65,7 @@ fn every_example_loads() {
 #[test]
 fn the_graphs_in_the_documentation_load() {
     let host = host();
-    for page in ["README.md", "docs/guide.md", "docs/first-format.md"] {
+    for page in ["README.md", "docs/reference/graphs.md", "docs/reference/first-format.md"] {
         let text = fs::read_to_string(root().join(page)).expect("it can be read");
         let graphs: Vec<_> = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
         assert!(!graphs.is_empty(), "{page} has no graph");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Phrases, and what to write instead. `a|b` is either word, `^` is punctuation, `…` is one to [`GAP_WORDS`] words.
-const PHRASES: [(&str, &str); 53] = [
+const PHRASES: [(&str, &str); 63] = [
     ("he|his|him|himself", "write `it` for a host or a program"),
     ("whoever|whom", "name the subject: `a host that`, `a user who`"),
     ("those who", "name the subject: `hosts that`, `users who`"),
@@ -61,13 +61,27 @@ const PHRASES: [(&str, &str); 53] = [
     ("papers", "write `credentials`"),
     ("porter", "write `join server`"),
     ("visitor|visitors", "write `client`, `joining host`"),
-    ("the|this desk|house", "write the common term, as in docs/glossary.md"),
+    ("the|this desk|house", "write the common term, as in docs/reference/glossary.md"),
+    // Order, held, trial and pause have one meaning each.
+    ("signed|operator's|leader's order|orders", "write `signed command`, or `instruction`; order is a sequence"),
+    ("give|gives|gave|take|takes orders", "write `signed commands`, or `instructions`; order is a sequence"),
+    ("held|hold|holds|holding back", "write `blocked`, or `delayed`; only a removal is held"),
+    ("hold|holds|holding it|this|them back", "write `blocks`, or `delays`; only a removal is held"),
+    ("deploy|version is|was held", "write `halted`; only a removal is held"),
+    ("held deploy|deploys", "write `halted`; only a removal is held"),
+    ("trial expansion|run|pass", "write `dry run`; a trial is that of a new version on a host"),
+    ("pause|pauses between", "write `delay`, or `interval`; a pause is what `mgmt pause` sets"),
+    ("growing|shortest pause|pauses", "write `delay`; a pause is what `mgmt pause` sets"),
+    ("brake|brakes", "write `pause`"),
 ];
 /// The most words that `…` stands for.
 const GAP_WORDS: usize = 5;
 
 /// Lines that may contain such a phrase, and why.
-const EXCEPTIONS: [(&str, &str); 1] = [("# Who this peer is. Written by mgmt;", "its bytes are part of a file format")];
+const EXCEPTIONS: [(&str, &str); 2] = [
+    ("\"held back\"", "it is the word of a state in JSON"),
+    ("# Who this peer is. Written by mgmt;", "its bytes are part of a file format"),
+];
 
 /// Extensions of the files that are checked. In files other than Rust code, all text counts.
 const EXTENSIONS: [&str; 4] = ["rs", "md", "toml", "yaml"];
@@ -281,6 +295,29 @@ fn names_in_comments_are_marked_as_code() {
     }
     assert!(read > 500, "only {read} files were found");
     assert!(found.is_empty(), "write these names in backticks, or as words:\n{}", found.join("\n"));
+}
+
+/// The only constants that are about what `mgmt pause` sets.
+const PAUSE_CONSTANTS: [&str; 5] =
+    ["PAUSES_FORMAT", "PAUSES_MAX", "PAUSE_TIME_MAX", "REMOTE_PAUSE_MS_MAX", "UNDO_PAUSE"];
+
+/// The names in code that use a word in a meaning that it must not have.
+fn misleading_names(code: &str) -> Vec<&str> {
+    let names = code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let is_other_wait = |name: &str| name.contains("PAUSE") && !PAUSE_CONSTANTS.contains(&name);
+    let parts = ["Brake", "HeldBack", "JoinOrder", "OperatorOrder", "FeederOrders"];
+    names.filter(|name| is_other_wait(name) || parts.iter().any(|part| name.contains(part))).collect()
+}
+
+#[test]
+fn names_use_order_held_and_pause_in_one_meaning() {
+    assert_eq!(misleading_names("RETRY_PAUSE, PAUSES_MAX, FeederOrders, ByteOrder"), ["RETRY_PAUSE", "FeederOrders"]);
+    let mut found = Vec::new();
+    for path in files(Path::new(env!("CARGO_MANIFEST_DIR")), &SKIPPED) {
+        let source = fs::read_to_string(&path).unwrap();
+        found.extend(misleading_names(&source).iter().map(|name| format!("{}: {name}", path.display())));
+    }
+    assert!(found.is_empty(), "see the glossary; a wait is a `DELAY` or an `INTERVAL`:\n{}", found.join("\n"));
 }
 
 /// The phrases in a piece of Rust code, each with its line.

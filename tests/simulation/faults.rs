@@ -21,7 +21,7 @@ use crate::platform::Disk;
 use crate::run::SimulationRun;
 
 /// The shortest time between two faults that destroy a log. The group needs it to replace the host.
-const DESTROY_PAUSE: Nanos = 10_000_000_000;
+const DESTROY_DELAY: Nanos = 10_000_000_000;
 /// A sync that is set to fail must do so within this time.
 const FAILING_SYNC_TIME: Nanos = 2_000_000_000;
 /// More syncs than any run has.
@@ -485,7 +485,7 @@ impl FaultInjector {
     /// Whether all hosts know of the last destroyed log by now. Until then the number of masters must not be lowered: a
     /// destroyed master that still counts as alive could remain, or replace the only one.
     fn is_settled(&self) -> bool {
-        self.destroyed_last.is_none_or(|last| self.stage.now() >= last + DESTROY_PAUSE)
+        self.destroyed_last.is_none_or(|last| self.stage.now() >= last + DESTROY_DELAY)
     }
 
     /// The host that leads, according to itself.
@@ -522,7 +522,7 @@ impl FaultInjector {
 }
 
 /// Flips a bit of a stopped host's journal, but not in the last frame. After a power cut a damaged last frame cannot be
-/// told from an incomplete one, as docs/reliability.md explains.
+/// told from an incomplete one, as docs/reference/reliability.md explains.
 fn flip_bit(disk: &Disk) -> Option<(String, u64, u8)> {
     // Read the journal without any deliberate defect.
     let _none = mutant::activate(None);

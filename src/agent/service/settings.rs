@@ -23,7 +23,7 @@ use super::trust::untrusted_file;
 pub const SETTINGS_FILE: &str = "/etc/mgmt/agent.yaml";
 const SETTINGS_PROBLEMS_MAX: usize = 20;
 
-/// All settings. `docs/service.md` describes them.
+/// All settings. `docs/reference/service.md` describes them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AgentSettings {
     /// The graph file, or a directory of them.

@@ -12,7 +12,7 @@ fn the_series_count_what_happened() {
     let agent = host.start("graph.yaml --prometheus --prometheus-listen 127.0.0.1:0");
     let address = &metrics_address(&agent);
     host.replace("a", "wrong");
-    agent.wait_for_log("exec[count]: runs again", 2);
+    agent.wait_for_log("exec[count]: ran because", 2);
     let _idle_clients: Vec<_> = (0..100).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
     assert_has(
         &http(address, "GET /metrics", "any"),
@@ -57,7 +57,7 @@ fn alerts_dashboard_and_manual_use_only_series_that_exist() {
     host.wait_for_output("metrics", "\nmgmt_mesh_quorum 1");
     let scrape = http(&metrics_address(&agent), "GET /metrics", "");
     assert_has(&scrape, &["mgmt_mesh_members{role=\"master\",state=\"up\"} 1"]);
-    let manual = include_str!("../../../docs/monitoring.md");
+    let manual = include_str!("../../../docs/reference/monitoring.md");
     for text in [
         include_str!("../../../examples/monitoring/alerts.yml"),
         include_str!("../../../examples/monitoring/dashboard.json"),

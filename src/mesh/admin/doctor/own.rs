@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use mgmt_base::control::START_COMMANDS;
 use mgmt_base::time::unix_ms;
 use serde_json::Value;
 
@@ -133,7 +134,7 @@ fn inotify_finding() -> Finding {
 fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
-        Err(why) => return vec![Finding::bad("agent", why.clone(), "start it: mgmt run FILE, or mgmt run empty")],
+        Err(why) => return vec![Finding::bad("agent", why.clone(), format!("start it with {START_COMMANDS}"))],
     };
     let text = |value: &Value| value.as_str().unwrap_or("?").to_owned();
     let mut findings =
@@ -152,13 +153,17 @@ fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
             mesh["why"].as_str().unwrap_or("this host was removed from the mesh"),
             "run mgmt token create on an admin, and the line that it prints here",
         ),
-        Some("stopped") => Finding::bad("mesh", text(&mesh["why"]), "see docs/mesh.md, section Repair"),
+        Some("stopped") => {
+            Finding::bad("mesh", text(&mesh["why"]), "see the manual: docs/reference/mesh.md, section Repair")
+        }
         Some(_) if !mesh["why"].is_null() && mesh["feed"].is_object() => {
-            Finding::bad("mesh", text(&mesh["why"]), "see docs/mesh.md, section Attached hosts")
+            Finding::bad("mesh", text(&mesh["why"]), "see the manual: docs/reference/mesh.md, section Attached hosts")
         }
-        Some(_) if !mesh["why"].is_null() => {
-            Finding::bad("mesh", text(&mesh["why"]), "check the disk, and see docs/mesh.md, section Repair")
-        }
+        Some(_) if !mesh["why"].is_null() => Finding::bad(
+            "mesh",
+            text(&mesh["why"]),
+            "check the disk, and see the manual: docs/reference/mesh.md, section Repair",
+        ),
         Some(_) if mesh["quorum"] != true => Finding::bad(
             "mesh",
             "there is no quorum: most masters are down or cannot be reached",

@@ -10,14 +10,14 @@ use crate::host_process::HostRecipe;
 use crate::kv_pipe::{KvPipeAnswer, KvPipeClient};
 use crate::linearizability::{KeyOperation, Nanos, RegisterAction, Value};
 use crate::random::Random;
-use crate::wait::{pause_for, wait_within};
+use crate::wait::{delay_for, wait_within};
 
 /// Keys that are in use at the same time.
 const KEYS_AT_ONCE: usize = 4;
 /// A client changes its host after this many operations, so that every host receives requests all the time.
 const OPERATIONS_PER_HOST: usize = 400;
 /// The pause of a client whose host does not answer.
-const RETRY_PAUSE: Duration = Duration::from_millis(30);
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// Every key must be readable within this time after the last fault.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -188,7 +188,7 @@ impl<'a> Client<'a> {
             let among = self.random.below(KEYS_AT_ONCE);
             let key = u32::try_from(group * KEYS_AT_ONCE + among).expect("not so many keys");
             if !self.load.pause.is_zero() {
-                pause_for(self.load.pause);
+                delay_for(self.load.pause);
             }
             let was = self.seen.get(&key).copied();
             match self.random.below(10_u8) {
@@ -218,7 +218,7 @@ impl<'a> Client<'a> {
         if matches!(answer, KvPipeAnswer::NotDone(_) | KvPipeAnswer::Unknown(_)) {
             // Another host may be able to answer.
             self.stayed = OPERATIONS_PER_HOST;
-            pause_for(RETRY_PAUSE);
+            delay_for(RETRY_DELAY);
         }
         answer
     }
@@ -256,7 +256,7 @@ impl<'a> Client<'a> {
         let request = match act {
             RegisterAction::Swap { was: Some(was), .. } => format!("CAS linear/{key} v{was} v{new}"),
             RegisterAction::Swap { was: None, .. } => format!("CAS linear/{key} - v{new}"),
-            RegisterAction::Write(_) | RegisterAction::Read(_) => format!("PUT linear/{key} v{new}"),
+            _ => format!("PUT linear/{key} v{new}"),
         };
         let invoked = self.progress.now();
         let answer = self.request(&request);

@@ -30,7 +30,7 @@ pub(crate) fn start_floor(mut command: Command) -> (TestProcess, BufReader<Child
 
 /// The private memory in MiB: without the pages of the program, which the kernel can drop.
 pub(crate) fn memory_mib(process: &TestProcess) -> f64 {
-    process.proc_folder().resident_and_private_kib()[1] as f64 / 1024.0
+    process.proc_folder().resources().private_kib as f64 / 1024.0
 }
 
 /// The number of its descriptors, inotify watches and threads together.

@@ -61,12 +61,6 @@ impl ProcFolder {
         std::time::Duration::from_millis(user_and_system.map(|ticks| 10 * ticks.parse::<u64>().unwrap()).sum())
     }
 
-    /// The resident memory in KiB, and the part of it that no other process can share.
-    pub fn resident_and_private_kib(&self) -> [u64; 2] {
-        let text = fs::read_to_string(self.0.join("smaps_rollup")).expect("it runs");
-        ["Rss:", "Anonymous:"].map(|field| number_after(&text, field).expect("the kernel provides the field"))
-    }
-
     /// Whether a signal has stopped all its threads.
     pub fn is_stopped(&self) -> bool {
         // A thread may end between the two reads.

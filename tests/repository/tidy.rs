@@ -40,13 +40,6 @@ const SLEEP_EXCEPTIONS: [(&str, &str); 6] = [
     ("tests/support/mod.rs", "the polling loop"),
 ];
 
-/// Files with ignored tests, and why they are ignored.
-const IGNORED_TEST_EXCEPTIONS: [(&str, &str); 3] = [
-    ("tests/lab/puppet/judge.rs", "the sites with public modules take minutes"),
-    ("resources/src/system/watches/tests.rs", "prints figures"),
-    ("src/graph/assemble/tests/hostile.rs", "prints figures"),
-];
-
 fn repository_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
@@ -139,7 +132,7 @@ fn no_file_contains_a_machine_path() {
 }
 
 #[test]
-fn code_has_no_unsafe_no_ignored_tests_and_no_sleeps() {
+fn code_has_no_unsafe_and_no_sleeps() {
     for (path, text) in rust_sources() {
         let own = path == "tests/repository/tidy.rs";
         for (number, line) in text.lines().enumerate() {
@@ -147,12 +140,28 @@ fn code_has_no_unsafe_no_ignored_tests_and_no_sleeps() {
             let is = |word: &str| !own && code.contains(word);
             let place = format!("{path}:{}", number + 1);
             assert!(!is("unsafe {") && !is("unsafe fn") && !is("unsafe impl"), "{place}: unsafe");
-            let ignored = is("#[ignore") && !IGNORED_TEST_EXCEPTIONS.iter().any(|(file, _)| *file == path);
-            assert!(!ignored, "{place}: ignored tests need a reason in tests/repository/tidy.rs");
             let sleeps = is("thread::sleep")
                 && !path.starts_with("benches/")
                 && !SLEEP_EXCEPTIONS.iter().any(|(sleeper, _)| *sleeper == path);
             assert!(!sleeps, "{place}: wait for a condition instead of sleeping");
+        }
+    }
+}
+
+/// `.ci/run` runs all ignored tests outside the lab. `.ci/release` finds those of the lab by the line above them.
+#[test]
+fn a_script_runs_each_ignored_test() {
+    let release = fs::read_to_string(repository_root().join(".ci/release")).unwrap();
+    for (path, text) in rust_sources() {
+        let lines: Vec<_> = text.lines().collect();
+        for pair in lines.windows(2).filter(|pair| pair[0].trim_start().starts_with("#[ignore")) {
+            if path.starts_with("tests/lab/") {
+                let part = pair[0].strip_prefix("#[ignore = \"long: .ci/release ").and_then(|it| it.strip_suffix("\"]"));
+                let is_run = part.is_some_and(|part| release.contains(&format!("run_marked_tests {part}")));
+                assert!(is_run && pair[1].starts_with("fn "), "{path}: no part of .ci/release finds {pair:?}");
+            } else {
+                assert!(pair[0].contains("= \"needs "), "{path}: {pair:?} does not name what it needs");
+            }
         }
     }
 }
@@ -163,9 +172,6 @@ fn no_exception_is_outdated() {
     let needs = |path: &str, code: &str| sources.get(path).is_some_and(|text| text.contains(code));
     for (path, reason) in SLEEP_EXCEPTIONS {
         assert!(needs(path, "thread::sleep"), "{path} does not sleep: remove its exception ({reason})");
-    }
-    for (path, reason) in IGNORED_TEST_EXCEPTIONS {
-        assert!(needs(path, "#[ignore"), "{path} has no ignored test: remove its exception ({reason})");
     }
 }
 

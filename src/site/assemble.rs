@@ -13,7 +13,6 @@ pub mod convert;
 mod edges;
 pub mod expand;
 mod foreign_words;
-pub mod glob;
 mod kinds;
 mod meta;
 pub mod model;

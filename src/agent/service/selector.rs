@@ -4,9 +4,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::Id;
+use mgmt_resources::system::glob;
 use mgmt_resources::system::paths::RealPaths;
 use mgmt_resources::system::paths::normalize_path;
-use mgmt_site::assemble::{canonical_kind, glob};
+use mgmt_site::assemble::canonical_kind;
 use serde::{Deserialize, Serialize};
 
 use super::index::{HostIndex, IndexedResource, MemberUse};

@@ -74,7 +74,7 @@ mod tests {
     use mgmt_consensus::PeerId;
     use mgmt_store::command::ExportChange;
     use mgmt_store::model::record::{FeatureLevels, PeerRecord};
-    use mgmt_store::state::keyspace::command_context::Keyspace;
+    use mgmt_store::state::keyspace::Keyspace;
     use mgmt_store::{Command, CommandBody, HostName, Origin, PeerRole, Revision, StoreRequest};
 
     use super::*;

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
+use mgmt_resources::system::glob;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::unknown_keys::DELETE_GRAPH_LINE;
+use crate::assemble::convert;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::unknown_keys::{self, KeyOwner};
-use crate::assemble::{convert, glob};
 use crate::document::{YamlNode, YamlPair, YamlValue};
 
 /// The `allow` value for set-uid, set-gid and sticky bits.
@@ -47,7 +48,7 @@ impl CollectItem {
     pub(super) fn matches(&self, name: &str, host: &str) -> bool {
         self.rejections.is_empty()
             && self.matches_name(name)
-            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| glob::matches_host(pattern, host)))
+            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| convert::matches_host(pattern, host)))
     }
 
     /// Whether the item would collect an export of this name from some host.

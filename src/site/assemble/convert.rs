@@ -5,11 +5,13 @@ use std::fmt::Display;
 use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
+use mgmt_base::host_name::normalize_hostname;
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::{ParamType, ParamValue};
+use mgmt_resources::system::glob;
 
+use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;
-use crate::assemble::{foreign_words, glob};
 use crate::document::{YamlNode, YamlScalar, YamlValue};
 
 /// Why a value does not fit: its position, a message and a hint.
@@ -220,11 +222,16 @@ fn home_prefix(path: &str) -> Option<&str> {
     (["$HOME", "${HOME}"].contains(&first) || first.strip_prefix('~').is_some_and(is_name)).then_some(first)
 }
 
+/// Whether a host name matches `pattern`.
+pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
+    glob::matches(&normalize_hostname(pattern), &normalize_hostname(host))
+}
+
 /// Whether a list of globs matches this host. A value of another type is reported, and matches every host.
 pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, problems: &mut GraphProblems) -> bool {
     match texts(node) {
         // An empty list counts as missing, as everywhere in the file.
-        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| glob::matches_host(glob, hostname)),
+        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| matches_host(glob, hostname)),
         Err(error) => {
             problems.push(error.into_problem(subject, "hosts"));
             true
@@ -239,7 +246,7 @@ pub(super) fn misleading_host(node: YamlNode<'_>, hostname: &str) -> Option<Valu
 
 /// The same for patterns with their positions.
 pub(super) fn misleading_pattern(globs: &[(&str, SourceLocation)], hostname: &str) -> Option<ValueError> {
-    if globs.iter().any(|(glob, _)| glob::matches_host(glob, hostname)) {
+    if globs.iter().any(|(glob, _)| matches_host(glob, hostname)) {
         return None;
     }
     globs.iter().find_map(|(glob, location)| {

@@ -7,7 +7,7 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems, ProblemSource, Severity
 use serde_json::Value;
 
 use super::output::Expansion;
-use crate::assemble::glob::matches_host;
+use crate::assemble::convert::matches_host;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::catalog::exports::{EXPORT_KIND, collectable, fingerprint};

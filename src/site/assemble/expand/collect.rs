@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation};
+use mgmt_resources::system::glob;
 use mgmt_store::{Key, Space};
 
 use super::expander::Expander;
 use super::rounds::is_value_name;
 use super::shapes;
-use crate::assemble::glob;
+use crate::assemble::convert::matches_host;
 use crate::document::{NESTING_MAX, YamlNode};
 use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
 
@@ -47,7 +48,7 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Binding {
         self.subject = ("collect", None);
-        self.pass.needs_trial = true;
+        self.pass.needs_dry_run = true;
         let datum = match self.text_setting(item, "key", scope)? {
             Some((key, _)) => self.collect_key(item, &key, shape, scope),
             None => self.collect_list(item, name, shape, scope),
@@ -75,7 +76,7 @@ impl Expander<'_> {
             if default.entries().is_some() { Datum::map(Vec::new(), item.place()) } else { default.clone() }
         });
         let shape = shape.or(of_default.as_ref());
-        if self.pass.is_trial {
+        if self.pass.is_dry_run {
             return Ok(sample(shape, item.place()));
         }
         let waits = |why: &str| Unavailable::Waiting(format!("the key {} of the mesh: {why}", Printable(key)).into());
@@ -117,7 +118,7 @@ impl Expander<'_> {
                 place,
             )
         };
-        if self.pass.is_trial {
+        if self.pass.is_dry_run {
             return Ok(Datum::list(
                 vec![entry("HOST", "192.0.2.1", map.as_deref().map(|map| (map, sample(shape, place))))],
                 place,
@@ -129,8 +130,7 @@ impl Expander<'_> {
         }
         let mut entries = Vec::new();
         for (host, member) in &self.mesh().hosts {
-            if hosts.as_ref().is_some_and(|patterns| !patterns.iter().any(|pattern| glob::matches_host(pattern, host)))
-            {
+            if hosts.as_ref().is_some_and(|patterns| !patterns.iter().any(|pattern| matches_host(pattern, host))) {
                 continue;
             }
             let (Some(pattern), Some(start)) = (&map, fixed_part) else {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::Printable;
+use mgmt_resources::system::glob;
 
 use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;
-use crate::assemble::{convert, glob};
+use crate::assemble::convert;
 use crate::document::{YamlNode, YamlValue};
 use crate::jinja::{DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
 
@@ -195,7 +196,7 @@ impl Expander<'_> {
             Some((label, wanted)) => {
                 options.site.facts.labels.get(label.trim()).is_some_and(|value| glob::matches(wanted.trim(), value))
             }
-            None => glob::matches_host(pattern, &options.hostname),
+            None => convert::matches_host(pattern, &options.hostname),
         };
         Ok(self.host_patterns(item, scope)?.is_none_or(|patterns| patterns.iter().any(matches)))
     }

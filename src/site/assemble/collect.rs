@@ -48,7 +48,7 @@ impl CollectItem {
     pub(super) fn matches(&self, name: &str, host: &str) -> bool {
         self.rejections.is_empty()
             && self.matches_name(name)
-            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| convert::matches_host(pattern, host)))
+            && (self.hosts.is_empty() || self.hosts.iter().any(|pattern| convert::glob_matches_host(pattern, host)))
     }
 
     /// Whether the item would collect an export of this name from some host.

@@ -223,7 +223,7 @@ fn home_prefix(path: &str) -> Option<&str> {
 }
 
 /// Whether a host name matches `pattern`.
-pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
+pub(super) fn glob_matches_host(pattern: &str, host: &str) -> bool {
     glob::matches(&normalize_hostname(pattern), &normalize_hostname(host))
 }
 
@@ -231,7 +231,7 @@ pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
 pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, problems: &mut GraphProblems) -> bool {
     match texts(node) {
         // An empty list counts as missing, as everywhere in the file.
-        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| matches_host(glob, hostname)),
+        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname)),
         Err(error) => {
             problems.push(error.into_problem(subject, "hosts"));
             true
@@ -246,7 +246,7 @@ pub(super) fn misleading_host(node: YamlNode<'_>, hostname: &str) -> Option<Valu
 
 /// The same for patterns with their positions.
 pub(super) fn misleading_pattern(globs: &[(&str, SourceLocation)], hostname: &str) -> Option<ValueError> {
-    if globs.iter().any(|(glob, _)| matches_host(glob, hostname)) {
+    if globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname)) {
         return None;
     }
     globs.iter().find_map(|(glob, location)| {

@@ -7,7 +7,7 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems, ProblemSource, Severity
 use serde_json::Value;
 
 use super::output::Expansion;
-use crate::assemble::convert::matches_host;
+use crate::assemble::convert::glob_matches_host;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::catalog::exports::{EXPORT_KIND, collectable, fingerprint};
@@ -27,7 +27,8 @@ impl AssembleOptions {
     /// Whether Puppet code on this host may collect what a host exports. Puppet finds the host's own exports itself.
     pub fn collects_from(&self, host: &str) -> bool {
         let patterns = &self.site.catalog.collect_from;
-        host != self.hostname && (patterns.is_empty() || patterns.iter().any(|pattern| matches_host(pattern, host)))
+        host != self.hostname
+            && (patterns.is_empty() || patterns.iter().any(|pattern| glob_matches_host(pattern, host)))
     }
 }
 

@@ -9,7 +9,7 @@ use mgmt_store::{Key, Space};
 use super::expander::Expander;
 use super::rounds::is_value_name;
 use super::shapes;
-use crate::assemble::convert::matches_host;
+use crate::assemble::convert::glob_matches_host;
 use crate::document::{NESTING_MAX, YamlNode};
 use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
 
@@ -130,7 +130,7 @@ impl Expander<'_> {
         }
         let mut entries = Vec::new();
         for (host, member) in &self.mesh().hosts {
-            if hosts.as_ref().is_some_and(|patterns| !patterns.iter().any(|pattern| matches_host(pattern, host))) {
+            if hosts.as_ref().is_some_and(|patterns| !patterns.iter().any(|pattern| glob_matches_host(pattern, host))) {
                 continue;
             }
             let (Some(pattern), Some(start)) = (&map, fixed_part) else {

@@ -196,7 +196,7 @@ impl Expander<'_> {
             Some((label, wanted)) => {
                 options.site.facts.labels.get(label.trim()).is_some_and(|value| glob::matches(wanted.trim(), value))
             }
-            None => convert::matches_host(pattern, &options.hostname),
+            None => convert::glob_matches_host(pattern, &options.hostname),
         };
         Ok(self.host_patterns(item, scope)?.is_none_or(|patterns| patterns.iter().any(matches)))
     }

@@ -56,7 +56,7 @@ run_tests() {
 run_lab() {
   install -D "$1" "$TARGET/ci/mgmt"
   # The tests take slots from one pool. A test that waits for them needs a thread, but no processor.
-  MGMT_BIN=$TARGET/ci/mgmt run_tests --test lab -- --test-threads=32 "${@:2}"
+  MGMT_BIN=$TARGET/ci/mgmt run_tests --test lab -- --test-threads=200 "${@:2}"
 }
 
 require_static() {

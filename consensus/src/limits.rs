@@ -126,7 +126,7 @@ pub const INITIAL_WINDOW_BYTES: u64 = 128 << 10;
 pub const UNACKNOWLEDGED_PACKETS_MAX: u32 = 8;
 /// Bytes of the socket's buffers in the kernel, if the kernel grants them.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Bytes from one peer on one lane that wait to be accepted. Above this, reading from the peer pauses.
+/// Bytes from one peer on one lane that wait to be accepted. Above this, reading from the peer waits.
 pub const PEER_INBOX_BYTES_MAX: usize = 4 << 20;
 /// Bytes from all peers on one lane that wait to be accepted. Further messages are lost, as on a network.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;

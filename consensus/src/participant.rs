@@ -39,9 +39,9 @@ pub use crate::feeder::census::AttachedHost;
 pub use crate::participant::attachment::shared_machine::SharedMachine;
 pub use crate::participant::attachment::{AttachOptions, FeedRefusal};
 
-/// The pause before a request is repeated. It doubles from the first value to the second.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+/// The delay before a request is repeated. It doubles from the first value to the second.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
 
 /// The replica of a participant that is in the group.
 pub type GroupReplica<G, M> = Replica<G, SharedMachine<M>>;
@@ -252,7 +252,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
 
     /// Repeats a request in the present role, as long as nothing can have been done.
     async fn repeat<T>(&self, deadline: Duration, attempt: &RequestAttempt<'_, G, M, T>) -> Result<T, ProposeError> {
-        let (until, mut pause) = (Deadline::<G>::of(deadline), RETRY_PAUSE_MIN);
+        let (until, mut delay) = (Deadline::<G>::of(deadline), RETRY_DELAY_MIN);
         loop {
             match attempt(self.role(), until.remaining()).await {
                 Err(ProposeError::NoLeader | ProposeError::Stopped(_)) => {}
@@ -261,11 +261,11 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
             if let Some(fault) = self.fault() {
                 return Err(ProposeError::Stopped(fault));
             }
-            if until.remaining() <= pause {
+            if until.remaining() <= delay {
                 return Err(ProposeError::NoLeader);
             }
-            let _due_or_changed = Runtime::<G>::timeout(pause, self.changed()).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            let _due_or_changed = Runtime::<G>::timeout(delay, self.changed()).await;
+            delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
     }
 
@@ -305,12 +305,12 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
 
 /// A member checks at this interval whether it is still in the group.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between two checks whether a new replica has caught up.
+/// The delay between two checks whether a new replica has caught up.
 const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Time limit for entering the group.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after that has failed. The leader has renewed its orders by then.
-const ENTER_PAUSE: Duration = Duration::from_secs(5);
+/// The delay after that has failed. The leader has renewed its instructions by then.
+const ENTER_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts a participant, and changes its role. On disk, an attached host is an identity without a Raft id. The
 /// identity is written first, so that a crash in a change leaves a host that starts in one of the two roles.
@@ -476,7 +476,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         shadow: &impl Fn() -> M,
     ) -> Result<GroupReplica<G, M>, String> {
         let (startup, cluster) = (&self.0.startup, attachment.identity.cluster);
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         loop {
             let invited = async {
                 let former = locked(&self.0.passing).clone();
@@ -486,7 +486,7 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
                 }
                 *locked(&self.0.passing) = None;
                 discard_member_files(startup, &attachment.identity).await.map_err(|error| error.to_string())?;
-                self.sleep(std::mem::replace(&mut pause, ENTER_PAUSE)).await;
+                self.sleep(std::mem::replace(&mut delay, ENTER_DELAY)).await;
                 attachment
                     .wait_for(|state| {
                         (state.is_invited && state.is_current() && self.0.options.is_candidate).then_some(())

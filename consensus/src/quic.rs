@@ -83,7 +83,7 @@ impl QuicOptions {
         Self {
             listen,
             idle: Duration::from_secs(2),
-            // Longer than the pause between two health reports, which then keep their connection alive alone.
+            // Longer than the delay between two health reports, which then keep their connection alive alone.
             keep_alive: Duration::from_millis(1200),
             initial_rtt: Duration::from_millis(30),
             segmentation_offload: true,

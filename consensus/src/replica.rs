@@ -62,8 +62,8 @@ pub(super) struct SnapshotTransfer<G: Platform> {
     incoming: IncomingSnapshot<G>,
 }
 
-/// The pause between two attempts while there is no leader.
-const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The delay between two attempts while there is no leader.
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long to wait for the answer of a leader that has been replaced.
 const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(50);
 type RaftCore<G, M> = Raft<RaftTypes<G>, Applier<G, M>>;
@@ -108,7 +108,7 @@ struct ReplicaInner<G: Platform, M: StateMachine> {
     leader_heard_ms: AtomicU64,
     /// Whether a leader was heard since the start. Until then, the leader that the log names may be outdated.
     heard_leader: AtomicBool,
-    /// Notified when a leader is heard after a pause.
+    /// Notified when a leader is heard after a silence.
     leader_contact: Notify,
     /// Whether the disk is full.
     disk_full: AtomicBool,
@@ -225,7 +225,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 WireAnswer::Refused { why } => return Err(ProposeError::Refused(why)),
                 _ => {}
             }
-            self.pause_before_retry(&until).await?;
+            self.delay_before_retry(&until).await?;
         }
     }
 
@@ -247,7 +247,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             match answer {
                 WireAnswer::ReadAt { index } => break index,
                 // A read changes nothing, so it can be repeated.
-                _ => self.pause_before_retry(&until).await?,
+                _ => self.delay_before_retry(&until).await?,
             }
         };
         self.wait_applied(index, until.remaining()).await?;
@@ -275,14 +275,14 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 
     /// Waits before the next attempt, or fails if there is no time for one.
-    async fn pause_before_retry(&self, until: &Deadline<G>) -> Result<(), ProposeError> {
+    async fn delay_before_retry(&self, until: &Deadline<G>) -> Result<(), ProposeError> {
         if let Some(fault) = self.fault() {
             return Err(ProposeError::Stopped(fault));
         }
-        if self.has_stopped() || until.remaining() <= LEADER_RETRY_PAUSE {
+        if self.has_stopped() || until.remaining() <= LEADER_RETRY_DELAY {
             return Err(ProposeError::NoLeader);
         }
-        Runtime::<G>::sleep(LEADER_RETRY_PAUSE).await;
+        Runtime::<G>::sleep(LEADER_RETRY_DELAY).await;
         Ok(())
     }
 

@@ -49,7 +49,7 @@ pub struct Edge {
     pub notify: bool,
     /// Added by mgmt, not written by the user.
     pub automatic: bool,
-    /// `to` only stands later: it also runs when `from` has failed or is held back. Never with `notify`.
+    /// `to` only stands later: it also runs when `from` has failed or is blocked. Never with `notify`.
     pub order_only: bool,
 }
 

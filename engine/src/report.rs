@@ -67,7 +67,7 @@ pub enum ReportKind {
     },
     /// A failed vertex is as wanted again, without a repair.
     Recovered,
-    /// Something keeps changing it, so the pauses between repairs grow.
+    /// Something keeps changing it, so the delays between repairs grow.
     Contested,
     /// It is no longer contested.
     Settled,
@@ -88,12 +88,12 @@ pub enum VertexState {
     Changed,
     /// It would be changed, but `noop` forbids it.
     WouldChange,
-    /// Something keeps changing it, so the pauses between repairs grow.
+    /// Something keeps changing it, so the delays between repairs grow.
     Contested,
     /// It failed, and no retries are left.
     Failed,
     /// It waits for a predecessor that failed, directly or not.
-    HeldBack,
+    Blocked,
     /// Its repair needs the consent of an operator.
     Held,
     /// It is checked, but not changed.
@@ -105,7 +105,7 @@ impl VertexState {
     pub const ALL: [Self; 11] = [
         Self::Failed,
         Self::Held,
-        Self::HeldBack,
+        Self::Blocked,
         Self::Contested,
         Self::Retrying,
         Self::Busy,
@@ -132,7 +132,7 @@ impl VertexState {
             Self::WouldChange => "would change",
             Self::Contested => "contested",
             Self::Failed => "failed",
-            Self::HeldBack => "held back",
+            Self::Blocked => "held back",
             Self::Held => "held",
             Self::Paused => "paused",
         }
@@ -148,7 +148,7 @@ pub struct VertexDetails {
     pub state: VertexState,
     /// Since when an action runs; `None` if none does.
     pub running_since: Option<Moment>,
-    /// Up to three predecessors that are not clean, if the vertex waits or is held back.
+    /// Up to three predecessors that are not clean, if the vertex waits or is blocked.
     pub waits_for: Vec<Id>,
     /// What else the vertex waits for, such as a cluster semaphore.
     pub waiting_for: Option<String>,

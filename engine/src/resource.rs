@@ -371,7 +371,7 @@ pub enum ResourceWatch {
     /// This resource has nothing to watch.
     Nothing,
     /// Another thread or task raises the signal while this value exists.
-    Held(Box<dyn Send>),
+    Guard(Box<dyn Send>),
     /// The engine runs this future while the vertex is in the graph, and may drop it at any await. `Ok` means that no
     /// more events will come; an error is a failed watch.
     Task(BoxedFuture<Result<(), Fault>>),
@@ -383,7 +383,7 @@ impl Debug for ResourceWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Nothing => "Nothing",
-            Self::Held(_) => "Held",
+            Self::Guard(_) => "Guard",
             Self::Task(_) => "Task",
             Self::Both(..) => "Both",
         })

@@ -418,7 +418,7 @@ impl EngineShared {
         if refreshes.version > *version {
             match self.pending_refresh_store.persist(&refreshes.ids, durable) {
                 Ok(()) => *version = refreshes.version,
-                // Holding the repair back would be worse than a refresh that a crash might lose.
+                // Delaying the repair would be worse than a refresh that a crash might lose.
                 Err(error) => self.pending_refresh_store.persist_failed(&error),
             }
             // A failed write is retried with the next change, not after every action.

@@ -10,7 +10,7 @@
 //! Guarantees:
 //! - An action that is ready is not withheld.
 //! - No event is lost. No refresh is lost or doubled.
-//! - A failure holds back the vertices that depend on its vertex, and no others.
+//! - A failure blocks the vertices that depend on its vertex, and no others.
 //! - A new graph affects only the vertices that differ.
 
 pub mod backoff;
@@ -386,7 +386,7 @@ impl Schedule {
         self.convergence.is_converged()
     }
 
-    /// Whether no vertex has anything to do, now or after a pause.
+    /// Whether no vertex has anything to do, now or after a delay.
     pub const fn is_idle(&self) -> bool {
         self.activities.busy() == 0
     }
@@ -654,9 +654,8 @@ impl Schedule {
         self.release_last_waiter(now);
         self.update_order(now);
         let mut convergence = self.convergence;
-        let awaits_check = || {
-            self.activities.rechecking > 0 || (self.activities.polling > 0 && self.holds_back_work(Activity::Polling))
-        };
+        let awaits_check =
+            || self.activities.rechecking > 0 || (self.activities.polling > 0 && self.blocks_work(Activity::Polling));
         let change = convergence.update(self.activities.working > 0, awaits_check, now);
         self.convergence = convergence;
         self.convergence_changes.extend(change);
@@ -684,8 +683,8 @@ impl Schedule {
         }
     }
 
-    /// Whether a vertex with this activity holds back one that has work to do.
-    fn holds_back_work(&self, activity: Activity) -> bool {
+    /// Whether a vertex with this activity blocks one that has work to do.
+    fn blocks_work(&self, activity: Activity) -> bool {
         self.slots.iter().filter(|slot| self.vertices[**slot as usize].counted_activity == activity).any(|slot| {
             self.successors.of(*slot).chain(self.order.later.of(*slot)).any(|successor| {
                 let successor = &self.vertices[successor as usize];
@@ -779,9 +778,9 @@ impl Schedule {
         let is_hopeless = vertex.last_check == LastCheck::Failed
             || (vertex.meta.retry.is_none() && vertex.fault.is_some())
             || vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
-        let is_held_back = vertex.phase == Phase::Idle && before.stuck_blockers > 0;
+        let is_blocked = vertex.phase == Phase::Idle && before.stuck_blockers > 0;
         let is_stuck =
-            !vertex.successors_may_run && vertex.blockers == before.stuck_blockers && (is_hopeless || is_held_back);
+            !vertex.successors_may_run && vertex.blockers == before.stuck_blockers && (is_hopeless || is_blocked);
         let lets_later_run = is_stuck || vertex.successors_may_run;
         states[slot as usize] = OrderState { is_stuck, lets_later_run, ..before };
         if is_stuck != before.is_stuck {

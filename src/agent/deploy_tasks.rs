@@ -1,7 +1,7 @@
 //! The agent's part in deploys: it follows the site that its host obeys, tries versions, and answers operators.
 
+mod commands;
 mod follower;
-mod orders;
 mod planning;
 mod requests;
 mod trial;
@@ -22,8 +22,8 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::agent_state::HostDeploys;
 use crate::run::control_handler::AgentControlHandler;
 
-/// The pause before a member of the Raft group tries again to fetch files that it lacks.
-const FILES_RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// The delay before a member of the Raft group tries again to fetch files that it lacks.
+const FILES_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 impl HostDeploys {
     /// The files of all versions in the store.
@@ -65,10 +65,10 @@ impl HostDeploys {
                 sites.iter().map(|site| format!("{}{site}/m/", Space::Deploys.prefix())).collect();
             prefixes.extend(sites.is_empty().then(|| Space::Deploys.prefix().to_owned()));
             // A further site has no prefix here yet.
-            let pause = if complete == wanted { 20 * FILES_RETRY_PAUSE } else { FILES_RETRY_PAUSE };
+            let delay = if complete == wanted { 20 * FILES_RETRY_DELAY } else { FILES_RETRY_DELAY };
             tokio::select! {
                 () = changed_below(node, &prefixes, revision) => {}
-                () = tokio::time::sleep(pause), if !sites.is_empty() => {}
+                () = tokio::time::sleep(delay), if !sites.is_empty() => {}
             }
         }
     }

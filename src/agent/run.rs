@@ -3,7 +3,6 @@
 //! Its loop owns the run. Signals, edits of the graph file, convergence and the time limit are all handled there. This
 //! module must not know how a resource, the engine or the socket works.
 
-mod brakes;
 pub(crate) mod control_handler;
 mod engine_start;
 pub mod event_reporter;
@@ -14,6 +13,7 @@ mod mesh_convergence;
 mod mesh_start;
 mod operator;
 mod operator_inputs;
+mod pauses;
 pub mod pending_refreshes;
 pub mod plan;
 mod records;
@@ -94,14 +94,14 @@ pub struct RunOutcome {
 }
 
 impl RunOutcome {
-    /// Whether a resource has failed or is held back by a failure.
+    /// Whether a resource has failed or is blocked by a failure.
     pub fn failed(&self) -> bool {
         self.checked_only || self.snapshot.vertices.iter().any(|vertex| has_failed(vertex.state))
     }
 }
 
 const fn has_failed(state: VertexState) -> bool {
-    matches!(state, VertexState::Failed | VertexState::HeldBack | VertexState::Held)
+    matches!(state, VertexState::Failed | VertexState::Blocked | VertexState::Held)
 }
 
 /// Creates the runtime for everything that waits: child processes, timers and sockets.
@@ -270,7 +270,7 @@ impl Agent {
             let size = counted(graph.vertices().len() as u64, "resource");
             self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
         }
-        let difference = self.control.brakes.with_new_graph(index, || match cause {
+        let difference = self.control.pauses.with_new_graph(index, || match cause {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
         });
@@ -345,7 +345,7 @@ impl Agent {
                     self.outdated = exit == MeshExit::Outdated;
                     return;
                 }
-                Some((order, reply)) = self.mesh_requests.recv() => drop(reply.send(self.join_mesh(order))),
+                Some((instruction, reply)) = self.mesh_requests.recv() => drop(reply.send(self.join_mesh(instruction))),
                 Some(request) = self.site_switches.recv() => convergence_logged &= !self.serve_switch(request).await,
                 () = serve_next_request(&mut self.socket, &self.control) => {}
                 _ = progress_timer.tick(), if state == EngineState::Working => self.show_progress(),

@@ -257,7 +257,7 @@ impl ControlSocket {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!("control socket: {error}");
-                // Most likely, no file descriptors are left. The pause avoids a busy loop.
+                // Most likely, no file descriptors are left. The delay avoids a busy loop.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 return;
             }

@@ -13,7 +13,7 @@ mod session;
 mod signing;
 
 use mgmt_agent::deploy::host::rescue::RescuedService;
-use mgmt_agent::deploy::signed::order::DeployDecision;
+use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;

@@ -23,7 +23,7 @@ const fn state_colour(state: VertexState) -> &'static str {
         VertexState::Clean => "#d5f0d5",
         VertexState::Changed => "#8fd694",
         VertexState::Failed => "#f28b82",
-        VertexState::HeldBack => "#d0d0d0",
+        VertexState::Blocked => "#d0d0d0",
         VertexState::Busy => "#fff3a3",
         VertexState::Retrying => "#ffe08a",
         VertexState::Waiting => "#f7f7f7",

@@ -34,8 +34,8 @@ pub use vote_file::{VoteFile, remove_vote, saved_vote};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of the election's clock ticks.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause before names that were not found are resolved again.
-const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
+/// Delay before names that were not found are resolved again.
+const RESOLVE_DELAY: Duration = Duration::from_secs(5);
 /// Limit for requests from other hosts that wait for an answer.
 const PENDING_REQUESTS_MAX: usize = 64;
 
@@ -124,7 +124,7 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
             FounderElection::new(own_host, expect, saved_vote, &resolved.addresses, vote_path, clock.now());
         let mut requests = JoinSet::<BootstrapRequestResult>::new();
         let mut pending_answers = BTreeMap::<u64, PendingBootstrapAnswer>::new();
-        let (mut request_id, mut next_resolve) = (0, clock.now().after(RESOLVE_PAUSE));
+        let (mut request_id, mut next_resolve) = (0, clock.now().after(RESOLVE_DELAY));
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         let mut event = ElectionEvent::Tick;
         loop {
@@ -176,7 +176,7 @@ impl<N: BootstrapNetwork, V: BootstrapListener> Bootstrap<'_, N, V> {
             };
             if !resolved.missing.is_empty() && clock.now() >= next_resolve {
                 resolved = resolve_seeds(&self.config.seeds).await;
-                next_resolve = clock.now().after(RESOLVE_PAUSE);
+                next_resolve = clock.now().after(RESOLVE_DELAY);
                 election.add_addresses(&resolved.addresses, clock.now());
             }
         }

@@ -31,7 +31,7 @@ use mgmt_store::{StoreHandle, StoreMachine};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use join::fresh_token::JoinOrder;
+use join::fresh_token::JoinInstruction;
 use members::versions;
 use node::NodeEnd;
 use node::local_token::LocalTokenKeeper;
@@ -44,13 +44,13 @@ use state_dir::MeshStateDir;
 
 pub use settings::MeshSettings;
 
-/// Pause between two attempts to start a member: doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Pause before a host that the mesh has rejected asks again.
-const REJECTED_PAUSE: Duration = Duration::from_secs(30);
-/// How long a member waits for the trial of a new token before it resumes.
-const TRIAL_WAIT: Duration = Duration::from_secs(2);
+/// Delay between two attempts to start a member: doubles from the first value to the second.
+const DELAY_MIN: Duration = Duration::from_millis(200);
+const DELAY_MAX: Duration = Duration::from_secs(10);
+/// Delay before a host that the mesh has rejected asks again.
+const REJECTED_DELAY: Duration = Duration::from_secs(30);
+/// How long a member waits for the check of a new token before it resumes.
+const TOKEN_CHECK_WAIT: Duration = Duration::from_secs(2);
 
 impl Mesh {
     /// Starts the mesh on its own threads. [`Mesh::state`] reports later failures. `decision` says how this host takes
@@ -76,9 +76,9 @@ impl Mesh {
             task: Mutex::new(None),
         }));
         let resumes = matches!(decision, Some(StartDecision::Resume { .. }));
-        let order = JoinOrder::from_flags(mesh.settings()).filter(|_| resumes);
-        let trial = order.map(|order| runtime.spawn(mesh.clone().use_token_of_flags(order)));
-        let task = runtime.spawn(mesh.clone().run(decision, tokens, trial));
+        let instruction = JoinInstruction::from_flags(mesh.settings()).filter(|_| resumes);
+        let token_check = instruction.map(|instruction| runtime.spawn(mesh.clone().use_token_of_flags(instruction)));
+        let task = runtime.spawn(mesh.clone().run(decision, tokens, token_check));
         *mesh.0.task.lock().unwrap_or_else(PoisonError::into_inner) = Some((task, guard));
         Ok(mesh)
     }
@@ -103,27 +103,27 @@ impl Mesh {
         self,
         mut decision: Option<StartDecision>,
         mut tokens: mpsc::Receiver<ConfirmedToken>,
-        mut trial: Option<JoinHandle<()>>,
+        mut token_check: Option<JoinHandle<()>>,
     ) {
         let mut stop = self.0.stop.subscribe();
-        let (mut pause, mut delay) = (PAUSE_MIN, Some(Duration::ZERO));
-        // The order of `mgmt join` counts more than the flags.
-        let mut order: Option<JoinOrder> = None;
+        let (mut backoff, mut delay) = (DELAY_MIN, Some(Duration::ZERO));
+        // The instruction of `mgmt join` counts more than the flags.
+        let mut instruction: Option<JoinInstruction> = None;
         loop {
-            if let Some(JoinOrder { seeds, token }) =
-                order.clone().filter(|_| !self.0.settings.state.join(identity::FILE).exists())
+            if let Some(JoinInstruction { seeds, token }) =
+                instruction.clone().filter(|_| !self.0.settings.state.join(identity::FILE).exists())
             {
                 decision = Some(StartDecision::JoinSeeds { seeds, token });
             }
             let next_node = async {
-                match (trial.take(), delay) {
-                    // Without an answer, the trial continues beside the node.
-                    (Some(trial), _) => drop(tokio::time::timeout(TRIAL_WAIT, trial).await),
+                match (token_check.take(), delay) {
+                    // Without an answer, the check continues beside the node.
+                    (Some(token_check), _) => drop(tokio::time::timeout(TOKEN_CHECK_WAIT, token_check).await),
                     (None, Some(Duration::ZERO)) => {}
                     (None, Some(delay)) => tokio::time::sleep(delay).await,
                     (None, None) => std::future::pending().await,
                 }
-                self.run_node(decision.take(), &mut pause).await
+                self.run_node(decision.take(), &mut backoff).await
             };
             let (attempt, token) = tokio::select! {
                 biased;
@@ -135,35 +135,35 @@ impl Mesh {
             let state;
             (state, delay) = match attempt {
                 MembershipAttempt::StopRequested => return,
-                MembershipAttempt::Retry(why) => (MeshState::Joining(why), Some(pause)),
-                MembershipAttempt::Restart(why) => (MeshState::Joining(why), Some(PAUSE_MIN)),
-                MembershipAttempt::Rejected(why) => (MeshState::Stopped(why), Some(REJECTED_PAUSE)),
+                MembershipAttempt::Retry(why) => (MeshState::Joining(why), Some(backoff)),
+                MembershipAttempt::Restart(why) => (MeshState::Joining(why), Some(DELAY_MIN)),
+                MembershipAttempt::Rejected(why) => (MeshState::Stopped(why), Some(REJECTED_DELAY)),
                 MembershipAttempt::Left => (MeshState::Left, None),
                 MembershipAttempt::Failed(why) => (MeshState::Stopped(why), None),
                 MembershipAttempt::Outdated(why) => (MeshState::Outdated(why), None),
             };
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff = (backoff * 2).min(DELAY_MAX);
             self.set_state(state);
-            if let Some(ConfirmedToken { order: confirmed, effect, reply }) = token {
+            if let Some(ConfirmedToken { instruction: confirmed, effect, reply }) = token {
                 // The registry of the former mesh must not judge the members of the next one.
                 drop(StoreMachine::restart(self.0.store.clone(), self.0.settings.versions));
                 drop(reply.send(confirmed.carry_out(&effect, &self.0.settings.state)));
-                order = Some(confirmed);
+                instruction = Some(confirmed);
             }
         }
     }
 
     /// Uses the new token in the flags of a host that is a member already.
-    async fn use_token_of_flags(self, order: JoinOrder) {
+    async fn use_token_of_flags(self, instruction: JoinInstruction) {
         let mut is_logged = false;
-        while let Err(failure) = self.use_token(order.clone(), JOIN_TIMEOUT).await {
+        while let Err(failure) = self.use_token(instruction.clone(), JOIN_TIMEOUT).await {
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::warn!("mesh: keeping the present membership, and not using the token: {}", failure.message);
             }
             if failure.exit != Exit::TryAgain {
                 return;
             }
-            tokio::time::sleep(PAUSE_MAX).await;
+            tokio::time::sleep(DELAY_MAX).await;
         }
     }
 
@@ -182,7 +182,7 @@ impl Mesh {
     }
 
     /// Runs one node, from its start to its end.
-    async fn run_node(&self, decision: Option<StartDecision>, pause: &mut Duration) -> MembershipAttempt {
+    async fn run_node(&self, decision: Option<StartDecision>, backoff: &mut Duration) -> MembershipAttempt {
         let StartedMember { node, announcement } = match start_member(self, decision).await {
             Ok(started) => started,
             Err(attempt) => return self.unsupported_level_attempt().unwrap_or(attempt),
@@ -190,7 +190,7 @@ impl Mesh {
         *self.0.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(node.clone());
         node.wait_for_first_feed().await;
         self.set_state(MeshState::Member);
-        *pause = PAUSE_MIN;
+        *backoff = DELAY_MIN;
         let local_token = LocalTokenKeeper::new(node.setup.mesh_dir.clone(), announcement);
         let end = tokio::select! {
             biased;

@@ -43,7 +43,7 @@ use crate::members::versions::load_saved_level;
 use crate::messages::leader::{LeaderMemberView, LeaderRequest, LeaderResponse};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::queries::server::PeerQueryServer;
-use crate::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request, store_proposer};
+use crate::replica::{Recipient, StoreClient, StoreReplica, check_delay, send_request, store_proposer};
 use crate::state_dir::MeshStateDir;
 
 use requests::MemberRequestRouter;
@@ -63,7 +63,7 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping host waits for the transfer of leadership: an election takes less.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two checks of a leadership transfer.
+/// Delay between two checks of a leadership transfer.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// How long the start waits for the first feed.
 const FIRST_FEED_WAIT: Duration = Duration::from_secs(2);
@@ -257,7 +257,7 @@ impl Node {
     pub async fn wait_for_first_feed(&self) {
         let fed = async {
             while self.replica.feed().is_some_and(|feed| !feed.is_current) && self.replica.fault().is_none() {
-                check_pause(&self.replica, HEALTH_INTERVAL).await;
+                check_delay(&self.replica, HEALTH_INTERVAL).await;
             }
         };
         if tokio::time::timeout(FIRST_FEED_WAIT, fed).await.is_err() {

@@ -36,12 +36,12 @@ pub type StoreProposer = ReplicaProposer<NativePlatform, StoreMachine>;
 /// A client of the replicated store.
 pub type StoreClient = mgmt_store::ReplicatedStoreClient<StoreProposer>;
 
-/// The pause between two periodic checks of an attached host whose feed works.
-const CALM_PAUSE: Duration = Duration::from_secs(30);
+/// The delay between two periodic checks of an attached host whose feed works.
+const CALM_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits between two periodic checks. The checks of a member of the Raft group share its beats.
 /// An attached host waits longer while its feed works, so that it is seldom woken.
-pub async fn check_pause(replica: &StoreReplica, usual: Duration) {
+pub async fn check_delay(replica: &StoreReplica, usual: Duration) {
     let changed = replica.changed();
     if let Some(group) = replica.group() {
         return tokio::select! {
@@ -52,7 +52,7 @@ pub async fn check_pause(replica: &StoreReplica, usual: Duration) {
     }
     let is_calm = replica.feed().is_some_and(|feed| feed.is_current);
     // All checks of a calm host fall on the same moments.
-    let until_next = CALM_PAUSE - Duration::from_millis(replica.now_ms() % (CALM_PAUSE.as_secs() * 1000));
+    let until_next = CALM_INTERVAL - Duration::from_millis(replica.now_ms() % (CALM_INTERVAL.as_secs() * 1000));
     let _due_or_changed = tokio::time::timeout(if is_calm { until_next } else { usual }, changed).await;
 }
 

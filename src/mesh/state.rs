@@ -11,7 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wait_group::WaitGroup;
 use mgmt_store::StoreHandle;
 
-use crate::join::fresh_token::{JoinOrder, TokenEffect};
+use crate::join::fresh_token::{JoinInstruction, TokenEffect};
 use crate::node::Node;
 use crate::queries::server::PeerQueryServer;
 use crate::settings::{GraphMeshUse, MeshSettings};
@@ -64,7 +64,7 @@ pub(crate) struct Inner {
 
 /// A token that a master has confirmed. The reply comes when the state directory is ready for the next node.
 pub(crate) struct ConfirmedToken {
-    pub(crate) order: JoinOrder,
+    pub(crate) instruction: JoinInstruction,
     pub(crate) effect: TokenEffect,
     pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
 }
@@ -130,14 +130,14 @@ impl Mesh {
     ///
     /// # Errors
     /// The token is not confirmed, or the state directory cannot be changed.
-    pub async fn use_token(&self, order: JoinOrder, timeout: Duration) -> Result<(), Failure> {
-        let effect = order.confirm(self.settings(), timeout).await?;
+    pub async fn use_token(&self, instruction: JoinInstruction, timeout: Duration) -> Result<(), Failure> {
+        let effect = instruction.confirm(self.settings(), timeout).await?;
         if matches!(effect, TokenEffect::Nothing) {
-            return order.carry_out(&effect, &self.settings().state);
+            return instruction.carry_out(&effect, &self.settings().state);
         }
         let (reply, result) = oneshot::channel();
         // A closed queue drops the reply, which ends the wait.
-        drop(self.0.confirmed_tokens.send(ConfirmedToken { order, effect, reply }).await);
+        drop(self.0.confirmed_tokens.send(ConfirmedToken { instruction, effect, reply }).await);
         result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))
     }
 

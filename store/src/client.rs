@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryPauses, SessionPool, StoreCallError};
+use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryDelays, SessionPool, StoreCallError};
 use crate::client::watch::{Filter, StoreWatch, StoreWatches, WatchError, WatchPosition};
 use crate::command::{CommandBody, Prefix, Txn, TxnOp};
 use crate::model::event::{KeyEntry, LeaseId, ValueBytes};
@@ -306,7 +306,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
     /// Waits until this replica includes all data that any client has received before.
     async fn catch_up(&self, deadline: CallDeadline) -> Result<(), StoreCallError> {
         let proposer = &self.inner.proposer;
-        let mut pauses = RetryPauses::new();
+        let mut delays = RetryDelays::new();
         while let Some(remaining) = deadline.left(proposer) {
             match proposer.barrier(remaining).await {
                 Ok(revision) if self.wait_for_revision(revision, deadline).await => return Ok(()),
@@ -314,7 +314,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
                 // A barrier changes nothing, so it does not matter whether it was done.
                 Ok(_) | Err(AttemptError::NoLeader | AttemptError::Unknown) => {}
             }
-            pauses.wait_next(proposer, deadline).await;
+            delays.wait_next(proposer, deadline).await;
         }
         Err(StoreCallError::Unavailable)
     }

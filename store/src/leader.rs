@@ -20,7 +20,7 @@ use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
 
 /// Time between two checks of the leases.
-const CHECK_PAUSE: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The feature level is checked once in this many checks, because that reads the registry, which may be long.
 const CHECKS_PER_LEVEL_CHECK: u64 = 4;
 /// Time limit for a proposal, and for the barrier when this member begins to lead.
@@ -109,7 +109,7 @@ impl LeaderService {
                     self.raise_level(&replica, &mut rising).await;
                 }
             }
-            replica.sleep_until_beat(CHECK_PAUSE).await;
+            replica.sleep_until_beat(CHECK_INTERVAL).await;
             if term.is_none() {
                 replica.wait_for_leadership().await;
             }

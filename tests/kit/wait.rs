@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The longest wait for anything that takes a second on an idle machine. Only a test that fails waits this long.
 pub const WAIT_MAX: Duration = Duration::from_secs(120);
-const POLL_PAUSE_MIN: Duration = Duration::from_micros(500);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_micros(500);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// Waits until `condition` holds and returns the waiting time, or `None` after `most`.
 ///
@@ -22,7 +22,7 @@ pub fn wait_within(most: Duration, mut condition: impl FnMut() -> bool) -> Optio
         if waited >= most {
             return None;
         }
-        pause_for((waited / 8).max(2 * (waited - before)).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));
+        delay_for((waited / 8).max(2 * (waited - before)).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }
 
@@ -55,6 +55,6 @@ pub fn wait_until_steady<T: PartialEq>(time: Duration, most: Duration, what: &st
 }
 
 /// Lets time pass where there is no condition to wait for, for example while something must not happen.
-pub fn pause_for(time: Duration) {
+pub fn delay_for(time: Duration) {
     std::thread::sleep(time);
 }

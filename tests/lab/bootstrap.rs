@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::mesh_support::host_process::{HostProcesses, HostRecipe};
-use crate::mesh_support::{pause_for, wait_within};
+use crate::mesh_support::{delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
 use crate::tools::test_mesh::{TestMesh, format_times};
@@ -62,7 +62,7 @@ fn inject_fault(field: &TestMesh, peers: &mut HostProcesses, chance: &mut Foundi
         }
         _ => {}
     }
-    pause_for(Duration::from_millis(50 + chance.below(700)));
+    delay_for(Duration::from_millis(50 + chance.below(700)));
 }
 
 #[test]

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::mesh_support::clients::{self, ClientLoad};
+use crate::mesh_support::delay_for;
 use crate::mesh_support::host_process::HostRecipe;
 use crate::mesh_support::kv_pipe::KvPipeAnswer;
-use crate::mesh_support::pause_for;
 use crate::tools::directory::MGMT;
 use crate::tools::process::{ProcFolder, ProcessResources};
 use crate::tools::requirements::{self, Requirement};
@@ -18,7 +18,7 @@ use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success};
 /// The duration of a test, unless `MGMT_MINUTES` sets another one.
 const DEFAULT_DURATION: Duration = Duration::from_secs(20);
 /// The pause between two checks of a process.
-const CHECK_PAUSE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The most memory that a process may gain, in KiB. Histories fill up to their limits.
 const GROWTH_KIB_MAX: u64 = 64 << 10;
 
@@ -54,7 +54,7 @@ fn busy_cores_cause_no_election() {
                 }
             });
         }
-        pause_for(duration());
+        delay_for(duration());
         busy.store(false, Ordering::Relaxed);
     });
     assert_eq!((term(&recipe), field.leader()), before, "there was an election");
@@ -71,7 +71,7 @@ fn memory_and_descriptors_do_not_grow() {
     let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
         let start = Instant::now();
         while start.elapsed() < duration() {
-            pause_for(CHECK_PAUSE);
+            delay_for(CHECK_INTERVAL);
             last = look();
             if first.is_empty() {
                 first.clone_from(&last);

@@ -262,7 +262,7 @@ pub(crate) fn assert_never_removed<T>(files: &[PathBuf], act: impl FnOnce() -> T
                 return Some(gone.clone());
             }
             looks.fetch_add(1, Ordering::Relaxed);
-            crate::mesh_support::pause_for(Duration::from_millis(2));
+            crate::mesh_support::delay_for(Duration::from_millis(2));
         }
         None
     };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::exchange::{ExchangeHosts, FILES_PER_HOST, assert_never_removed, export_name};
-use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
+use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
 use crate::tools::test_mesh::{expect_success, format_times};
@@ -19,7 +19,7 @@ use crate::tools::test_mesh::{expect_success, format_times};
 const REPORT_TIME_MAX: Duration = Duration::from_secs(15);
 /// The pause between two changes. The exporter repairs its own copy too, and more than 20 repairs in 10 seconds would
 /// be contested, which is not tested here.
-const CHANGE_PAUSE: Duration = Duration::from_millis(120);
+const CHANGE_DELAY: Duration = Duration::from_millis(120);
 const OBSERVATION_TIME: Duration = Duration::from_secs(2);
 
 fn number(host: &str) -> usize {
@@ -103,7 +103,7 @@ fn a_leader_killed_in_the_middle_of_an_exchange_loses_nothing() {
                 }
                 if host == 2 {
                     // Agents read edits after 50 ms, so only some of them do before the leader dies.
-                    pause_for(Duration::from_millis(30 + 20 * round));
+                    delay_for(Duration::from_millis(30 + 20 * round));
                     exchange.field.peers.get(&leader).kill();
                 }
             }
@@ -156,7 +156,7 @@ fn exports_of_a_lost_host_are_removed_on_request() {
         expect_success(&exchange.field.admin().run_command(["cluster", "remove", "p4"]));
         exchange.export(1, 1, "after\n");
         exchange.wait_for_files("its exports stay after its removal", &[1, 2, 3], &all);
-        pause_for(OBSERVATION_TIME);
+        delay_for(OBSERVATION_TIME);
     });
     let told = exchange.field.admin().query_json(&["exports"]).expect("it answers");
     let of = |told: &serde_json::Value| {
@@ -203,7 +203,7 @@ fn a_collector_that_starts_without_a_mesh_removes_nothing() {
     fs::write(&files[1], "spoilt\n").unwrap();
     exchange.peer(2).restart();
     exchange.wait_for_files("the cached exports are restored", &[2], &[1, 2, 3]);
-    assert_never_removed(&files, || pause_for(OBSERVATION_TIME));
+    assert_never_removed(&files, || delay_for(OBSERVATION_TIME));
     assert_eq!(purges(&exchange), Some(0));
     // Without the cache, the exports of others are unknown. That must not count as "no exports".
     exchange.peer(2).kill();
@@ -213,7 +213,7 @@ fn a_collector_that_starts_without_a_mesh_removes_nothing() {
     assert_never_removed(&files, || {
         exchange.peer(2).restart();
         assert!(wait_within(WAIT_MAX, || purges(&exchange) == Some(1)).is_some(), "{:#?}", exchange.status(2));
-        pause_for(OBSERVATION_TIME);
+        delay_for(OBSERVATION_TIME);
     });
     assert!(stray.exists(), "it purges although the exports are unknown");
     // With one more host there is a quorum. The exports are known then, and the purge runs.
@@ -266,10 +266,10 @@ fn changes_of_masters_do_not_disturb_exports() {
             let there = || copies.iter().all(|copy| fs::read_to_string(copy).is_ok_and(|is| is == content));
             while !there() {
                 assert!(start.elapsed() < WAIT_MAX, "change {number} of p{host} is missing on some hosts");
-                pause_for(Duration::from_millis(1));
+                delay_for(Duration::from_millis(1));
             }
             took.push(start.elapsed());
-            pause_for(CHANGE_PAUSE);
+            delay_for(CHANGE_DELAY);
         }
         took
     };

@@ -18,7 +18,7 @@ use mgmt_store::{CommandBody, HostName, Revision};
 
 use crate::hostile_peers::{StolenCredentials, load_identity, proposal, send_request};
 use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
+use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::rogue_client::MaliciousStream;
 use crate::tools::test_mesh::TestMesh;
@@ -120,7 +120,7 @@ impl MaliciousExporter {
         let body = CommandBody::ExportPublish { generation: self.generation, base: self.base, staged: 0, changes };
         let mut came = self.propose(body.clone());
         while let Err(CommandError::Busy { wait_ms }) = came {
-            pause_for(Duration::from_millis(u64::from(wait_ms)));
+            delay_for(Duration::from_millis(u64::from(wait_ms)));
             came = self.propose(body.clone());
         }
         self.base = came.unwrap_or(self.base);

@@ -117,7 +117,7 @@ fn a_changed_export_runs_one_resource_on_each_host() {
     requirements::print_result(&format!("and {masters} masters {:.1} s later", took.as_secs_f64()));
     // The use of idle hosts is subtracted from that during changes.
     let (before, start) = (crowd.used(), Instant::now());
-    crate::mesh_support::pause_for(IDLE_TIME);
+    crate::mesh_support::delay_for(IDLE_TIME);
     let (idle, time) = (crowd.used() - before, start.elapsed().as_secs_f64());
     requirements::print_result(&format!(
         "idle, all together: {:.0} packets and {:.0} KiB a second, {:.1} % of a core",

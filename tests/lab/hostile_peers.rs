@@ -35,7 +35,7 @@ use mgmt_store::{CommandBody, HostName};
 
 use crate::mesh_support::host_process::HostRecipe;
 use crate::mesh_support::kv_pipe::KvPipeAnswer as Told;
-use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
+use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::process::ProcFolder;
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::rogue_client::{
@@ -244,7 +244,7 @@ fn join_request(token: &JoinToken, host: &str) -> JoinRequest {
         level_max: mgmt::mesh::members::versions::SUPPORTED_LEVELS.max,
         admission: Some(HexBytes(token.sign(&admission))),
         unix_ms: None,
-        trial_level: None,
+        probe_level: None,
     }
 }
 

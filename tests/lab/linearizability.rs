@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::mesh_support::clients::{self, ClientLoad, LoadProgress};
-use crate::mesh_support::pause_for;
+use crate::mesh_support::delay_for;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::test_mesh::{TestMesh, check_outcome, format_times};
@@ -55,7 +55,7 @@ fn three_processes_under_kills() {
             };
             let at = progress.elapsed();
             victims.iter().for_each(|host| field.peers.get(host).kill());
-            pause_for(Duration::from_millis(DEAD_MS[round % DEAD_MS.len()]));
+            delay_for(Duration::from_millis(DEAD_MS[round % DEAD_MS.len()]));
             // If all were killed, the time counts from their restart.
             killed.push((if victims.len() > 1 { progress.elapsed() } else { at }, victims.len()));
             victims.iter().for_each(|host| field.peers.get(host).restart());
@@ -100,7 +100,7 @@ fn five_hosts_under_partitions_kills_and_pauses() {
                 3 => field.network().partition(&[&[number, others[0]], &others[1..]]),
                 _ => field.peers.get(&leader).kill(),
             }
-            pause_for(PARTITION_TIME);
+            delay_for(PARTITION_TIME);
             match round % 5 {
                 2 => field.peers.get(&leader).signal(Signal::CONT),
                 4 => field.peers.get(&leader).restart(),

@@ -48,7 +48,7 @@ fn a_full_disk_stops_no_mesh() {
         disk.fill();
         let took = progress.wait_for_change(TAKEOVER_TIME_MAX).expect("changes go on");
         // Enough time for more writes than the reserved space can hold.
-        crate::mesh_support::pause_for(Duration::from_secs(5));
+        crate::mesh_support::delay_for(Duration::from_secs(5));
         assert!(
             progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
             "there are no more changes\n{}",
@@ -211,7 +211,7 @@ fn an_old_disk_image_does_not_vote() {
     field.peers.wait_until_formed(3, 0);
     let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
         assert!(progress.wait_for_change(TAKEOVER_TIME_MAX).is_some());
-        crate::mesh_support::pause_for(Duration::from_secs(3));
+        crate::mesh_support::delay_for(Duration::from_secs(3));
         // The image is restored while another host is down. Only the restored one could then complete a quorum.
         field.peers.get(&host.host).kill();
         fs::remove_dir_all(&home).unwrap();

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::mesh_support::clients::{self, ClientLoad, LoadProgress};
 use crate::mesh_support::host_process::{HostProcesses, MemberList};
-use crate::mesh_support::{WAIT_MAX, pause_for};
+use crate::mesh_support::{WAIT_MAX, delay_for};
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, format_times, masters_by_zone};
 
@@ -159,7 +159,7 @@ fn batch_runs_never_become_masters_and_leave_nothing() {
                 assert_eq!(members.masters(), ["p1"], "a batch run is a master");
                 seen = seen.max(members.hosts().len());
             }
-            pause_for(Duration::from_millis(50));
+            delay_for(Duration::from_millis(50));
         }
         for host in &hosts {
             assert_eq!(field.peers.get(host).wait_for_exit(), 0, "{}", field.peers.get(host).log_tail());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
+use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
 use crate::tools::test_mesh::{TestMesh, expect_success};
@@ -47,7 +47,7 @@ fn two_hosts_are_a_master_and_a_learner() {
     // The master works without the learner.
     field.peers.get(&learner).kill();
     expect_success(&to_master.run_command(["kv", "put", "lab/alone", "x"]));
-    pause_for(ALONE_TIME);
+    delay_for(ALONE_TIME);
     expect_success(&to_master.run_command(["kv", "put", "lab/alone", "y"]));
     field.peers.get(&learner).restart();
     field.peers.wait_until_formed(1, 1);

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::mesh_support::clients::{self, ClientLoad};
 use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, pause_for, wait_within};
+use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::packet_delay::{DELAY_NEEDS, PacketDelay};
 use crate::tools::requirements;
@@ -109,7 +109,7 @@ fn writes_continue_with_one_way_cuts_and_a_bridge() {
             }
             let took = progress.wait_for_change(TAKEOVER_TIME_MAX);
             let took = took.unwrap_or_else(|| panic!("{shape}: no change\n{}", field.peers.describe()));
-            pause_for(PARTITION_TIME);
+            delay_for(PARTITION_TIME);
             assert!(progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(), "{shape}: no changes any more");
             field.network().heal();
             gaps.push(format!("{shape} {:.2} s", took.as_secs_f64()));
@@ -160,7 +160,7 @@ fn a_suspended_leader_serves_no_stale_reads() {
     requirements::print_result(&format!("leader stopped: the others write after {:.2} s", took.as_secs_f64()));
     expect_success(&other.run_command(["kv", "put", "lab/sleep", "new"]));
     let slow = std::env::var_os("MGMT_SLOW").is_some();
-    pause_for(if slow { SUSPENDED_TIME_SLOW } else { SUSPENDED_TIME });
+    delay_for(if slow { SUSPENDED_TIME_SLOW } else { SUSPENDED_TIME });
     field.peers.get(&leader).signal(Signal::CONT);
     let read = sleeper.run_command(["kv", "get", "--latest", "lab/sleep"]);
     assert!(read.code == 75 || read.out.trim_end() == "new", "{read:?}");

@@ -35,7 +35,7 @@ const STABLE_TIME_MAX: Duration = Duration::from_secs(120);
 /// watchers.
 const SERVE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The pause between two checks of all hosts.
-const CHECK_PAUSE: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Operations that must succeed after the last fault.
 const FINAL_OPERATIONS: usize = 10;
 
@@ -86,15 +86,15 @@ pub(crate) fn policy() -> MastersPolicy {
         caught_up_ms_min: 300,
         stable_few_ms: 400,
         stable_ms: 1_500,
-        pause_ms: 700,
+        delay_ms: 700,
         failed_ms: 3_000,
         down_ms: 5_000,
         learner_dead_ms: 8_000,
-        removal_pause_ms: 1_000,
+        removal_delay_ms: 1_000,
         shrink_ms: 60_000,
         spread_quiet_ms: 5_000,
-        spread_pause_ms: 2_000,
-        transfer_pause_ms: 1_500,
+        spread_delay_ms: 2_000,
+        transfer_delay_ms: 1_500,
         ..MastersPolicy::LAN
     }
 }
@@ -299,7 +299,7 @@ async fn compare_states(stage: &SimulationRun) -> Result<(), Violation> {
 async fn monitor(stage: SimulationRun) {
     let mut judged = 0;
     loop {
-        SimRuntime::sleep(CHECK_PAUSE).await;
+        SimRuntime::sleep(CHECK_INTERVAL).await;
         let now = stage.now();
         let mut leads = Vec::new();
         {

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_leader_does_not_count_as_silence() {
+    fn a_suspension_of_the_leader_does_not_count_as_silence() {
         let mut world = World::new(2);
         world.after(0);
         world.through(60_000);

@@ -62,7 +62,7 @@ pub fn check_leave(view: &ClusterView, policy: &MastersPolicy, id: RaftId) -> Re
         // Ignore other members that are leaving too.
         health.profile.draining = *other == id;
     }
-    // Ignore the pause after a failed transfer, so that the leader may try again.
+    // Ignore the delay after a failed transfer, so that the leader may try again.
     without.transfer_ms = None;
     let gone = |step: MembershipChange| !step.kind.changes_membership() || !step.voters.contains(&id);
     if ChangePlanner::plan_departure(&without, policy).is_some_and(gone) {

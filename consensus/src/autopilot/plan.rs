@@ -33,7 +33,7 @@ pub enum WaitReason {
     #[error("the leader has led for only {} of {}", DisplayMillis(*.0), DisplayMillis(*.1))]
     NewLeader(u64, u64),
     /// The last change may still have effects.
-    #[error("the last change was {} ago, and the pause is {}", DisplayMillis(*.0), DisplayMillis(*.1))]
+    #[error("the last change was {} ago, and the delay is {}", DisplayMillis(*.0), DisplayMillis(*.1))]
     RecentChange(u64, u64),
     /// Another change has not finished.
     #[error(transparent)]
@@ -76,12 +76,12 @@ pub fn check_ready(view: &ClusterView, policy: &MastersPolicy) -> Result<(), Wai
         return Ok(());
     }
     let voters = view.voters().len();
-    let (stable, pause) = (policy.stable_ms_for(voters), policy.pause_ms_for(voters));
+    let (stable, delay) = (policy.stable_ms_for(voters), policy.delay_ms_for(voters));
     if view.leading_ms < stable {
         return Err(WaitReason::NewLeader(view.leading_ms, stable));
     }
-    if view.change_ms < pause {
-        return Err(WaitReason::RecentChange(view.change_ms, pause));
+    if view.change_ms < delay {
+        return Err(WaitReason::RecentChange(view.change_ms, delay));
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ impl<'a> ChangePlanner<'a> {
     }
 
     fn transfer(&self, to: RaftId, why: String) -> Option<MembershipChange> {
-        if self.view.transfer_ms.is_some_and(|ago| ago < self.policy.transfer_pause_ms) {
+        if self.view.transfer_ms.is_some_and(|ago| ago < self.policy.transfer_delay_ms) {
             return None;
         }
         Some(MembershipChange { kind: ChangeKind::Transfer { to }, voters: self.voters.clone(), reason: why })
@@ -323,7 +323,7 @@ impl<'a> ChangePlanner<'a> {
                 .and_then(|health| health.alive_ms)
                 .is_some_and(|alive| alive >= self.policy.spread_quiet_ms)
         };
-        if self.view.change_ms < self.policy.spread_pause_ms || !self.voters.iter().all(stable) {
+        if self.view.change_ms < self.policy.spread_delay_ms || !self.voters.iter().all(stable) {
             return None;
         }
         let now = voter_spread(self.view, self.voters);
@@ -343,7 +343,7 @@ impl<'a> ChangePlanner<'a> {
 
     /// Removes learners that will not return, because every write is still sent to them.
     fn remove_learners(&self) -> Option<MembershipChange> {
-        if self.view.change_ms < self.policy.removal_pause_ms {
+        if self.view.change_ms < self.policy.removal_delay_ms {
             return None;
         }
         let gone = |health: &MemberHealth| health.profile.lost_data || health.silent_ms >= self.policy.learner_dead_ms;

@@ -28,8 +28,8 @@ pub struct MastersPolicy {
     pub stable_few_ms: u64,
     /// The same with enough masters.
     pub stable_ms: u64,
-    /// The pause between two changes, with enough masters.
-    pub pause_ms: u64,
+    /// The delay between two changes, with enough masters.
+    pub delay_ms: u64,
     /// A master is replaced after this much silence. A reboot of 25 s changes nothing.
     pub failed_ms: u64,
     /// A member counts as having been down after this much silence.
@@ -40,20 +40,20 @@ pub struct MastersPolicy {
     pub learner_dead_ms: u64,
     /// The most learners that are removed in one change: as many as a group can have.
     pub learners_removed_max: usize,
-    /// The pause before learners are removed, which is never urgent.
-    pub removal_pause_ms: u64,
+    /// The delay before learners are removed, which is never urgent.
+    pub removal_delay_ms: u64,
     /// After this much silence of masters that no learner can replace, the number of masters is reduced.
     pub shrink_ms: u64,
     /// Masters move for a better spread only if all have been alive for this long.
     pub spread_quiet_ms: u64,
-    /// The pause before such a move.
-    pub spread_pause_ms: u64,
+    /// The delay before such a move.
+    pub spread_delay_ms: u64,
     /// A disk is slow if the 99th percentile of its syncs is above this, which is the longest election timeout.
     pub sync_p99_ms_max: u64,
     /// A disk must be slow for this long before it matters.
     pub slow_ms: u64,
-    /// The pause between two leadership transfers, because each one stops the writes for a moment.
-    pub transfer_pause_ms: u64,
+    /// The delay between two leadership transfers, because each one stops the writes for a moment.
+    pub transfer_delay_ms: u64,
 }
 
 impl MastersPolicy {
@@ -68,19 +68,19 @@ impl MastersPolicy {
         voters_few: 3,
         stable_few_ms: 1_000,
         stable_ms: 10_000,
-        pause_ms: 5_000,
+        delay_ms: 5_000,
         failed_ms: 30_000,
         down_ms: 10_000,
         failures_remembered_ms: 3_600_000,
         learner_dead_ms: 600_000,
         learners_removed_max: crate::limits::RAFT_MEMBERS_MAX,
-        removal_pause_ms: 30_000,
+        removal_delay_ms: 30_000,
         shrink_ms: 24 * 3_600_000,
         spread_quiet_ms: 600_000,
-        spread_pause_ms: 60_000,
+        spread_delay_ms: 60_000,
         sync_p99_ms_max: 500,
         slow_ms: 60_000,
-        transfer_pause_ms: 10_000,
+        transfer_delay_ms: 10_000,
     };
 
     /// The numbers of masters that can be configured. An even number tolerates no more failures than the odd one below
@@ -97,10 +97,10 @@ impl MastersPolicy {
         Self {
             check_interval_ms: divided(self.check_interval_ms),
             stable_ms: divided(self.stable_ms),
-            pause_ms: divided(self.pause_ms),
+            delay_ms: divided(self.delay_ms),
             failed_ms: divided(self.failed_ms),
-            removal_pause_ms: divided(self.removal_pause_ms),
-            transfer_pause_ms: divided(self.transfer_pause_ms),
+            removal_delay_ms: divided(self.removal_delay_ms),
+            transfer_delay_ms: divided(self.transfer_delay_ms),
             ..self
         }
     }
@@ -111,10 +111,10 @@ impl MastersPolicy {
         if voters < self.voters_few { self.stable_few_ms } else { self.stable_ms }
     }
 
-    /// With this many masters: the pause between two changes.
+    /// With this many masters: the delay between two changes.
     #[must_use]
-    pub const fn pause_ms_for(&self, voters: usize) -> u64 {
-        if voters < self.voters_few { self.stable_few_ms } else { self.pause_ms }
+    pub const fn delay_ms_for(&self, voters: usize) -> u64 {
+        if voters < self.voters_few { self.stable_few_ms } else { self.delay_ms }
     }
 }
 

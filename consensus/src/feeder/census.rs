@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::feeder::hosts::{HostStart, hold_ms, starts_of};
 use crate::identity::PeerId;
 use crate::limits::HOST_STARTS_MAX;
-use crate::wire::feed::{FeederOrders, HostSighting};
+use crate::wire::feed::{FeederInstructions, HostSighting};
 
 /// A feeder reports its hosts at this interval.
 pub(crate) const REPORT_INTERVAL_MS: u64 = 1_000;
@@ -46,7 +46,7 @@ struct DatedSighting {
 #[derive(Debug, Default)]
 pub(crate) struct HostCensus {
     starts: BTreeMap<HostStart, DatedSighting>,
-    pub(crate) orders: FeederOrders,
+    pub(crate) instructions: FeederInstructions,
 }
 
 impl HostCensus {
@@ -70,7 +70,7 @@ impl HostCensus {
         let silent_ms = now_ms
             .cast_signed()
             .abs_diff(dated.polled_ms)
-            .saturating_sub(hold_ms(self.orders.hosts) + REPORT_INTERVAL_MS);
+            .saturating_sub(hold_ms(self.instructions.hosts) + REPORT_INTERVAL_MS);
         AttachedHost { silent_ms, applied, has_ended, is_candidate }
     }
 
@@ -92,6 +92,6 @@ impl HostCensus {
                     && self.state(first, now_ms).is_up()
             })
         };
-        self.orders.duplicates = self.starts.iter().filter(is_copy).map(|(start, _)| *start).collect();
+        self.instructions.duplicates = self.starts.iter().filter(is_copy).map(|(start, _)| *start).collect();
     }
 }

@@ -12,7 +12,7 @@ use crate::identity::{Incarnation, PeerId};
 use crate::limits::{FEEDER_HOSTS_MAX, HOST_QUESTIONS_MAX, HOST_STARTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::snapshots::SnapshotFile;
 use crate::types::RaftMember;
-use crate::wire::feed::{FeedPoll, FeederOrders, HostQuestion, HostSighting};
+use crate::wire::feed::{FeedPoll, FeederInstructions, HostQuestion, HostSighting};
 
 /// A silent host is reported for this long, so that a new leader learns of it.
 const REMEMBERED_MS: u64 = 60_000;
@@ -24,8 +24,8 @@ const TRANSFERS_MAX: usize = 4;
 const TRANSFER_IDLE_MS: u64 = 10_000;
 /// A feeder has too many hosts for this long before it sends any away: the leader's count lags.
 const CROWDED_MS: u64 = 4_000;
-/// The pause between two hosts that are sent away.
-const MOVE_PAUSE_MS: u64 = 200;
+/// The delay between two hosts that are sent away.
+const MOVE_INTERVAL_MS: u64 = 200;
 
 /// How long a feeder holds an answer without news, in a mesh with this many attached hosts.
 pub(crate) const fn hold_ms(hosts: u64) -> u64 {
@@ -63,7 +63,7 @@ struct OpenQuestion {
 /// The hosts of a feeder.
 pub(crate) struct FedHosts<D: Disk> {
     hosts: BTreeMap<HostStart, FedHost<D>>,
-    pub(crate) orders: FeederOrders,
+    pub(crate) instructions: FeederInstructions,
     questions_asked: u64,
     /// The number of followers, as of the last report and the moves since.
     followers: u64,
@@ -75,7 +75,7 @@ impl<D: Disk> FedHosts<D> {
     pub(crate) fn new() -> Self {
         Self {
             hosts: BTreeMap::new(),
-            orders: FeederOrders::default(),
+            instructions: FeederInstructions::default(),
             questions_asked: 0,
             followers: 0,
             next_move_ms: None,
@@ -95,7 +95,7 @@ impl<D: Disk> FedHosts<D> {
     }
 
     pub(crate) fn hold(&self) -> Duration {
-        Duration::from_millis(hold_ms(self.orders.hosts))
+        Duration::from_millis(hold_ms(self.instructions.hosts))
     }
 
     /// Records a poll, and ends the one before. The result is notified when there is news for the host.
@@ -153,7 +153,7 @@ impl<D: Disk> FedHosts<D> {
     }
 
     fn follows(&self, host: &FedHost<D>, now_ms: u64) -> bool {
-        !host.has_ended && now_ms <= host.polled_ms + hold_ms(self.orders.hosts) + GRACE_MS
+        !host.has_ended && now_ms <= host.polled_ms + hold_ms(self.instructions.hosts) + GRACE_MS
     }
 
     /// Forgets old hosts and transfers, and returns the report for the leader.
@@ -178,7 +178,7 @@ impl<D: Disk> FedHosts<D> {
     /// The hosts that this feeder should have at most: a quarter more than the mean. The leader has enough to do once
     /// there are two other feeders.
     fn share(&self, leads: bool) -> u64 {
-        let FeederOrders { hosts, feeders, .. } = self.orders;
+        let FeederInstructions { hosts, feeders, .. } = self.instructions;
         match feeders {
             0 => u64::MAX,
             2.. if leads => 0,
@@ -205,7 +205,8 @@ impl<D: Disk> FedHosts<D> {
             return false;
         }
         // Answers leave in bursts, so the moves of one hold may be saved up.
-        self.next_move_ms = Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.orders.hosts))) + MOVE_PAUSE_MS);
+        self.next_move_ms =
+            Some(next_ms.max(now_ms.saturating_sub(hold_ms(self.instructions.hosts))) + MOVE_INTERVAL_MS);
         self.hosts.entry(start).and_modify(|host| host.sent_away_ms = Some(now_ms));
         true
     }
@@ -288,7 +289,7 @@ mod tests {
     #[test]
     fn a_burst_of_answers_sends_away_only_the_hosts_that_are_too_many() {
         let mut hosts = FedHosts::<FsDisk>::new();
-        hosts.orders = FeederOrders { hosts: 5, feeders: 1, ..FeederOrders::default() };
+        hosts.instructions = FeederInstructions { hosts: 5, feeders: 1, ..FeederInstructions::default() };
         let starts = [1, 2, 3, 4, 5].map(|peer| (PeerId(peer), Incarnation(1)));
         let poll = FeedPoll { position: None, purpose: PollPurpose::Follow, is_candidate: false, uptime_ms: 0 };
         let mut sent_away_at = |now_ms| {

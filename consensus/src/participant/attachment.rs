@@ -260,8 +260,8 @@ fn random<G: Platform>() -> u64 {
 const OVERDUE: Duration = Duration::from_millis(500);
 /// Time limit for an answer that is not held.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a poll that has failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The delay after a poll that has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An answer to a poll, and the quality of the feeder that it shows.
 struct RatedUpdate<G: Platform> {
@@ -289,7 +289,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
         loop {
             let position = self.state().meta.last_log_id;
             let Some(log) = self.next_log(feeder, position, purpose).await else {
-                Runtime::<G>::sleep(RETRY_PAUSE).await;
+                Runtime::<G>::sleep(RETRY_DELAY).await;
                 purpose = PollPurpose::CatchUp;
                 continue;
             };
@@ -318,7 +318,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
     async fn give_up(&self, feeder: PeerId, why: &str) {
         tracing::warn!(%feeder, "cannot follow this feeder: {why}");
         self.update(|state| state.quality = FeederQuality::Silent);
-        Runtime::<G>::sleep(2 * RETRY_PAUSE).await;
+        Runtime::<G>::sleep(2 * RETRY_DELAY).await;
     }
 
     /// Polls the feeder once, and takes all from its answer but the log.
@@ -496,24 +496,24 @@ const PROBE_STAGGER: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Feeders that are tried in one search.
 const PROBES_MAX: usize = 24;
-/// The pause after a search that has found nothing good. It doubles from the first value to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause between two moves that only spread the load.
-const BALANCE_PAUSE: Duration = Duration::from_secs(10);
+/// The delay after a search that has found nothing good. It doubles from the first value to the second.
+const DELAY_MIN: Duration = Duration::from_millis(250);
+const DELAY_MAX: Duration = Duration::from_secs(5);
+/// The delay between two moves that only spread the load.
+const BALANCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Looks for a better feeder while the present one is silent, cut off or crowded.
 impl<G: Platform, M: StateMachine> Attachment<G, M> {
     /// Returns only if the mesh has lost entries that this host has applied.
     async fn keep_best_feeder(self: &Arc<Self>) -> String {
-        let (mut pause, mut next_balance) = (PAUSE_MIN, Deadline::<G>::of(Duration::ZERO));
+        let (mut delay, mut next_balance) = (DELAY_MIN, Deadline::<G>::of(Duration::ZERO));
         loop {
-            // A feeder that stays crowded announces nothing new, so the end of the pause needs a timer.
+            // A feeder that stays crowded announces nothing new, so the end of the delay needs a timer.
             let fault = self.wait_for(|state| (state.quality > FeederQuality::Crowded).then_some(()));
             let _fault_or_due = Runtime::<G>::timeout(next_balance.remaining(), fault).await;
             let trouble = self.wait_for(|state| Some(state.quality).filter(|now| *now != FeederQuality::Current)).await;
             if trouble == FeederQuality::Crowded {
-                next_balance = Deadline::of(BALANCE_PAUSE);
+                next_balance = Deadline::of(BALANCE_INTERVAL);
             }
             // The wish to move comes with one answer only, so the next one does not end that search.
             let has_passed = |state: &AttachmentState<G, M>| {
@@ -527,12 +527,12 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             if let Err(fault) = self.choose(trouble, &found) {
                 return fault;
             }
-            let wait = pause.mul_f64(0.5 + (random::<G>() % 512) as f64 / 1024.0);
+            let wait = delay.mul_f64(0.5 + (random::<G>() % 512) as f64 / 1024.0);
             let recovery = self.wait_for(|state| (state.quality <= FeederQuality::Crowded).then_some(()));
-            pause = if Runtime::<G>::timeout(wait, recovery).await.is_ok() {
-                PAUSE_MIN
+            delay = if Runtime::<G>::timeout(wait, recovery).await.is_ok() {
+                DELAY_MIN
             } else {
-                (pause * 2).min(PAUSE_MAX)
+                (delay * 2).min(DELAY_MAX)
             };
         }
     }

@@ -14,7 +14,7 @@ use crate::limits::ADDRESSES_MAX;
 use crate::pki::server_name;
 use crate::quic::{CloseReason, PeerAuthorizer};
 
-/// Pause before the next address is tried as well.
+/// Delay before the next address is tried as well.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for all addresses together.
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);

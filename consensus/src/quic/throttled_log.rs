@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Pause between two log lines of the same kind.
+/// Delay between two log lines of the same kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Kinds of rejections.

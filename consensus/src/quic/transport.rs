@@ -281,7 +281,7 @@ impl PeerConnection {
                 Ok(connection) => {
                     let opened = Instant::now();
                     if self.clone().run_connection(shared, &connection).await {
-                        // Calls that were not sent use the next connection. The pause limits how fast connections
+                        // Calls that were not sent use the next connection. The delay limits how fast connections
                         // follow each other.
                         backoff.reset();
                         tokio::time::sleep_until(opened + RECONNECT_INTERVAL).await;
@@ -291,7 +291,7 @@ impl PeerConnection {
                 Err(error) => tracing::debug!(peer = %self.peer, %error, "not reached"),
             }
             self.fail_all();
-            let until = Instant::now() + backoff.next_pause(u32::from_le_bytes(random_bytes()));
+            let until = Instant::now() + backoff.next_delay(u32::from_le_bytes(random_bytes()));
             if self.wait_before_retry(until).await {
                 backoff.reset();
             }

@@ -64,13 +64,13 @@ pub async fn run_autopilot<G: Platform, M: StateMachine>(
     hooks: Arc<dyn AutopilotHooks>,
     policy: MastersPolicy,
 ) {
-    let pause = Duration::from_millis(policy.check_interval_ms);
+    let delay = Duration::from_millis(policy.check_interval_ms);
     let mut health_tracker = HealthTracker::new(policy);
     let preparation = Arc::<VoterPreparation>::default();
     while !replica.has_stopped() {
         run_once(&replica, &hooks, &mut health_tracker, &preparation);
-        let pause = pin!(replica.sleep_until_beat(pause));
-        let _whichever = select(pause, pin!(preparation.ready.notified())).await;
+        let delay = pin!(replica.sleep_until_beat(delay));
+        let _whichever = select(delay, pin!(preparation.ready.notified())).await;
     }
 }
 

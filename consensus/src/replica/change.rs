@@ -30,8 +30,8 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const RESERVATION_TURN_MS: u64 = 500;
 /// How long a host waits at most for its turn. Less than it waits for the answer.
 const RESERVATION_WAIT_MS_MAX: u64 = 3_000;
-/// The pause between two checks whether it is a host's turn.
-const RESERVATION_POLL_PAUSE: Duration = Duration::from_millis(5);
+/// The delay between two checks whether it is a host's turn.
+const RESERVATION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why the membership was not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -231,7 +231,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                     }
                 }
             }
-            Runtime::<G>::sleep(RESERVATION_POLL_PAUSE).await;
+            Runtime::<G>::sleep(RESERVATION_POLL_INTERVAL).await;
         }
     }
 

@@ -68,7 +68,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             hosts.remove(start);
             return Some(WireAnswer::Feed(FeedAnswer::Removed));
         }
-        hosts.orders.duplicates.contains(&start).then_some(WireAnswer::Feed(FeedAnswer::Duplicate))
+        hosts.instructions.duplicates.contains(&start).then_some(WireAnswer::Feed(FeedAnswer::Duplicate))
     }
 
     pub(super) async fn answer_attached(&self, host: RaftMember, request: FeedRequest) -> WireAnswer {
@@ -261,7 +261,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             leader,
             term: applied.map_or(0, |id| id.leader_id.term),
             is_crowded: has_too_many || feeder.is_draining.load(Ordering::Relaxed),
-            is_invited: hosts.orders.invited.contains(&start.0),
+            is_invited: hosts.instructions.invited.contains(&start.0),
             questions: if is_probe { Vec::new() } else { hosts.take_questions(start) },
         }
     }
@@ -323,14 +323,14 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     }
 }
 
-/// The pause after a round, for each host. It is about four times the work, so feeding takes a quarter of a core.
-const ROUND_PAUSE_PER_HOST: Duration = Duration::from_micros(400);
-/// The shortest pause that the timer can keep.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The delay after a round, for each host. It is about four times the work, so feeding takes a quarter of a core.
+const ROUND_INTERVAL_PER_HOST: Duration = Duration::from_micros(400);
+/// The shortest delay that the timer can keep.
+const DELAY_MIN: Duration = Duration::from_millis(1);
 /// Time limit for a read at the leader, and for a report.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest pause between two reports, while hosts arrive.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
+/// The shortest delay between two reports, while hosts arrive.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The regular work of a feeder while it has hosts: rounds of entries, reads at the leader, and reports to it.
 impl<G: Platform, M: StateMachine> Replica<G, M> {
@@ -358,13 +358,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
     async fn run_rounds(&self) {
         loop {
             let applied = self.0.applied.changed.notified();
-            let pause = {
+            let delay = {
                 let hosts = locked(&self.0.feeder.hosts);
                 hosts.wake_before(self.advance_round());
-                ROUND_PAUSE_PER_HOST.mul_f64(hosts.len() as f64)
+                ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64)
             };
-            if pause >= PAUSE_MIN {
-                self.sleep(pause).await;
+            if delay >= DELAY_MIN {
+                self.sleep(delay).await;
             }
             applied.await;
         }
@@ -376,7 +376,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     async fn renew_mark(&self) {
         loop {
-            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(REPORT_PAUSE)).await;
+            self.sleep(MARK_INTERVAL.saturating_sub(self.mark_age()).max(REPORT_INTERVAL)).await;
             if self.mark_age() >= MARK_INTERVAL {
                 self.confirmed_index().await;
             }
@@ -420,13 +420,13 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         last_read.1
     }
 
-    /// Reports to the leader and takes its orders, until there are no hosts.
+    /// Reports to the leader and takes its instructions, until there are no hosts.
     async fn report_hosts(&self) {
         let feeder = &self.0.feeder;
         loop {
             let hosts = locked(&feeder.hosts).report(self.now_ms());
             if hosts.is_empty() {
-                return locked(&feeder.hosts).orders = Default::default();
+                return locked(&feeder.hosts).instructions = Default::default();
             }
             let answer = match self.leader() {
                 Some((id, _)) if id == self.id() => self.record_report(hosts),
@@ -435,11 +435,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
                 }
                 None => WireAnswer::NotLeader { leader: None },
             };
-            if let WireAnswer::Feed(FeedAnswer::Orders(orders)) = answer {
-                locked(&feeder.hosts).orders = orders;
+            if let WireAnswer::Feed(FeedAnswer::Instructions(instructions)) = answer {
+                locked(&feeder.hosts).instructions = instructions;
             }
-            self.sleep(REPORT_PAUSE).await;
-            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - REPORT_PAUSE;
+            self.sleep(REPORT_INTERVAL).await;
+            let rest = Duration::from_millis(REPORT_INTERVAL_MS) - REPORT_INTERVAL;
             let _due_or_changed = Runtime::<G>::timeout(rest, feeder.hosts_changed.notified()).await;
         }
     }
@@ -476,10 +476,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         for host in hosts.into_iter().filter(|host| self.0.request_handler.registration(host.peer).is_some()) {
             census.record(host, now_ms);
         }
-        WireAnswer::Feed(FeedAnswer::Orders(census.orders.clone()))
+        WireAnswer::Feed(FeedAnswer::Instructions(census.instructions.clone()))
     }
 
-    /// Renews the orders for the feeders. Returns a change if a learner should be attached instead.
+    /// Renews the instructions for the feeders. Returns a change if a learner should be attached instead.
     pub(super) fn review_attached_hosts(&self, view: &ClusterView, policy: &MastersPolicy) -> Option<MembershipChange> {
         let handler = &self.0.request_handler;
         let size_max = handler.group_size_max()?;
@@ -493,9 +493,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let feeders = view.members.iter().filter(|(id, health)| {
             **id != view.leader && health.alive_ms.is_some() && !health.profile.draining && may_lead(health.member.peer)
         });
-        (census.orders.hosts, census.orders.feeders) = (hosts.len() as u64, feeders.count() as u64);
-        census.orders.invited = spares::invitations(view, size_max, &candidates);
-        locked(&self.0.feeder.hosts).orders = census.orders.clone();
+        (census.instructions.hosts, census.instructions.feeders) = (hosts.len() as u64, feeders.count() as u64);
+        census.instructions.invited = spares::invitations(view, size_max, &candidates);
+        locked(&self.0.feeder.hosts).instructions = census.instructions.clone();
         spares::release_learner(view, policy, size_max, &candidates)
     }
 }

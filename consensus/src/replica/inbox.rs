@@ -29,7 +29,7 @@ use crate::wire::{
 };
 
 /// A rejected leader is logged once, and then not again for this long.
-const LEADER_WARNING_PAUSE: Duration = Duration::from_secs(60);
+const LEADER_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Answers requests until the transport is closed.
 ///
@@ -116,7 +116,7 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
     /// Logs that a member without permission acts as a leader. Not each time, so that it cannot fill the log.
     fn log_unauthorized_leader(&self, sender: crate::identity::PeerId, from: RaftId) {
-        let quiet_ms = u64::try_from(LEADER_WARNING_PAUSE.as_millis()).expect("a minute fits into 64 bits");
+        let quiet_ms = u64::try_from(LEADER_WARNING_INTERVAL.as_millis()).expect("a minute fits into 64 bits");
         let (now, last_logged) = (self.now_ms() + 1, &self.0.unauthorized_leader_logged_ms);
         let due = |last: u64| (last == 0 || now.saturating_sub(last) >= quiet_ms).then_some(now);
         match last_logged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due) {

@@ -96,15 +96,15 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         let left =
             if follows { settings.election_max.saturating_sub(self.time_without_leader()) } else { Duration::ZERO };
         self.0.raft.runtime_config().tick(left.is_zero());
-        let pause = if left.is_zero() { settings.election_max } else { left };
-        let _due_or_heard = Runtime::<G>::timeout(pause, self.0.leader_contact.notified()).await;
+        let delay = if left.is_zero() { settings.election_max } else { left };
+        let _due_or_heard = Runtime::<G>::timeout(delay, self.0.leader_contact.notified()).await;
     }
 }
 
 /// The shortcut is tried for this long after the start.
 const STARTUP_ELECTION_PERIOD: Duration = Duration::from_secs(10);
-/// The pause between two rounds of questions.
-const VOTER_POLL_PAUSE: Duration = Duration::from_millis(50);
+/// The delay between two rounds of questions.
+const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a voter's answer, which needs no disk. A voter that is just starting does not answer.
 const VOTER_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -140,7 +140,7 @@ pub(super) async fn run_startup_election<G: Platform, M: StateMachine>(replica: 
                 }
             }
         }
-        Runtime::<G>::sleep(VOTER_POLL_PAUSE).await;
+        Runtime::<G>::sleep(VOTER_POLL_INTERVAL).await;
     }
 }
 

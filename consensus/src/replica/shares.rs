@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use crate::identity::PeerId;
 use crate::limits::REQUESTS_MAX;
 
-/// Up to this weight of waiting proposals, none is held back. It leaves half of the places for requests to others.
+/// Up to this weight of waiting proposals, none is delayed. It leaves half of the places for requests to others.
 const QUEUE_WEIGHT_MAX: usize = REQUESTS_MAX / 2;
 /// A proposal weighs 1, and 1 more for each piece of this size.
 const BYTES_PER_WEIGHT: usize = 64 << 10;
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proposals_are_held_back_only_while_they_queue() {
+    fn proposals_are_delayed_only_while_they_queue() {
         let shares = MemberShares::default();
         assert!((0..10_000).all(|_| shares.queue(PeerId(1), 1).is_some()));
         let flood = |peer| std::iter::from_fn(|| shares.queue(PeerId(peer), 1)).collect::<Vec<_>>();

@@ -43,8 +43,8 @@ const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many seeds are asked at once.
 const SEED_REQUESTS_MAX: usize = 16;
-/// The pause between two rounds of questions.
-const JOIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The delay between two rounds of questions.
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How many old states are kept for analysis.
 const OLD_STATES_MAX: u32 = 3;
 /// The id of the member that creates a group. Other ids are indices of later entries, so none can be 1.
@@ -322,7 +322,7 @@ impl<G: Platform> ReplicaStartup<G> {
             if now::<G>() >= until {
                 return Err(StartupError::NotAdmitted { host: self.host.clone(), timeout, last });
             }
-            <G::Runtime as AsyncRuntime>::sleep(JOIN_RETRY_PAUSE).await;
+            <G::Runtime as AsyncRuntime>::sleep(JOIN_RETRY_DELAY).await;
         }
     }
 
@@ -348,7 +348,7 @@ impl<G: Platform> ReplicaStartup<G> {
             if now::<G>() >= until {
                 return Err(StartupError::NotAdmitted { host, timeout, last });
             }
-            <G::Runtime as AsyncRuntime>::sleep(JOIN_RETRY_PAUSE).await;
+            <G::Runtime as AsyncRuntime>::sleep(JOIN_RETRY_DELAY).await;
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! How faults appear to a caller:
 //!
-//! * A message that is lost, or a peer that is cut off, unplugged or paused: no answer, and so
+//! * A message that is lost, or a peer that is cut off, unplugged or suspended: no answer, and so
 //!   [`TransportError::Timeout`]. Messages in transit are lost when their path is cut, even if the cut ends before they
 //!   would have arrived.
 //! * A peer that was closed, has crashed or never existed: [`TransportError::Unreachable`] after a round trip, if both
@@ -160,16 +160,16 @@ impl<R: AsyncRuntime> MemoryNetwork<R> {
     }
 
     /// Suspends the process of a peer. Messages from and to it wait, up to a limit.
-    pub fn pause(&self, peer: PeerId) {
-        self.shared.update(|switch, _| switch.pause(peer));
+    pub fn suspend(&self, peer: PeerId) {
+        self.shared.update(|switch, _| switch.suspend(peer));
     }
 
-    /// Resumes a paused peer.
+    /// Resumes a suspended peer.
     pub fn resume(&self, peer: PeerId) {
         self.shared.update(|switch, now| switch.resume(peer, now));
     }
 
-    /// Ends all faults: cuts, partitions, unplugged and paused peers, lost and duplicated messages. Delays stay.
+    /// Ends all faults: cuts, partitions, unplugged and suspended peers, lost and duplicated messages. Delays stay.
     pub fn clear_faults(&self) {
         self.shared.update(|switch, now| switch.clear_faults(now));
     }

@@ -117,7 +117,7 @@ pub enum FeedAnswer {
         omitted: Vec<PeerId>,
     },
     /// To the report of a feeder.
-    Orders(FeederOrders),
+    Instructions(FeederInstructions),
     /// To a host that wants to enter the group: it has no place there, and is to attach itself.
     Attach,
 }
@@ -196,9 +196,9 @@ pub struct HostSighting {
     pub has_ended: bool,
 }
 
-/// The leader's orders for all feeders.
+/// The leader's instructions for all feeders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FeederOrders {
+pub struct FeederInstructions {
     /// The number of attached hosts that are up.
     pub hosts: u64,
     /// The number of working feeders besides the leader.

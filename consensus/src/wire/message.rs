@@ -128,7 +128,7 @@ pub enum WireRequest {
     },
     /// From a member to a feeder. → [`FeedAnswer::Gathered`]
     Gather(GatherRequest),
-    /// From a feeder to the leader: its hosts. → [`FeedAnswer::Orders`]
+    /// From a feeder to the leader: its hosts. → [`FeedAnswer::Instructions`]
     FeederReport(#[serde(deserialize_with = "raw::deserialize_list")] Vec<HostSighting>),
 }
 

@@ -11,7 +11,7 @@ pub struct Meta {
     pub noop: bool,
     /// Retries after a failed watch, check or apply; `None`: no limit. A success resets the count.
     pub retry: Option<u32>,
-    /// Pause before a retry.
+    /// Delay before a retry.
     pub delay: Duration,
     /// Time limit for one check, apply or refresh; `None`: no limit.
     pub timeout: Option<Duration>,

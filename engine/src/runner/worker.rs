@@ -231,7 +231,7 @@ impl EngineShared {
             .unwrap_or_else(|panic| Err(panic_fault(&*panic)))?;
         let (guard, task) = match watch {
             ResourceWatch::Nothing => return Ok(()),
-            ResourceWatch::Held(guard) => (Some(guard), None),
+            ResourceWatch::Guard(guard) => (Some(guard), None),
             ResourceWatch::Task(task) => (None, Some(task)),
             ResourceWatch::Both(guard, task) => (Some(guard), Some(task)),
         };

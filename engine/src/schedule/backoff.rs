@@ -1,4 +1,4 @@
-//! Backoff: growing pauses between attempts, detection of flapping vertices, and a token bucket for events.
+//! Backoff: growing delays between attempts, detection of flapping vertices, and a token bucket for events.
 //!
 //! Plain arithmetic on moments. The caller provides the time.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::graph::meta::Limit;
 
-/// A pause that doubles from `first` to `max`.
+/// A delay that doubles from `first` to `max`.
 #[derive(Debug, Clone, Copy)]
 pub struct ExponentialBackoff {
     first: Duration,
@@ -22,30 +22,30 @@ impl ExponentialBackoff {
         Self { first, max, steps: 0 }
     }
 
-    /// Returns the next pause.
-    pub fn next_pause(&mut self) -> Duration {
-        let pause = self.first.saturating_mul(1_u32.checked_shl(self.steps).unwrap_or(u32::MAX)).min(self.max);
+    /// Returns the next delay.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.first.saturating_mul(1_u32.checked_shl(self.steps).unwrap_or(u32::MAX)).min(self.max);
         self.steps = (self.steps + 1).min(31);
-        pause
+        delay
     }
 
-    /// Starts again from the first pause.
+    /// Starts again from the first delay.
     pub fn reset(&mut self) {
         self.steps = 0;
     }
 }
 
-/// First pause before an agent checks a failed vertex again. The pause doubles each time …
-pub const RECHECK_PAUSE_MIN: Duration = Duration::from_secs(60);
+/// First delay before an agent checks a failed vertex again. The delay doubles each time …
+pub const RECHECK_DELAY_MIN: Duration = Duration::from_secs(60);
 /// … up to this one.
-pub const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+pub const RECHECK_DELAY_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Repairs of one vertex that are normal …
 pub const REPAIRS_MAX: usize = 20;
 /// … within this time. With more, something else must be changing it too: the vertex is contested.
 pub const REPAIRS_WITHIN: Duration = Duration::from_secs(10);
-const REPAIR_PAUSE_MIN: Duration = Duration::from_secs(1);
-const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+const REPAIR_DELAY_MIN: Duration = Duration::from_secs(1);
+const REPAIR_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// Slow repairs get more time, so that this number of them counts as a fight if they take up half of it.
 const REPAIR_TIMES_MAX: u32 = 2 * REPAIRS_MAX as u32 + 2;
 /// A contested vertex is no longer contested after this time without a change from outside.
@@ -99,7 +99,7 @@ impl FlapDetector {
             if now < *until {
                 return RepairDecision::Delay(*until);
             }
-            *until = now.after(backoff.next_pause());
+            *until = now.after(backoff.next_delay());
             return RepairDecision::Repair;
         }
         let within = REPAIRS_WITHIN.max(self.repair_time * REPAIR_TIMES_MAX);
@@ -115,8 +115,8 @@ impl FlapDetector {
         }
         self.repairs = VecDeque::new();
         self.last_change = now;
-        let mut backoff = ExponentialBackoff::new(REPAIR_PAUSE_MIN, REPAIR_PAUSE_MAX);
-        self.backoff = Some((backoff, now.after(backoff.next_pause())));
+        let mut backoff = ExponentialBackoff::new(REPAIR_DELAY_MIN, REPAIR_DELAY_MAX);
+        self.backoff = Some((backoff, now.after(backoff.next_delay())));
         self.backoff = self.backoff.map(|(_, until)| (backoff, until));
         RepairDecision::RepairContested
     }
@@ -178,15 +178,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_maximum() {
+    fn delays_double_up_to_the_maximum() {
         let mut backoff = ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(5));
-        let first: Vec<_> = (0..5).map(|_| backoff.next_pause().as_secs()).collect();
+        let first: Vec<_> = (0..5).map(|_| backoff.next_delay().as_secs()).collect();
         assert_eq!(first, [1, 2, 4, 5, 5]);
         for _ in 0..100 {
-            assert_eq!(backoff.next_pause().as_secs(), 5);
+            assert_eq!(backoff.next_delay().as_secs(), 5);
         }
         backoff.reset();
-        assert_eq!(backoff.next_pause().as_secs(), 1);
+        assert_eq!(backoff.next_delay().as_secs(), 1);
     }
 
     #[test]

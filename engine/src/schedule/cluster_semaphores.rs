@@ -66,8 +66,8 @@ impl Schedule {
         vertex.begin_check();
         let mut reports = Vec::new();
         let (next, recheck) = vertex.action_failed(fault, now, &mut |report| reports.push(report));
-        if let (Some(pause), true) = (recheck, self.options.recheck) {
-            self.alarms.push(Reverse((now.after(pause), slot, ticket.generation, Alarm::Recheck)));
+        if let (Some(delay), true) = (recheck, self.options.recheck) {
+            self.alarms.push(Reverse((now.after(delay), slot, ticket.generation, Alarm::Recheck)));
         }
         self.push_reports(slot, reports, now);
         if let FollowUp::Delay(until) = next {

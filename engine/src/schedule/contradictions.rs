@@ -82,7 +82,7 @@ impl Schedule {
             chain.last_repair = now;
             return DriftDecision::Repair;
         }
-        let pause = now.since(chain.last_repair).clamp(SUSPENSION_MIN, SUSPENSION_MAX);
+        let delay = now.since(chain.last_repair).clamp(SUSPENSION_MIN, SUSPENSION_MAX);
         let rival = &self.vertices[reason.ticket.slot as usize];
         if rival.generation != reason.ticket.generation {
             return DriftDecision::Repair;
@@ -94,7 +94,7 @@ impl Schedule {
         if let Some(chain) = &mut self.vertices[ticket.slot as usize].repair_chain {
             chain.suspension = Some(suspension);
         }
-        DriftDecision::Suspend(now.after(pause))
+        DriftDecision::Suspend(now.after(delay))
     }
 
     /// The failure of a contested vertex. Repairs that overlap form no chain, so it names the most likely rival.

@@ -32,7 +32,7 @@ impl Schedule {
         }
         let mut reports = Vec::new();
         let is_noop = noop || vertex.meta.noop || vertex.pause.is_some();
-        // Work by hand may leave a state that no repair could handle. That must not hold back the successors.
+        // Work by hand may leave a state that no repair could handle. That must not block the successors.
         let result = result.or_else(|fault| match vertex.pause.is_some() || (is_noop && fault.is_held()) {
             true => Ok(CheckSummary::Drifted(fault.to_string(), PackageOverlap::None)),
             false => Err(fault),
@@ -179,8 +179,8 @@ impl Schedule {
         }
         match (next, recheck) {
             (FollowUp::Delay(until), _) if is_idle => self.delay(ticket.slot, until),
-            (_, Some(pause)) if self.options.recheck => {
-                self.alarms.push(Reverse((now.after(pause), ticket.slot, ticket.generation, Alarm::Recheck)));
+            (_, Some(delay)) if self.options.recheck => {
+                self.alarms.push(Reverse((now.after(delay), ticket.slot, ticket.generation, Alarm::Recheck)));
             }
             _ => {}
         }
@@ -211,14 +211,14 @@ impl Schedule {
         }
         let (next, recheck) = vertex.action_failed(&fault, now, &mut |report| reports.push(report));
         self.count_failure(slot, next != FollowUp::Idle);
-        if let (Some(pause), true) = (recheck, self.options.recheck) {
-            self.alarms.push(Reverse((now.after(pause), slot, ticket.generation, Alarm::Recheck)));
+        if let (Some(delay), true) = (recheck, self.options.recheck) {
+            self.alarms.push(Reverse((now.after(delay), slot, ticket.generation, Alarm::Recheck)));
         }
         self.carry_out_next_step(slot, next, reports, now);
     }
 
     /// Ends the attempts of a vertex whose repair something undoes each time. Only a batch run does that: an agent
-    /// tries again after growing pauses.
+    /// tries again after growing delays.
     fn give_up(&mut self, ticket: VertexTicket, fault: &Fault, now: Moment) {
         let vertex = &mut self.vertices[ticket.slot as usize];
         let mut reports = Vec::new();

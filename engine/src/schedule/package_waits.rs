@@ -2,7 +2,7 @@
 //! graph may still bring it, instead of failing. What appears during the installation is left alone until its end.
 //!
 //! Only vertices that no package depends on wait, so there is no deadlock. Packages are settled when none of them, and
-//! nothing before them, makes progress: all are installed, have failed, or are held back.
+//! nothing before them, makes progress: all are installed, have failed, or are blocked.
 
 use crate::clock::Moment;
 use crate::graph::Graph;

@@ -24,9 +24,9 @@ impl Schedule {
 
     /// The state of each vertex of the present graph, by number.
     pub fn vertex_details(&self) -> Vec<VertexDetails> {
-        let held_back = self.held_back_slots();
+        let blocked = self.blocked_slots();
         let waits_for = self.waits_for();
-        self.slots.iter().map(|slot| self.details_of_slot(*slot, held_back[*slot as usize], &waits_for)).collect()
+        self.slots.iter().map(|slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for)).collect()
     }
 
     /// The vertices whose action runs or is queued, including removed ones.
@@ -39,12 +39,12 @@ impl Schedule {
 
     /// The counts of each kind.
     pub fn counts(&self) -> BTreeMap<Kind, KindCounts> {
-        let (mut counts, held_back) = (self.counts.clone(), self.held_back_slots());
+        let (mut counts, blocked) = (self.counts.clone(), self.blocked_slots());
         let kind = |slot: &u32| &self.vertices[*slot as usize].id.kind;
         for slots in self.slots.chunk_by(|one, other| kind(one) == kind(other)) {
             let states = &mut counts.entry(kind(&slots[0]).clone()).or_default().states;
             for slot in slots {
-                *states.entry(self.state_of(*slot, held_back[*slot as usize])).or_default() += 1;
+                *states.entry(self.state_of(*slot, blocked[*slot as usize])).or_default() += 1;
             }
         }
         counts
@@ -85,8 +85,8 @@ impl Schedule {
     }
 
     /// Whether each slot waits for a failed vertex, directly or not.
-    fn held_back_slots(&self) -> Vec<bool> {
-        let mut held_back = vec![false; self.vertices.len()];
+    fn blocked_slots(&self) -> Vec<bool> {
+        let mut blocked = vec![false; self.vertices.len()];
         let has_failed =
             |vertex: &ScheduledVertex| vertex.last_check == LastCheck::Failed && vertex.phase == Phase::Idle;
         let mut unvisited: Vec<u32> =
@@ -94,16 +94,16 @@ impl Schedule {
         while let Some(slot) = unvisited.pop() {
             for next in self.successors.edges_of(slot).map(|edge| self.successors.edge(edge).0) {
                 let vertex = &self.vertices[next as usize];
-                if !held_back[next as usize] && !vertex.successors_may_run && vertex.phase == Phase::Idle {
-                    held_back[next as usize] = true;
+                if !blocked[next as usize] && !vertex.successors_may_run && vertex.phase == Phase::Idle {
+                    blocked[next as usize] = true;
                     unvisited.push(next);
                 }
             }
         }
-        held_back
+        blocked
     }
 
-    pub(super) fn state_of(&self, slot: u32, is_held_back: bool) -> VertexState {
+    pub(super) fn state_of(&self, slot: u32, is_blocked: bool) -> VertexState {
         let vertex = &self.vertices[slot as usize];
         match (vertex.phase, vertex.last_check) {
             (Phase::Idle, _) if vertex.pause.is_some() => VertexState::Paused,
@@ -120,8 +120,8 @@ impl Schedule {
             // It failed with retries left, but a drain cancelled them.
             (Phase::Idle, _) if vertex.fault.is_some() => VertexState::Retrying,
             (Phase::Idle, _) if vertex.blockers > 0 && vertex.wants_work() => {
-                if is_held_back {
-                    VertexState::HeldBack
+                if is_blocked {
+                    VertexState::Blocked
                 } else {
                     VertexState::Waiting
                 }
@@ -133,10 +133,10 @@ impl Schedule {
         }
     }
 
-    fn details_of_slot(&self, slot: u32, is_held_back: bool, waits_for: &HashMap<u32, Vec<Id>>) -> VertexDetails {
+    fn details_of_slot(&self, slot: u32, is_blocked: bool, waits_for: &HashMap<u32, Vec<Id>>) -> VertexDetails {
         let vertex = &self.vertices[slot as usize];
-        let state = self.state_of(slot, is_held_back);
-        let is_blocked = matches!(state, VertexState::Waiting | VertexState::HeldBack);
+        let state = self.state_of(slot, is_blocked);
+        let is_blocked = matches!(state, VertexState::Waiting | VertexState::Blocked);
         VertexDetails {
             id: vertex.id.clone(),
             state,

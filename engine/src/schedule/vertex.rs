@@ -13,7 +13,7 @@ use crate::graph::meta::{Meta, Semaphore};
 use crate::report::ReportKind;
 use crate::resource::{Applied, Cause, Fault, PackageOverlap};
 use crate::schedule::backoff::{
-    ExponentialBackoff, FlapDetector, RECHECK_PAUSE_MAX, RECHECK_PAUSE_MIN, RepairDecision, TokenBucket,
+    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, TokenBucket,
 };
 use crate::schedule::convergence::Activity;
 use crate::schedule::repair_chain::RepairChain;
@@ -173,7 +173,7 @@ impl ScheduledVertex {
             raised_at: None,
             drift: String::new(),
             attempts: 0,
-            recheck: ExponentialBackoff::new(RECHECK_PAUSE_MIN, RECHECK_PAUSE_MAX),
+            recheck: ExponentialBackoff::new(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
             recheck_set: false,
         }
     }
@@ -456,7 +456,7 @@ impl ScheduledVertex {
             self.reported_fault.clone_from(&self.fault);
         }
         let was_set = std::mem::replace(&mut self.recheck_set, true);
-        (!was_set).then(|| self.recheck.next_pause())
+        (!was_set).then(|| self.recheck.next_delay())
     }
 }
 

@@ -209,7 +209,7 @@ async fn a_panic_fails_only_its_vertex() {
     assert_eq!(test.state_of("check").0, VertexState::Failed);
     assert!(test.state_of("check").1.contains("in check"), "{:?}", test.state_of("check"));
     assert!(test.state_of("apply").1.contains("in apply"), "{:?}", test.state_of("apply"));
-    assert_eq!(test.state_of("after").0, VertexState::HeldBack);
+    assert_eq!(test.state_of("after").0, VertexState::Blocked);
     assert_eq!(test.state_of("other").0, VertexState::Clean);
 }
 

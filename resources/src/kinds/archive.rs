@@ -387,7 +387,7 @@ impl Resource for Archive {
         paths.extend(self.creates.as_ref().map(|creates| self.path.join(creates)));
         let guards: Result<Vec<_>, Fault> =
             paths.iter().map(|path| self.host.watches.watch_path(path, signal)).collect();
-        Ok(ResourceWatch::Held(Box::new((guards?, self.host.watches.watch_target(&self.source, signal)?))))
+        Ok(ResourceWatch::Guard(Box::new((guards?, self.host.watches.watch_target(&self.source, signal)?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {

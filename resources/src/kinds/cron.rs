@@ -247,7 +247,7 @@ impl Resource for Cron {
         );
         let has_user = self.job.as_ref().is_some_and(|job| job.user.is_some());
         let accounts = has_user.then(|| self.host.accounts.watch(&self.host.watches, signal)).transpose()?;
-        Ok(ResourceWatch::Held(Box::new((files, units, accounts))))
+        Ok(ResourceWatch::Guard(Box::new((files, units, accounts))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {

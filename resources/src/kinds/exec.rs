@@ -210,7 +210,7 @@ impl Resource for Exec {
         Ok(match (guards.is_empty(), task) {
             (true, None) => ResourceWatch::Nothing,
             (true, Some(task)) => ResourceWatch::Task(task),
-            (false, None) => ResourceWatch::Held(Box::new(guards)),
+            (false, None) => ResourceWatch::Guard(Box::new(guards)),
             (false, Some(task)) => ResourceWatch::Both(Box::new(guards), task),
         })
     }

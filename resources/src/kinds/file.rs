@@ -247,7 +247,7 @@ impl Resource for FileResource {
             (false, None) => watches.watch_path(&desired.path, signal)?,
         };
         if desired.entry_type.sources().next().is_none() {
-            return Ok(ResourceWatch::Held(Box::new(own_guard)));
+            return Ok(ResourceWatch::Guard(Box::new(own_guard)));
         }
         let mut guards: Vec<FileWatchGuard> = vec![own_guard];
         for source in desired.entry_type.sources() {
@@ -257,7 +257,7 @@ impl Resource for FileResource {
                 _ => watches.watch_target(source, signal)?,
             });
         }
-        Ok(ResourceWatch::Held(Box::new(guards)))
+        Ok(ResourceWatch::Guard(Box::new(guards)))
     }
 
     fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {

@@ -101,7 +101,7 @@ impl Resource for Hostname {
         let guards = Box::new(guards);
         Ok(match self.wanted.iter().any(|(kind, _)| *kind == HostnameKind::Transient) {
             true => ResourceWatch::Both(guards, procfs::watch_file(KERNEL_HOSTNAME, signal.clone())?),
-            false => ResourceWatch::Held(guards),
+            false => ResourceWatch::Guard(guards),
         })
     }
 

@@ -139,7 +139,7 @@ impl Resource for Pkg {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let HostServices { packages, watches, .. } = &*self.host;
-        Ok(ResourceWatch::Held(packages.watch(watches, self.provider, &self.package, &self.wanted, signal)?))
+        Ok(ResourceWatch::Guard(packages.watch(watches, self.provider, &self.package, &self.wanted, signal)?))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PkgDrift>, Fault> {

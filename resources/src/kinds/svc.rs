@@ -174,7 +174,7 @@ impl Resource for Svc {
         }
         let subscription = self.manager().subscribe(&self.unit, signal);
         let armed_watches = self.history.arm(&self.host.watches, signal, file_signal, subscription.subscriber());
-        Ok(ResourceWatch::Held(Box::new((armed_watches, subscription, guards))))
+        Ok(ResourceWatch::Guard(Box::new((armed_watches, subscription, guards))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {

@@ -135,7 +135,7 @@ impl Resource for User {
         let WantedUser::Exists(desired) = &self.wanted else { return Ok(accounts) };
         let keys = desired.authorized_keys.as_ref().map(|_| self.keys_watch.subscribe(signal));
         let shadow = desired.needs_shadow().then(|| self.host.watches.watch_path(Path::new(SHADOW_FILE), signal));
-        Ok(ResourceWatch::Held(Box::new((accounts, keys, shadow.transpose()?))))
+        Ok(ResourceWatch::Guard(Box::new((accounts, keys, shadow.transpose()?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {

@@ -19,7 +19,7 @@ use mgmt_engine::resource::{Fault, ResourceWatch, Signal, StopSignal, Urgency};
 
 use crate::system::accounts::database::AccountUser;
 use crate::system::accounts::editing::{
-    ACCOUNT_FILES, AccountCommand, LOCK_RETRY_PAUSE, LOCK_TIMEOUT, OWN_EVENTS_WINDOW, is_locked,
+    ACCOUNT_FILES, AccountCommand, LOCK_RETRY_DELAY, LOCK_TIMEOUT, OWN_EVENTS_WINDOW, is_locked,
 };
 use crate::system::getent;
 use crate::system::tools::ToolOutput;
@@ -38,7 +38,7 @@ impl Accounts {
             .iter()
             .map(|file| watches.watch_path(Path::new(file), signal))
             .collect::<Result<Vec<_>, _>>()?;
-        Ok(ResourceWatch::Held(Box::new(guards)))
+        Ok(ResourceWatch::Guard(Box::new(guards)))
     }
 
     /// Checks that this change has not just failed with the same users and groups. A failed program may still have opened
@@ -107,7 +107,7 @@ impl Accounts {
                 () = stop.wait_for(Urgency::Cancel) => {
                     return Err(Fault::new("stopped while waiting for the lock of the account files"));
                 }
-                () = sleep(LOCK_RETRY_PAUSE) => {}
+                () = sleep(LOCK_RETRY_DELAY) => {}
             }
         }
     }

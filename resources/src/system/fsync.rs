@@ -22,12 +22,12 @@ use tokio::sync::{Semaphore, oneshot};
 /// Up to this many waiting requests of one file system are synced one by one. More than that share a `syncfs`, which
 /// may also have to write data of other programs.
 const SINGLE_SYNCS_MAX: usize = 16;
-/// The first pause in which more requests may come. Each pause that brings some is followed by one twice as long, up to
+/// The first delay in which more requests may come. Each delay that brings some is followed by one twice as long, up to
 /// the second value.
-const GATHER_PAUSE_FIRST: Duration = Duration::from_micros(250);
-const GATHER_PAUSE_MAX: Duration = Duration::from_millis(2);
-/// The most pauses before one batch: about 0.1 s.
-const GATHER_PAUSES_MAX: usize = 50;
+const GATHER_DELAY_FIRST: Duration = Duration::from_micros(250);
+const GATHER_DELAY_MAX: Duration = Duration::from_millis(2);
+/// The most delays before one batch: about 0.1 s.
+const GATHER_DELAYS_MAX: usize = 50;
 /// Requests that may wait at once, each a few words long. Further requests wait for a free place.
 const WAITING_SYNCS_MAX: usize = 65_536;
 
@@ -193,14 +193,14 @@ impl SyncThreadState {
 
     /// Waits while requests keep coming. A single request does not wait: the next one may depend on it.
     fn gather<'q>(&'q self, mut queue: MutexGuard<'q, SyncQueue>) -> MutexGuard<'q, SyncQueue> {
-        let (mut known, mut pause) = (1, GATHER_PAUSE_FIRST);
-        for _ in 0..GATHER_PAUSES_MAX {
+        let (mut known, mut delay) = (1, GATHER_DELAY_FIRST);
+        for _ in 0..GATHER_DELAYS_MAX {
             if queue.count <= known {
                 break;
             }
             known = queue.count;
-            queue = self.wake.wait_timeout(queue, pause).unwrap_or_else(PoisonError::into_inner).0;
-            pause = GATHER_PAUSE_MAX.min(pause * 2);
+            queue = self.wake.wait_timeout(queue, delay).unwrap_or_else(PoisonError::into_inner).0;
+            delay = GATHER_DELAY_MAX.min(delay * 2);
         }
         queue
     }

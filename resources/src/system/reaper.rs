@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 
 use crate::system::cgroup;
 
-/// The pause between two sweeps, so that many dying children cost little.
+/// The delay between two sweeps, so that many dying children cost little.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 static SUBREAPER: AtomicBool = AtomicBool::new(false);

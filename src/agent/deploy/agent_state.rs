@@ -1,7 +1,7 @@
 //! What the tasks and the requests of an agent share about deploys, and how an agent resumes them at its start.
 
+pub(crate) mod command_results;
 pub(crate) mod graph_choice;
-pub(crate) mod order_results;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,8 +28,8 @@ use crate::exchange::ExchangeState;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::settings::{GraphSource, RunSettings};
 
+use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
-use order_results::OrderResults;
 
 /// A version with which the agent has to start more often than this is not good.
 const TRIAL_STARTS_MAX: u32 = 3;
@@ -58,7 +58,7 @@ pub(crate) struct HostDeploys {
     pub(crate) damage: Mutex<Option<String>>,
     /// Held while a plan is made.
     pub(crate) planning: tokio::sync::Mutex<()>,
-    pub(crate) orders: OrderResults,
+    pub(crate) commands: CommandResults,
 }
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -97,7 +97,7 @@ impl HostDeploys {
             offer: Mutex::default(),
             damage: Mutex::default(),
             planning: tokio::sync::Mutex::default(),
-            orders: OrderResults::default(),
+            commands: CommandResults::default(),
         };
         match deploys.resume(settings, host).await {
             // The service stays in its mesh. Its own graph must not take the place of a deployed one.

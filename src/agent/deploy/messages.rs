@@ -9,10 +9,10 @@ use mgmt_base::plural::{counted, some_of};
 
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport};
+use super::signed::command::OperatorCommand;
 use super::signed::hash::ContentHash;
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
-use super::signed::order::OperatorOrder;
 use super::signed::selector::{HostLabels, HostSelector};
 use super::signed::text::Signed;
 
@@ -29,7 +29,7 @@ pub enum Publication {
     /// A new version.
     Version { manifest: Signed<DeployManifest>, instead: bool },
     /// A decision about the newest deploy.
-    Decision(Signed<OperatorOrder>),
+    Decision(Signed<OperatorCommand>),
 }
 
 /// A question of an operator to hosts.
@@ -40,8 +40,9 @@ pub enum FleetQuestion {
     Status(HostSelector),
     /// Their facts, or the one with this name.
     Facts(HostSelector, Option<String>),
-    /// A signed order.
-    Order(Signed<OperatorOrder>),
+    /// A signed command.
+    #[serde(rename = "order")]
+    Command(Signed<OperatorCommand>),
 }
 
 impl FleetQuestion {
@@ -49,7 +50,7 @@ impl FleetQuestion {
     pub fn hosts(&self) -> &HostSelector {
         match self {
             Self::Status(hosts) | Self::Facts(hosts, _) => hosts,
-            Self::Order(order) => &order.hosts,
+            Self::Command(command) => &command.hosts,
         }
     }
 }
@@ -76,8 +77,8 @@ pub enum FleetAnswer {
 pub enum FleetRequest {
     /// Send these parts of files → the parts.
     Fetch(Vec<BlobPart>),
-    /// Store these parts of the files that an order to plan names → the parts to send next.
-    Upload(Signed<OperatorOrder>, Vec<BlobPart>),
+    /// Store these parts of the files that a signed command to plan names → the parts to send next.
+    Upload(Signed<OperatorCommand>, Vec<BlobPart>),
     /// To the leader: store this text of a site.
     Publish(ContentHash, Publication),
     /// Open connections to these ports of the sender → [`ReachResult`]
@@ -107,9 +108,9 @@ pub enum OperatorRequest {
     /// → [`SiteSnapshot`], with its signed texts or without.
     Site { site: ContentHash, texts: bool },
     /// As [`FleetRequest::Upload`].
-    Upload(Signed<OperatorOrder>, Vec<BlobPart>),
-    /// Bring the files that this order names to a majority of the masters.
-    Distribute(Signed<OperatorOrder>),
+    Upload(Signed<OperatorCommand>, Vec<BlobPart>),
+    /// Bring the files that this signed command names to a majority of the masters.
+    Distribute(Signed<OperatorCommand>),
     /// Fetch the files of a version from other members.
     Obtain(BundleId),
     /// As [`FleetRequest::Fetch`].

@@ -22,8 +22,8 @@ use mgmt_mesh::queries::server::{QueryError, query_member, query_members};
 
 use super::files::blobs::{BlobPart, BlobStore};
 use super::messages::FleetRequest;
+use super::signed::command::OperatorCommand;
 use super::signed::manifest::BundleId;
-use super::signed::order::OperatorOrder;
 use super::signed::text::Signed;
 
 /// The time limit of a write or a linearizable read.
@@ -32,13 +32,13 @@ pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const BATCH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request is repeated while a member is busy, or the leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// More batches than the largest version takes. A member cannot keep a transfer alive with wrong answers.
 const BATCHES_MAX: usize = 400;
 /// How long the other masters may take once a majority has the files. They fetch what they lack.
 const STRAGGLER_TIME: Duration = Duration::from_millis(500);
 /// A stream of other writes wakes a watch no more often than this.
-const WATCH_PAUSE: Duration = Duration::from_millis(25);
+const WATCH_INTERVAL: Duration = Duration::from_millis(25);
 
 fn to_query(request: &FleetRequest) -> PeerQuery {
     PeerQuery::Fleet { text: serde_json::to_string(request).expect("a request has only texts and numbers") }
@@ -67,8 +67,8 @@ async fn call_member<T: DeserializeOwned>(
     let deadline = Instant::now() + RETRY_TIME;
     loop {
         match query_member(&node.replica, id, to_query(request), BATCH_TIMEOUT).await {
-            Err(QueryError::Rejected(_)) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-            Err(QueryError::NoAnswer(_)) if insists && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Err(QueryError::Rejected(_)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+            Err(QueryError::NoAnswer(_)) if insists && Instant::now() < deadline => sleep(RETRY_DELAY).await,
             answer => return read_answer(answer),
         }
     }
@@ -88,7 +88,7 @@ pub async fn call_leader(node: &Node, request: &FleetRequest) -> Result<(), Fail
             None => Err(Failure::new(Exit::Unavailable, "the mesh has no leader now: see `mgmt members`")),
         };
         match result {
-            Err(Failure { exit: Exit::Unavailable, .. }) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Err(Failure { exit: Exit::Unavailable, .. }) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
             result => return result,
         }
     }
@@ -130,7 +130,7 @@ pub async fn changed_below(node: &Node, prefixes: &[String], after: Revision) {
         if watches.iter_mut().any(has_changed) {
             return;
         }
-        sleep(WATCH_PAUSE).await;
+        sleep(WATCH_INTERVAL).await;
         node.store.changed_since(revision).await;
     }
 }
@@ -183,14 +183,14 @@ pub async fn fetch_bundle(node: &Node, blobs: &Arc<BlobStore>, bundle: BundleId)
     if missing().await?.is_empty() { Ok(()) } else { Err(failure) }
 }
 
-/// Sends the files that an order names to all masters, and returns when a majority has them on disk.
+/// Sends the files that a signed command names to all masters, and returns when a majority has them on disk.
 ///
 /// # Errors
 /// No majority has them.
 pub async fn distribute_bundle(
     node: &Node,
     blobs: &Arc<BlobStore>,
-    order: &Signed<OperatorOrder>,
+    command: &Signed<OperatorCommand>,
 ) -> Result<(), Failure> {
     let masters: std::collections::BTreeSet<RaftId> =
         node.replica.status().voters().iter().flatten().copied().collect();
@@ -198,7 +198,7 @@ pub async fn distribute_bundle(
         let mut parts = Vec::new();
         for _ in 0..BATCHES_MAX {
             let wanted: Vec<BlobPart> =
-                call_member(node, master, &FleetRequest::Upload(order.clone(), parts), true).await?;
+                call_member(node, master, &FleetRequest::Upload(command.clone(), parts), true).await?;
             if wanted.is_empty() {
                 return Ok(());
             }

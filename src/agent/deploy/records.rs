@@ -32,7 +32,8 @@ pub enum TurnState {
     /// Hosts get permits.
     Open,
     /// It waits for a host that can take the version.
-    Held,
+    #[serde(rename = "held")]
+    Halted,
     /// No further host takes it, until a person decides.
     Stopped,
     /// Every host takes it, also those that come later.
@@ -43,7 +44,7 @@ pub enum TurnState {
 impl TurnState {
     /// Whether the leader has work to do.
     pub const fn is_under_way(self) -> bool {
-        matches!(self, Self::Open | Self::Held)
+        matches!(self, Self::Open | Self::Halted)
     }
 }
 
@@ -69,13 +70,13 @@ pub struct DeployTurn {
     pub state: TurnState,
     /// Its wave.
     pub wave: DeployWave,
-    /// Why it is held or stopped.
+    /// Why it is halted or stopped.
     pub why: String,
     /// The newest version that is done.
     pub done: Option<u64>,
     /// How often a person has decided about it.
     pub decisions: u32,
-    /// The order to go back.
+    /// The signed command to go back.
     pub back: Option<SignedText>,
 }
 

@@ -1,9 +1,10 @@
-//! The texts that operators sign: lists of keys, manifests and orders. Nothing here reads a clock, a disk or the store.
+//! The texts that operators sign: lists of keys, manifests and signed commands. Nothing here reads a clock, a disk or
+//! the store.
 
+pub mod command;
 pub mod hash;
 pub mod keys;
 pub mod manifest;
-pub mod order;
 pub mod selector;
 pub mod site;
 pub mod text;

@@ -28,13 +28,14 @@ use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before a version that waits is planned again: at least the first, and the second as a multiple of the work.
-const WAIT_PAUSE: Duration = Duration::from_secs(3);
+/// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
+/// work.
+const WAIT_DELAY: Duration = Duration::from_secs(3);
 const WAIT_REST_FACTOR: u32 = 50;
 /// A plan that is older than this is made again before the version is taken.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
 /// The least time between two rounds, whatever the store does.
-const ROUND_PAUSE: Duration = Duration::from_millis(20);
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A version that this host has planned.
 struct PreparedVersion {
@@ -97,16 +98,16 @@ impl SiteFollower {
             let (revision, site) = (node.store.revision(), deploys.obedience().filter(|_| deploys.takes_versions));
             let result = match (self.pin_labels(&node).await, &site) {
                 (Ok(true), Some(site)) => Box::pin(self.round(&node, site)).await,
-                (pinned, _) => pinned.map(|is_pinned| (!is_pinned).then_some(WAIT_PAUSE / 10)),
+                (pinned, _) => pinned.map(|is_pinned| (!is_pinned).then_some(WAIT_DELAY / 10)),
             };
             control.set_warning("deploy", result.as_ref().err().map(|failure| format!("deploy: {}", failure.message)));
-            let pause = result.unwrap_or(Some(WAIT_PAUSE));
+            let delay = result.unwrap_or(Some(WAIT_DELAY));
             let names = ["turn".to_owned(), "keys/".to_owned(), format!("go/{}", node.host.name)];
             let prefixes: Vec<_> =
                 site.iter().flat_map(|site| names.iter().map(|name| site_key(site.id, name).to_string())).collect();
             tokio::select! {
-                () = changed_below(&node, &prefixes, revision), if site.is_some() => sleep(ROUND_PAUSE).await,
-                () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                () = changed_below(&node, &prefixes, revision), if site.is_some() => sleep(ROUND_INTERVAL).await,
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
                 () = deploys.obedience_changed.notified() => {}
                 () = deploys.mesh.wait_for_end_of(&node) => {}
             }
@@ -178,12 +179,12 @@ impl SiteFollower {
                 .map_err(|error| Failure::path("remove", &deploys.directory.path("before"), &error))?;
             deploys.tidy(node).await;
         }
-        let repair_pause = self.repair_files(node).await;
+        let repair_delay = self.repair_files(node).await;
         let versions = offer.versions(&state, site, unix_ms());
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
         });
-        let (mut last, mut pause) = (None, repair_pause);
+        let (mut last, mut delay) = (None, repair_delay);
         for OfferedVersion { number, manifest, is_permitted } in versions {
             let (report, next) = match manifest {
                 Ok(manifest) => self.consider(node, manifest, is_permitted, &offer).await,
@@ -192,7 +193,7 @@ impl SiteFollower {
             if report.stage == HostStage::Takes {
                 return Ok(Some(Duration::ZERO));
             }
-            (last, pause) = (Some(report), pause.into_iter().chain(next).min());
+            (last, delay) = (Some(report), delay.into_iter().chain(next).min());
         }
         // The reason why a host did not take a stopped version stays.
         let before = locked(&deploys.offer).clone();
@@ -204,7 +205,7 @@ impl SiteFollower {
         }
         *locked(&deploys.offer) = last;
         let is_reported = self.report(node, site.id, Vec::new()).await;
-        Ok(pause.into_iter().chain((!is_reported).then_some(WAIT_PAUSE / 3)).min())
+        Ok(delay.into_iter().chain((!is_reported).then_some(WAIT_DELAY / 3)).min())
     }
 
     /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
@@ -219,9 +220,9 @@ impl SiteFollower {
         let warning = locked(&deploys.damage)
             .as_ref()
             .map(|why| format!("{why}; nothing is managed until a member sends the files, or a new version arrives"));
-        let pause = warning.as_ref().map(|_| 3 * WAIT_PAUSE);
+        let delay = warning.as_ref().map(|_| 3 * WAIT_DELAY);
         self.control.set_warning("version", warning);
-        pause
+        delay
     }
 
     /// Plans a version, and takes it if it may. Returns the report on it, and when to consider it again.
@@ -247,7 +248,7 @@ impl SiteFollower {
                 PreparedVersion {
                     known_since,
                     planned_at: Instant::now(),
-                    retry_at: start + WAIT_PAUSE.max(start.elapsed() * WAIT_REST_FACTOR).min(20 * WAIT_PAUSE),
+                    retry_at: start + WAIT_DELAY.max(start.elapsed() * WAIT_REST_FACTOR).min(20 * WAIT_DELAY),
                     report,
                 }
             }
@@ -258,13 +259,13 @@ impl SiteFollower {
                 Ok(false) => {}
                 Err(why) => {
                     (prepared.report, prepared.retry_at) =
-                        (OfferReport::waiting(manifest.number, &why), Instant::now() + 3 * WAIT_PAUSE)
+                        (OfferReport::waiting(manifest.number, &why), Instant::now() + 3 * WAIT_DELAY)
                 }
             }
         }
         let next = match prepared.report.stage {
             HostStage::Waits => Some(prepared.retry_at - Instant::now()),
-            _ => is_permitted.then(|| if is_due { WAIT_PAUSE / 3 } else { wait }),
+            _ => is_permitted.then(|| if is_due { WAIT_DELAY / 3 } else { wait }),
         };
         (self.prepared.entry(manifest.hash()).or_insert(prepared).report.clone(), next)
     }

@@ -51,11 +51,11 @@ fn without_word(text: &str, word: &str) -> String {
 impl AgentControlHandler {
     /// Why this host changes nothing at all now.
     pub(super) fn standstill(&self) -> Option<String> {
-        let brakes = self.brakes.state();
-        let pause = brakes.pauses.iter().find(|pause| pause.target == ResourceSelector::Everything);
+        let pauses = self.pauses.state();
+        let pause = pauses.in_force.iter().find(|pause| pause.target == ResourceSelector::Everything);
         pause
             .map(ToString::to_string)
-            .or_else(|| brakes.problem())
+            .or_else(|| pauses.problem())
             .or_else(|| self.host.noop.then(|| "it runs with `noop`".to_owned()))
     }
 
@@ -128,7 +128,7 @@ impl AgentControlHandler {
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
             let (outcome, text) = match result {
                 // An earlier failure is no change of this version.
-                _ if is_new && kept.contains(id) && unwell.contains(id) && !self.brakes.state().paused.contains(id) => {
+                _ if is_new && kept.contains(id) && unwell.contains(id) && !self.pauses.state().paused.contains(id) => {
                     continue;
                 }
                 _ if let Some(reason) = exchange.waiting.get(id) => {
@@ -172,7 +172,7 @@ impl AgentControlHandler {
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {
-        self.brakes.state().pauses.iter().find_map(|pause| {
+        self.pauses.state().in_force.iter().find_map(|pause| {
             let paused = paused_vertices(std::slice::from_ref(pause), index);
             changed.iter().find(|id| paused.contains(id)).map(|id| format!("{id} is {pause}"))
         })

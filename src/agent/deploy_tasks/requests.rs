@@ -24,8 +24,8 @@ use crate::deploy::leader::task::HostPresence;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, FleetRequest, OperatorRequest, SiteHost, SiteSnapshot};
 use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bundle, with_blobs};
 use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
+use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::hash::ContentHash;
-use crate::deploy::signed::order::{OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
 
@@ -69,7 +69,7 @@ impl AgentControlHandler {
     ) -> Result<Value, Failure> {
         Ok(match serde_json::from_str(text).map_err(|error| unknown_request(&error))? {
             FleetRequest::Fetch(parts) => json!(with_blobs(&self.deploys.blobs, |blobs| blobs.serve(parts)).await?),
-            FleetRequest::Upload(order, parts) => json!(self.receive_files(node, &order, parts).await?),
+            FleetRequest::Upload(command, parts) => json!(self.receive_files(node, &command, parts).await?),
             FleetRequest::Publish(..) if node.replica.leading_term().is_none() => {
                 return Err(Failure::new(Exit::Unavailable, "the leader has changed"));
             }
@@ -87,12 +87,12 @@ impl AgentControlHandler {
     async fn receive_files(
         &self,
         node: &Node,
-        order: &Signed<OperatorOrder>,
+        command: &Signed<OperatorCommand>,
         parts: Vec<BlobPart>,
     ) -> Result<Vec<BlobPart>, Failure> {
         let check = || {
-            stored_trust(node, order.site)?
-                .check_order(order, unix_ms())
+            stored_trust(node, command.site)?
+                .check_command(command, unix_ms())
                 .map_err(|why| Failure::new(Exit::NotAllowed, format!("the plan is refused: {why}")))
         };
         if check().is_err() {
@@ -100,8 +100,8 @@ impl AgentControlHandler {
             catch_up(node).await;
             check()?;
         }
-        let OrderAction::Plan { files: Some(bundle), .. } = order.action else {
-            return Err(Failure::new(Exit::Usage, "the order names no files"));
+        let OperatorAction::Plan { files: Some(bundle), .. } = command.action else {
+            return Err(Failure::new(Exit::Usage, "the signed command names no files"));
         };
         with_blobs(&self.deploys.blobs, move |blobs| {
             blobs
@@ -122,8 +122,8 @@ impl AgentControlHandler {
                 json!(deploys.takes_versions)
             }
             OperatorRequest::Site { site, texts } => json!(snapshot(&*node?, site, texts).await),
-            OperatorRequest::Upload(order, parts) => json!(self.receive_files(&*node?, &order, parts).await?),
-            OperatorRequest::Distribute(order) => json!(distribute_bundle(&*node?, &deploys.blobs, &order).await?),
+            OperatorRequest::Upload(command, parts) => json!(self.receive_files(&*node?, &command, parts).await?),
+            OperatorRequest::Distribute(command) => json!(distribute_bundle(&*node?, &deploys.blobs, &command).await?),
             OperatorRequest::Obtain(bundle) => json!(fetch_bundle(&*node?, &deploys.blobs, bundle).await?),
             OperatorRequest::Fetch(parts) => json!(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
             OperatorRequest::Publish(site, publication) => {

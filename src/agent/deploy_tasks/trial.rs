@@ -29,7 +29,7 @@ use super::follower::SiteFollower;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a report has failed, the trial continues this long without one.
-const REPORT_PAUSE: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// How long going back waits for cancelled work, which may be that of a package tool, and then for the old graph.
 const CANCEL_WAIT: Duration = Duration::from_secs(600);
 const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
@@ -172,7 +172,7 @@ impl SiteFollower {
                 report_at = if self.report(node, site.id, Vec::new()).await {
                     round_start
                 } else {
-                    Instant::now() + REPORT_PAUSE
+                    Instant::now() + REPORT_INTERVAL
                 };
             }
             locked(&deploys.damage).clone().or_else(|| control.refusal()).map_or(Ok(()), Err)?;
@@ -248,9 +248,9 @@ impl SiteFollower {
                 VertexState::Failed | VertexState::Held => {
                     health.failed.push((id, vertex.fault.unwrap_or_else(|| word.to_owned())))
                 }
-                VertexState::HeldBack => health
+                VertexState::Blocked => health
                     .failed
-                    .push((id, format!("it is held back by {}", mgmt_base::plural::some_of(&vertex.waits_for)))),
+                    .push((id, format!("it is blocked by {}", mgmt_base::plural::some_of(&vertex.waits_for)))),
                 // Values of other hosts may come only with later waves.
                 VertexState::Waiting if vertex.waiting_for.is_none() || exchange.waiting.contains_key(&vertex.id) => {}
                 VertexState::Waiting | VertexState::Busy | VertexState::Retrying | VertexState::Contested => {
@@ -263,7 +263,7 @@ impl SiteFollower {
     }
 
     fn is_all_paused(&self) -> bool {
-        self.control.brakes.state().pauses.iter().any(|pause| pause.target == ResourceSelector::Everything)
+        self.control.pauses.state().in_force.iter().any(|pause| pause.target == ResourceSelector::Everything)
     }
 
     /// Returns whether the consent is stored.
@@ -272,7 +272,7 @@ impl SiteFollower {
         let result = block_in_place(|| {
             guard.held()?.iter().filter(|held| held.resource == resource).try_for_each(|held| guard.accept(held))
         });
-        self.control.brakes.recheck_held();
+        self.control.pauses.recheck_held();
         result
             .inspect_err(|error| tracing::warn!("deploy: cannot accept the removals of {}: {error}", Escaped(resource)))
             .is_ok()

@@ -34,8 +34,8 @@ use mgmt_store::{Key, StoreCallError};
 const LEASE_TTL_S: u32 = 10;
 /// Longest wait in the queue. After that, the request is repeated.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Pause before a request is repeated, after a refusal or after its lease has ended in the queue.
-const REQUEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before a request is repeated, after a refusal or after its lease has ended in the queue.
+const REQUEST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Provides the engine with the semaphores of the mesh behind this handle.
 pub fn provide_to_engine(engine: &Engine, mesh_handle: MeshHandle, runtime: Handle) {
@@ -132,7 +132,7 @@ impl MeshSemaphoreTask {
             tokio::select! {
                 biased;
                 () = guard_sender.closed() => return Ok(None),
-                () = tokio::time::sleep(REQUEST_RETRY_PAUSE) => {}
+                () = tokio::time::sleep(REQUEST_RETRY_DELAY) => {}
             }
         }
     }

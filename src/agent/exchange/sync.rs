@@ -18,12 +18,12 @@ use super::announcements;
 use crate::exchange::cache::ExportCache;
 use crate::exchange::state::{ExchangeState, PublishState};
 
-/// Pause after a temporary failure.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Delay after a temporary failure.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Longest time for one attempt to read the current state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a refusal that others may resolve, such as a full store.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+/// Delay after a refusal that others may resolve, such as a full store.
+const REFUSAL_DELAY: Duration = Duration::from_secs(60);
 
 /// The exchange during one membership.
 pub struct ExchangeSync<P, C> {
@@ -51,24 +51,24 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 continue;
             };
             let published = announcements::publish(&self.client, &self.store, exports, requests.announcements.as_ref());
-            let (publish_state, pause) = match published.await {
+            let (publish_state, delay) = match published.await {
                 Ok(()) => {
                     let revision = self.manifest_revision();
                     self.state.set_publish_state(requests.version, PublishState::Published(revision.0));
                     self.wait_until_outdated(requests.version, revision).await;
                     continue;
                 }
-                Err(error) if error.is_transient() => (PublishState::Pending(Some(error.to_string())), RETRY_PAUSE),
+                Err(error) if error.is_transient() => (PublishState::Pending(Some(error.to_string())), RETRY_DELAY),
                 Err(error) => {
                     tracing::error!("the exports of this host were refused: {error}");
-                    (PublishState::Refused(error.to_string()), REFUSAL_PAUSE)
+                    (PublishState::Refused(error.to_string()), REFUSAL_DELAY)
                 }
             };
             self.state.set_publish_state(requests.version, publish_state);
             tokio::select! {
                 biased;
                 () = self.state.requests_changed(requests.version) => {}
-                () = self.client.sleep(pause), if !mutant::is(Mutant::PublicationGivenUp) => {}
+                () = self.client.sleep(delay), if !mutant::is(Mutant::PublicationGivenUp) => {}
             }
         }
     }
@@ -85,11 +85,11 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
             let filter = Filter::key(&Key::manifest_of(&self.host));
             let Ok(mut watch) = self.client.watch(filter, self.store.revision()) else {
                 // There are too many watches, or the history is gone. Check again later instead.
-                return self.client.sleep(REFUSAL_PAUSE).await;
+                return self.client.sleep(REFUSAL_DELAY).await;
             };
             while self.manifest_revision() == manifest_revision {
                 if watch.next().await.is_err() {
-                    return self.client.sleep(RETRY_PAUSE).await;
+                    return self.client.sleep(RETRY_DELAY).await;
                 }
             }
         };
@@ -156,7 +156,7 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
                 return std::future::pending().await;
             }
             tracing::debug!(%error, "the exchange waits for the mesh");
-            self.client.sleep(RETRY_PAUSE).await;
+            self.client.sleep(RETRY_DELAY).await;
         }
     }
 

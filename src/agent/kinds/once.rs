@@ -26,7 +26,7 @@ const LOCK_TTL_S: u32 = 30;
 /// Longest wait in the queue of the lock, before the request is repeated.
 const LOCK_WAIT: Duration = Duration::from_secs(24 * 3600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The kind of the records in which a host remembers a success, for times without the mesh.
 const SAVED_KIND: &str = "once";
 
@@ -155,7 +155,7 @@ impl Resource for OnceExec {
                 }
                 Err(error) => tracing::debug!("once: {error}; trying again"),
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         };
         let context = ApplyContext { fence: Some(lock.fence().0), ..context.clone() };
         let result = lock.run_while_held(self.run_unless_done(&node, drift, context)).await;

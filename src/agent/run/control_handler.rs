@@ -21,7 +21,7 @@ use mgmt_resources::HostServices;
 use mgmt_site::assemble::AssembleOptions;
 use mgmt_site::facts::HostFacts;
 
-use super::brakes::AgentBrakes;
+use super::pauses::AgentPauses;
 use super::records::HostRecords;
 use crate::deploy::agent_state::HostDeploys;
 use crate::exchange::ExchangeReport;
@@ -46,7 +46,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) graph_error: Mutex<Option<String>>,
     pub(crate) exchange_report: Arc<ExchangeReport>,
     pub(crate) records: Arc<HostRecords>,
-    pub(crate) brakes: AgentBrakes,
+    pub(crate) pauses: AgentPauses,
     pub(crate) graph_started: Mutex<SystemTime>,
     /// Problems that stop no repair, by topic.
     pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
@@ -103,7 +103,7 @@ impl AgentControlHandler {
 
     /// Why the settings, the pauses or the graph are refused.
     pub(crate) fn refusal(&self) -> Option<String> {
-        let problem = self.brakes.state().problem();
+        let problem = self.pauses.state().problem();
         problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
@@ -134,7 +134,7 @@ impl AgentControlHandler {
         let watches = self.host.watches.counts();
         let mut warnings = self.records.hooks.warnings();
         warnings.extend(self.warnings.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
-        let brakes = self.brakes.state();
+        let pauses = self.pauses.state();
         json!({
             "format_version": 1,
             "hostname": self.hostname,
@@ -159,8 +159,8 @@ impl AgentControlHandler {
             "failures": self.counters.failures(),
             "counts": count_states(&snapshot),
             "resources": resources,
-            "pauses": brakes.pauses.iter().map(HostPause::to_json).collect::<Value>(),
-            "checks_only": brakes.problem(),
+            "pauses": pauses.in_force.iter().map(HostPause::to_json).collect::<Value>(),
+            "checks_only": pauses.problem(),
             "warnings": warnings,
             "watches": {
                 "watches": watches.watches,

@@ -15,9 +15,9 @@ use tokio::runtime::Handle;
 use crate::exchange::ExchangeReport;
 use crate::service::pauses::PauseFile;
 
-use super::brakes::AgentBrakes;
 use super::control_handler::AgentControlHandler;
 use super::event_reporter::{EventReporter, RunCounters};
+use super::pauses::AgentPauses;
 use super::pending_refreshes::PendingRefreshFile;
 use super::records::HostRecords;
 use crate::deploy::agent_state::HostDeploys;
@@ -58,7 +58,7 @@ pub(super) fn start_engine(
         .map_err(|error| operation_failure("start threads", &error))?;
     Ok(Arc::new(AgentControlHandler {
         mesh,
-        brakes: AgentBrakes::new(pauses, Arc::clone(&engine), Arc::clone(&records)),
+        pauses: AgentPauses::new(pauses, Arc::clone(&engine), Arc::clone(&records)),
         engine,
         records,
         graph_started: Mutex::new(Clock::wall()),

@@ -13,9 +13,9 @@ use mgmt_engine::resource::{Signal, SignalReceiver, VertexTicket};
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatchGuard;
 
-/// Pause after the last event before the file is read, because editors write in several steps.
+/// Delay after the last event before the file is read, because editors write in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(50);
-/// Number of such pauses after which a file that keeps changing is read anyway.
+/// Number of such delays after which a file that keeps changing is read anyway.
 const SETTLE_ROUNDS_MAX: usize = 10;
 
 /// Longest wait for an event. On some file systems there are none.
@@ -55,7 +55,7 @@ impl ChangeSignal {
             }
             tokio::time::sleep(SETTLE_TIME).await;
         }
-        // The files are read after this, which also covers the events of the pause.
+        // The files are read after this, which also covers the events of the delay.
         std::pin::pin!(self.notify.notified()).enable();
     }
 }

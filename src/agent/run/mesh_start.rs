@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::MeshSettings;
 use mgmt_mesh::control::handle::MeshHandle;
-use mgmt_mesh::join::fresh_token::JoinOrder;
+use mgmt_mesh::join::fresh_token::JoinInstruction;
 use mgmt_mesh::settings::GraphMeshUse;
 use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_mesh::state::Mesh;
@@ -50,13 +50,13 @@ impl Agent {
     }
 
     /// Starts the mesh of a run that has none, for `mgmt join`.
-    pub(super) fn join_mesh(&mut self, order: JoinOrder) -> Result<(), Failure> {
+    pub(super) fn join_mesh(&mut self, instruction: JoinInstruction) -> Result<(), Failure> {
         let mut settings =
             self.settings.mesh.clone().ok_or_else(|| Failure::new(Exit::TryAgain, "the agent is joining already"))?;
         if settings.flags.no_network {
             return Err(Failure::new(Exit::Usage, "the agent runs with --no-network: restart it without that option"));
         }
-        let JoinOrder { seeds, token } = order;
+        let JoinInstruction { seeds, token } = instruction;
         (settings.flags.seeds, settings.flags.token) = (seeds.clone(), Some(Ok(token.to_string())));
         self.start_mesh(
             settings,

@@ -25,9 +25,9 @@ impl Agent {
         }
         // Each watched directory causes wake-ups, so an idle `run` learns of pauses through its socket alone.
         if self.host.is_service || !self.settings.serve_control {
-            self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.brakes.file.0.clone()]);
+            self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.pauses.file.0.clone()]);
         }
-        self.control.brakes.review();
+        self.control.pauses.review();
         self.listen_for_scrapes().await;
     }
 
@@ -44,7 +44,7 @@ impl Agent {
     /// Breaks if the service has to start again.
     pub(super) async fn handle_operator_input(&mut self, input: OperatorInput) -> ControlFlow<()> {
         match input {
-            OperatorInput::Pauses => tokio::task::block_in_place(|| self.control.brakes.review()),
+            OperatorInput::Pauses => tokio::task::block_in_place(|| self.control.pauses.review()),
             OperatorInput::Settings => {
                 self.operator.settings.changes.settled().await;
                 self.reload_settings().await;
@@ -59,7 +59,7 @@ impl Agent {
             }
             OperatorInput::Tick => self.retry_refused().await,
         }
-        if self.exchange.is_paused != self.control.brakes.state().paused.everything {
+        if self.exchange.is_paused != self.control.pauses.state().paused.everything {
             self.update_requests();
         }
         self.tend_service()
@@ -99,7 +99,7 @@ impl Agent {
             }
         }
         if has_consent {
-            self.control.brakes.recheck_held();
+            self.control.pauses.recheck_held();
         }
         has_consent
     }

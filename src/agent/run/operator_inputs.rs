@@ -50,8 +50,8 @@ impl OperatorInputs {
     /// Waits for the next input, and serves scrapes meanwhile. Cancel safe.
     pub(in crate::run) async fn next(&mut self, control: &Arc<AgentControlHandler>) -> OperatorInput {
         loop {
-            let announced = control.brakes.announced.notified();
-            let (review_at, control) = (control.brakes.state().review_at, Arc::clone(control));
+            let announced = control.pauses.announced.notified();
+            let (review_at, control) = (control.pauses.state().review_at, Arc::clone(control));
             let scrape = async {
                 let (_, server) = self.metrics.as_mut()?;
                 server.serve_next(|request| async move { control.answer_http(request).await }).await;

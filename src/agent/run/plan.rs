@@ -127,7 +127,7 @@ fn blocking_reason(
     incoming.iter().find_map(|(from, _)| {
         let id = &graph.vertices()[*from].id;
         match results[*from] {
-            PlannedResult::WouldFail { .. } => Some(format!("{id} would fail, which holds this back")),
+            PlannedResult::WouldFail { .. } => Some(format!("{id} would fail, which blocks this")),
             PlannedResult::Unknown { .. } if packages.awaits(*from) => None,
             PlannedResult::Unknown { .. } => Some(format!("{id} comes first and is unknown too")),
             PlannedResult::Ok | PlannedResult::WouldChange { .. } => None,

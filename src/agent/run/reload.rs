@@ -180,7 +180,7 @@ impl Agent {
 
     /// Passes the requests of the graph to the exchange. Returns whether they have changed.
     pub(super) fn update_requests(&mut self) -> bool {
-        self.exchange.is_paused = self.control.brakes.state().paused.everything;
+        self.exchange.is_paused = self.control.pauses.state().paused.everything;
         self.has_graph && self.exchange.update_requests(&self.settings, &self.host)
     }
 

@@ -42,7 +42,7 @@ impl Agent {
         let snapshot = merge_snapshots(before, self.engine.snapshot(), converged);
         let counters = Arc::clone(&self.control.counters);
         let (records, checked_only) =
-            (Arc::clone(&self.control.records), self.control.brakes.state().problem().is_some());
+            (Arc::clone(&self.control.records), self.control.pauses.state().problem().is_some());
         let restarts = self.operator.restart.is_certain && !self.outdated;
         let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
         self.host.watches.stop_before_exit();

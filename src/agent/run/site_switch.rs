@@ -23,14 +23,14 @@ impl Agent {
         match switch {
             SiteSwitch::Load(version) => {
                 // The old graph must not apply the files of the new one.
-                self.control.brakes.set_switching(true);
+                self.control.pauses.set_switching(true);
                 let result = self.load_version(version);
-                self.control.brakes.set_switching(false);
+                self.control.pauses.set_switching(false);
                 self.update_requests();
                 result.map(|()| false)
             }
             SiteSwitch::Clear => {
-                self.control.brakes.set_switching(true);
+                self.control.pauses.set_switching(true);
                 self.has_graph = false;
                 self.engine.replace(Graph::new("empty"), &BTreeSet::new());
                 Ok(false)

@@ -1,4 +1,4 @@
-//! Finds files of the service that another user could change, and so give orders to root.
+//! Finds files of the service that another user could change, and so run commands as root.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

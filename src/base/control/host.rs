@@ -9,7 +9,8 @@ pub enum HostControlRequest {
     /// The resources of the graph, with their paths and places.
     Index,
     /// Obey the pauses and accepted removals on disk. The answer lists the paused resources whose repair had begun.
-    ReadBrakes,
+    #[serde(rename = "read-brakes")]
+    ReadPauses,
     /// A [`PendingWork`] for each of these paused resources that has some.
     Preview {
         /// The resources.

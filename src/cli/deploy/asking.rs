@@ -12,8 +12,8 @@ use super::link::AgentLink;
 
 const FIRST_ROUND: Duration = Duration::from_millis(700);
 const LATER_ROUNDS: Duration = Duration::from_secs(2);
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// How long a host may work on an order.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a host may work on a signed command.
 const WORK_WAIT: Duration = Duration::from_secs(300);
 
 /// Asks `hosts`, or else all that the question may mean. `on_answers` gets the final answers of each round, and at
@@ -45,7 +45,7 @@ pub(super) fn ask_hosts(
                     mgmt_base::diagnostic::Escaped(&mgmt_base::plural::some_of(open.keys()))
                 );
             }
-            std::thread::sleep(ROUND_PAUSE.saturating_sub(round_start.elapsed()));
+            std::thread::sleep(ROUND_INTERVAL.saturating_sub(round_start.elapsed()));
         }
         (hosts, round) =
             (Some(open.into_keys().collect()), LATER_ROUNDS.min(wait.saturating_sub(start.elapsed())).max(FIRST_ROUND));

@@ -22,7 +22,7 @@ use super::progress::is_off;
 use super::session::{KnownSite, SiteSession};
 use super::signing::{SigningKey, choose_keys, read_public_key, sign_with};
 
-const ALL_RIGHTS: [KeyRight; 3] = [KeyRight::Keys, KeyRight::Deploy, KeyRight::Order];
+const ALL_RIGHTS: [KeyRight; 3] = [KeyRight::Keys, KeyRight::Deploy, KeyRight::Command];
 /// How long a change waits for the hosts to report the new list.
 const SPREAD_WAIT: Duration = Duration::from_secs(5);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Parser as _;
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan};
-use mgmt_agent::deploy::signed::order::OrderAction;
+use mgmt_agent::deploy::signed::command::OperatorAction;
 use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
@@ -71,17 +71,17 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         OnQuestion::Facts { name } => {
             return Ok((AgentLink::new(&args.operator), FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
-        OnQuestion::Plan => OrderAction::Plan { files: None, guards: true },
-        OnQuestion::Pause { targets, terms } => OrderAction::Pause {
+        OnQuestion::Plan => OperatorAction::Plan { files: None, guards: true },
+        OnQuestion::Pause { targets, terms } => OperatorAction::Pause {
             targets: checked(targets)?,
             length_ms: u64::try_from(terms.length.as_millis()).unwrap_or(u64::MAX),
             message: terms.message.clone(),
         },
-        OnQuestion::Resume { targets } => OrderAction::Resume { targets: checked(targets)? },
+        OnQuestion::Resume { targets } => OperatorAction::Resume { targets: checked(targets)? },
     };
     let mut session = SiteSession::open(&args.operator, None)?;
-    let order = session.sign_order(args.hosts.clone(), action)?;
-    Ok((session.link, FleetQuestion::Order(order)))
+    let command = session.sign_command(args.hosts.clone(), action)?;
+    Ok((session.link, FleetQuestion::Command(command)))
 }
 
 fn json_line(host: &str, answer: &FleetAnswer) -> Value {

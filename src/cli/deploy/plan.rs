@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan, PlannedOutcome};
-use mgmt_agent::deploy::signed::order::OperatorOrder;
+use mgmt_agent::deploy::signed::command::OperatorCommand;
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
@@ -43,12 +43,12 @@ pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
 }
 
 impl FleetPlan {
-    pub(super) fn ask(session: &mut SiteSession, order: Signed<OperatorOrder>) -> Result<Self, Failure> {
+    pub(super) fn ask(session: &mut SiteSession, command: Signed<OperatorCommand>) -> Result<Self, Failure> {
         session.refresh()?;
         let (off, up): (Vec<_>, Vec<_>) = session.snapshot.hosts.iter().partition(|(_, host)| is_off(host));
         let mut plan = Self { silent: off.into_iter().map(|(name, _)| name.clone()).collect(), ..Self::default() };
         let (question, known) =
-            (FleetQuestion::Order(order), up.into_iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
+            (FleetQuestion::Command(command), up.into_iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
         // A host that has just got the keys may not have reported yet, so all are asked once.
         for (hosts, wait) in [(None, Duration::from_millis(700)), (Some(known), SILENCE_WAIT)] {
             let is_last = hosts.is_some();

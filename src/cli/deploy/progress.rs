@@ -6,7 +6,7 @@ use std::time::Duration;
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
-use mgmt_agent::deploy::signed::order::{DeployDecision, OrderAction};
+use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
@@ -22,9 +22,9 @@ use crate::cli::print;
 use super::obey::describe_offer;
 use super::session::SiteSession;
 
-/// The pause between two questions: the first, and more for each host.
-const POLL_PAUSE: Duration = Duration::from_millis(150);
-const POLL_PAUSE_PER_HOST: Duration = Duration::from_millis(2);
+/// The delay between two questions: the first, and more for each host.
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+const POLL_INTERVAL_PER_HOST: Duration = Duration::from_millis(2);
 /// How long watching continues without an agent, and how long it waits for hosts that go back.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -61,7 +61,7 @@ fn headline(snapshot: &SiteSnapshot) -> String {
         TurnState::Done if number == 0 => "no version yet".to_owned(),
         TurnState::Done => format!("{number} is done: {share}"),
         TurnState::Open => format!("{number} is under way: {share}"),
-        TurnState::Held => format!("{number} is held at {share}: {why}"),
+        TurnState::Halted => format!("{number} is halted at {share}: {why}"),
         TurnState::Stopped => format!("{number} stopped at {share}: {why}"),
     }
 }
@@ -134,7 +134,7 @@ impl ShownProgress {
         let ((good, hosts), is_new) =
             (good_hosts(snapshot), self.turn.replace((turn.state, turn.wave)) != Some((turn.state, turn.wave)));
         let wave = match (turn.state, turn.wave) {
-            (TurnState::Held, _) => {
+            (TurnState::Halted, _) => {
                 Some(format!("{}. `mgmt deploy continue` starts without a first host", headline(snapshot)))
             }
             (TurnState::Open, DeployWave::Tenth) => Some("now a tenth, with one host of each group".to_owned()),
@@ -193,8 +193,9 @@ pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs)
                 }
             }
         }
-        let pause = POLL_PAUSE + POLL_PAUSE_PER_HOST * u32::try_from(snapshot.hosts.len()).unwrap_or(1000).min(1000);
-        if runtime.block_on(async { tokio::time::timeout(pause, signals.next()).await }).is_ok() {
+        let delay =
+            POLL_INTERVAL + POLL_INTERVAL_PER_HOST * u32::try_from(snapshot.hosts.len()).unwrap_or(1000).min(1000);
+        if runtime.block_on(async { tokio::time::timeout(delay, signals.next()).await }).is_ok() {
             return Err(Failure::new(Exit::TryAgain, format!("only the watching has ended; {continues}")));
         }
     }
@@ -233,11 +234,11 @@ fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> 
 pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Result<Exit, Failure> {
     let mut session = SiteSession::open(operator, None)?;
     let (number, decisions) = (session.snapshot.turn.number, session.snapshot.turn.decisions);
-    let order = session.sign_order(
+    let command = session.sign_command(
         HostSelector::default(),
-        OrderAction::Decide { manifest: session.version(number)?.0.hash(), decisions, decision },
+        OperatorAction::Decide { manifest: session.version(number)?.0.hash(), decisions, decision },
     )?;
-    session.publish(Publication::Decision(order))?;
+    session.publish(Publication::Decision(command))?;
     match decision {
         DeployDecision::Continue => follow(&mut session, number, OutputArgs::default()),
         DeployDecision::Back => {
@@ -251,7 +252,7 @@ pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Resul
                 .collect();
             let failure = Failure::new(
                 Exit::DeployStopped,
-                format!("{} will go back when the order arrives there", some_of(&remaining)),
+                format!("{} will go back when the signed command arrives there", some_of(&remaining)),
             );
             if remaining.is_empty() { Ok(Exit::Done) } else { Err(failure) }
         }

@@ -7,9 +7,9 @@ use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::BundleEntry;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
+use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
-use mgmt_agent::deploy::signed::order::{OperatorOrder, OrderAction};
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::{Exit, Failure};
@@ -174,11 +174,13 @@ fn release(
     if session.snapshot.turn.state.is_under_way() && !args.instead && !args.plan {
         return Err(other_deploy(session, "is under way"));
     }
-    let order = session
-        .sign_order(HostSelector::default(), OrderAction::Plan { files: Some(draft.files), guards: args.guards })?;
-    folder.into_iter().try_for_each(|folder| upload(&mut session, &order, folder))?;
-    session.link.call::<()>(&OperatorRequest::Distribute(order.clone()))?;
-    let plan = FleetPlan::ask(&mut session, order.clone())?;
+    let command = session.sign_command(
+        HostSelector::default(),
+        OperatorAction::Plan { files: Some(draft.files), guards: args.guards },
+    )?;
+    folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
+    session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
+    let plan = FleetPlan::ask(&mut session, command.clone())?;
     show_plan(&session, &plan, args, folder.is_some_and(|folder| folder.list.entries.len() == 1))?;
     if args.plan {
         return Ok(Exit::Done);
@@ -228,20 +230,22 @@ fn release(
         removals: held.into_iter().collect(),
     };
     let manifest = session.sign(&manifest, &[(&list, list.need)], KeyRight::Deploy)?;
-    publish(session, manifest, order, args)
+    publish(session, manifest, command, args)
 }
 
 fn publish(
     mut session: SiteSession,
     manifest: Signed<DeployManifest>,
-    mut order: Signed<OperatorOrder>,
+    mut command: Signed<OperatorCommand>,
     args: &VersionArgs,
 ) -> Result<Exit, Failure> {
     // The masters may have changed while the operator read the plan, or have removed the files.
-    if manifest.time_ms.abs_diff(order.time_ms) > mgmt_agent::deploy::signed::order::ORDER_LIFE_MS / 10 {
-        order = session
-            .sign_order(HostSelector::default(), OrderAction::Plan { files: Some(manifest.files), guards: false })?;
-        session.link.call::<()>(&OperatorRequest::Distribute(order))?;
+    if manifest.time_ms.abs_diff(command.time_ms) > mgmt_agent::deploy::signed::command::COMMAND_LIFE_MS / 10 {
+        command = session.sign_command(
+            HostSelector::default(),
+            OperatorAction::Plan { files: Some(manifest.files), guards: false },
+        )?;
+        session.link.call::<()>(&OperatorRequest::Distribute(command))?;
     }
     if let Err(failure) = session.publish(Publication::Version { manifest: manifest.clone(), instead: args.instead }) {
         session.snapshot = session
@@ -271,7 +275,7 @@ fn publish(
     if args.no_wait { Ok(Exit::Done) } else { follow(&mut session, number, args.output) }
 }
 
-fn upload(session: &mut SiteSession, order: &Signed<OperatorOrder>, folder: &SiteFolder) -> Result<(), Failure> {
+fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: &SiteFolder) -> Result<(), Failure> {
     let read = |hash, offset: u64, length: u64| {
         let range = usize::try_from(offset).ok().zip(usize::try_from(offset.saturating_add(length)).ok());
         let part = range.and_then(|(start, end)| folder.contents.get(&hash)?.get(start..end));
@@ -280,7 +284,7 @@ fn upload(session: &mut SiteSession, order: &Signed<OperatorOrder>, folder: &Sit
     };
     let mut parts = Vec::new();
     for _ in 0..UPLOAD_BATCHES_MAX {
-        let wanted: Vec<BlobPart> = session.link.call(&OperatorRequest::Upload(order.clone(), parts))?;
+        let wanted: Vec<BlobPart> = session.link.call(&OperatorRequest::Upload(command.clone(), parts))?;
         if wanted.is_empty() {
             return Ok(());
         }

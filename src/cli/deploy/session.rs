@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use mgmt_agent::deploy::host::directory::{load_versioned, save_versioned};
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
+use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::order::{OperatorOrder, OrderAction};
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::site::{ObeyedSite, check_name};
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
@@ -248,14 +248,14 @@ impl SiteSession {
         Ok(signed)
     }
 
-    pub(super) fn sign_order(
+    pub(super) fn sign_command(
         &mut self,
         hosts: HostSelector,
-        action: OrderAction,
-    ) -> Result<Signed<OperatorOrder>, Failure> {
+        action: OperatorAction,
+    ) -> Result<Signed<OperatorCommand>, Failure> {
         let (list, (right, needs_all)) = (self.trust.list().clone(), action.authority());
-        let order = OperatorOrder { site: self.site(), time_ms: unix_ms(), hosts, action };
-        self.sign(&order, &[(&list, if needs_all { list.need } else { 1 })], right)
+        let command = OperatorCommand { site: self.site(), time_ms: unix_ms(), hosts, action };
+        self.sign(&command, &[(&list, if needs_all { list.need } else { 1 })], right)
     }
 
     pub(super) fn publish(&mut self, publication: Publication) -> Result<(), Failure> {

@@ -179,7 +179,7 @@ impl ApplyReport<'_> {
                 "ok": self.count(&[VertexState::Clean]),
                 "would_change": self.count(&[VertexState::WouldChange]),
                 "failed": failed,
-                "held_back": self.count(&[VertexState::HeldBack]),
+                "held_back": self.count(&[VertexState::Blocked]),
                 "contested": self.count(&[VertexState::Contested]),
                 "unfinished": self.unfinished(),
             },
@@ -211,7 +211,7 @@ impl ApplyReport<'_> {
             let text = Escaped(&agent.describe()).to_string();
             write!(out, "{}", style.line(Colour::Yellow, "warning: ", &text))?;
         }
-        let (failed, held_back) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::HeldBack]));
+        let (failed, blocked) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::Blocked]));
         let contested = self.count(&[VertexState::Contested]);
         let has_failed = self.outcome.failed() || contested > 0;
         let (ending, colour) = match (self.outcome.timed_out, self.outcome.converged) {
@@ -228,7 +228,7 @@ impl ApplyReport<'_> {
             (failed, "failed"),
             (self.count(&[VertexState::Held]), "held"),
             (self.count(&[VertexState::Paused]), "paused"),
-            (held_back, "held back"),
+            (blocked, "blocked"),
             (contested, "contested"),
             (self.unfinished(), "not finished"),
         ] {

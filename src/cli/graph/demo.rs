@@ -19,7 +19,7 @@ use crate::cli::{args, print};
 const HOST_NAMES: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
 /// Longest time for one step of the demonstration.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two checks of the files.
+/// Delay between two checks of the files.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Time between TERM and KILL for a host that does not stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -73,7 +73,7 @@ fn text(status: &Value, style: ResultStyle) -> String {
             .iter()
             .map(|line| style.fold(&Escaped(line).to_string())),
     );
-    lines.extend(brake_lines(status, style));
+    lines.extend(pause_lines(status, style));
     let mut counts: Vec<_> =
         status["counts"].as_object().into_iter().flatten().map(|(state, count)| format!("{count} {state}")).collect();
     let (changes, failures) = (count(&status["changes"], "change"), count(&status["failures"], "failure"));
@@ -92,7 +92,7 @@ fn text(status: &Value, style: ResultStyle) -> String {
 }
 
 /// Why nothing is changed, the warnings of the agent, and the pauses.
-fn brake_lines(status: &Value, style: ResultStyle) -> Vec<String> {
+fn pause_lines(status: &Value, style: ResultStyle) -> Vec<String> {
     let line = |colour, mark: &str, text: &Value| Some(style.line(colour, mark, &Escaped(text.as_str()?).to_string()));
     let list = |key: &str| status[key].as_array().into_iter().flatten();
     let warnings = list("warnings").map(|warning| line(Colour::Yellow, "warning: ", warning));

@@ -11,7 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
 use mgmt_base::host_name;
 use mgmt_mesh::control::one_shot;
-use mgmt_mesh::join::fresh_token::{JoinOrder, TokenEffect};
+use mgmt_mesh::join::fresh_token::{JoinInstruction, TokenEffect};
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags};
 use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_store::model::record::FeatureLevels;
@@ -28,7 +28,7 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 /// The mesh refused this host, or no member was reachable.
 pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLevels) -> Result<Exit, Failure> {
     let token = if args.token == "-" { read_token()? } else { args.token.clone() };
-    let order = JoinOrder::parse(&args.seeds, &token)?;
+    let instruction = JoinInstruction::parse(&args.seeds, &token)?;
     let mut host_dir = HostDir::from_args(&args.host_dir)?;
     let earlier_name = host_dir.hostname.clone();
     // A clone may have kept the machine id. It must not join under the name of its original.
@@ -43,7 +43,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         let answer = agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
         format!("its role is {}", answer["role"].as_str().unwrap_or_default())
     } else {
-        join_without_agent(&order, &host_dir, args.patience, versions)?;
+        join_without_agent(&instruction, &host_dir, args.patience, versions)?;
         match agent(&earlier_name) {
             Ok(_) => format!("restart the agent, which still runs as {earlier_name}"),
             Err(_) => "start its agent with: mgmt run FILE, or mgmt run empty".to_owned(),
@@ -57,28 +57,28 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         None => next_step,
     };
     print::text(
-        &format!("{} is now a member of cluster {}; {next_step}\n", host_dir.hostname, order.token.cluster),
+        &format!("{} is now a member of cluster {}; {next_step}\n", host_dir.hostname, instruction.token.cluster),
         out,
     )?;
     Ok(Exit::Done)
 }
 
 fn join_without_agent(
-    order: &JoinOrder,
+    instruction: &JoinInstruction,
     host_dir: &HostDir,
     timeout: Duration,
     versions: FeatureLevels,
 ) -> Result<(), Failure> {
     let state = LockedHostDir::acquire(host_dir, None)?;
-    let flags = one_shot::one_shot_flags(order.seeds.clone(), Some(order.token.to_string()), false);
+    let flags = one_shot::one_shot_flags(instruction.seeds.clone(), Some(instruction.token.to_string()), false);
     let settings = short_term_settings(host_dir, &state, flags, None, versions)?;
     match settings.decide_start() {
         Ok(StartDecision::Refuse(failure)) => return Err(failure),
         Ok(StartDecision::JoinSeeds { .. }) => {}
         // There is an earlier membership, which may be damaged.
         Ok(_) | Err(_) => {
-            let effect = block_on(order.confirm(&settings, timeout))??;
-            order.carry_out(&effect, state.directory())?;
+            let effect = block_on(instruction.confirm(&settings, timeout))??;
+            instruction.carry_out(&effect, state.directory())?;
             if !matches!(effect, TokenEffect::NewPeer) {
                 return Ok(());
             }

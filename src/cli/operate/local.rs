@@ -120,7 +120,7 @@ impl OperatedHost {
 
     /// Returns when a running agent obeys the files, with the paused resources whose repair had begun.
     pub(super) fn notify_agent(&self) -> Result<Option<Vec<String>>, Failure> {
-        self.ask(HostControlRequest::ReadBrakes)
+        self.ask(HostControlRequest::ReadPauses)
     }
 
     pub(super) fn preview(&self, resources: &[&IndexedResource], validate: bool) -> Result<Vec<PendingWork>, Failure> {

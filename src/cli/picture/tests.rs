@@ -132,7 +132,7 @@ fn mermaid_charts() {
     "#]],
     );
     check(
-        &mermaid(&small(), Some(&[VertexState::Clean, VertexState::WouldChange, VertexState::HeldBack])),
+        &mermaid(&small(), Some(&[VertexState::Clean, VertexState::WouldChange, VertexState::Blocked])),
         expect![[r#"
         flowchart LR
             v0["file[/srv/]"]:::clean

@@ -336,7 +336,7 @@ async fn token_rejection(address: SocketAddr, token: &JoinToken, member: &str) -
         level_max: u32::MAX,
         admission: None,
         unix_ms: None,
-        trial_level: None,
+        probe_level: None,
     };
     let make_request = |keying_material: &[u8; 32]| {
         let signed = request.sign(keying_material, |message| token.sign(message)).map(JoinServerRequest::Join);

@@ -16,9 +16,9 @@ use crate::messages::bootstrap::{
     self, BootstrapAnswer, BootstrapHost, BootstrapRequest, BootstrapRequestKind, MeshInvitation, SealError,
 };
 
-/// Pause between two announcements to the seeds: doubles from the first value to the second.
-const ANNOUNCE_PAUSE_MIN: Duration = Duration::from_secs(1);
-const ANNOUNCE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Delay between two announcements to the seeds: doubles from the first value to the second.
+const ANNOUNCE_DELAY_MIN: Duration = Duration::from_secs(1);
+const ANNOUNCE_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The answer of a member to a host that bootstraps, or to another member that announces its mesh.
 #[must_use]
@@ -49,7 +49,7 @@ pub async fn announce_to_seeds<N: BootstrapNetwork>(
     listen: SocketAddr,
     mesh: impl Fn() -> MeshInvitation,
 ) {
-    let (mut pause, mut reported) = (ANNOUNCE_PAUSE_MIN, BTreeSet::new());
+    let (mut delay, mut reported) = (ANNOUNCE_DELAY_MIN, BTreeSet::new());
     loop {
         let mut requests = JoinSet::new();
         for address in resolve_seeds(&config.seeds).await.addresses.into_iter().filter(|address| *address != listen) {
@@ -67,10 +67,10 @@ pub async fn announce_to_seeds<N: BootstrapNetwork>(
         }
         // Each request costs a handshake, and no seed is waiting for one.
         if asked > 0 && members == asked {
-            pause = ANNOUNCE_PAUSE_MAX;
+            delay = ANNOUNCE_DELAY_MAX;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(ANNOUNCE_PAUSE_MAX);
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(ANNOUNCE_DELAY_MAX);
     }
 }
 

@@ -32,7 +32,7 @@ use mgmt_store::StoreHandle;
 use crate::control::event_stream::stream_all_events;
 use crate::control::handle::MeshHandle;
 use crate::control::pipe;
-use crate::join::fresh_token::JoinOrder;
+use crate::join::fresh_token::JoinInstruction;
 use crate::members::member_health::QUORUM_LOSS_MS;
 use crate::node::Node;
 use crate::queries::server::StatusProvider;
@@ -56,7 +56,7 @@ pub struct MeshControl {
 }
 
 /// Asks the agent to start a mesh with a token. It gets the result.
-pub type MeshStartRequest = (JoinOrder, oneshot::Sender<Result<(), Failure>>);
+pub type MeshStartRequest = (JoinInstruction, oneshot::Sender<Result<(), Failure>>);
 
 impl MeshControl {
     /// Creates the handler of a run. Its mesh may start later.
@@ -146,7 +146,7 @@ impl MeshControl {
             }
             MeshControlRequest::Leave { yes } => cluster::leave(&*self.node()?, yes).await,
             MeshControlRequest::Join { seeds, token, limit_ms } => {
-                self.join(JoinOrder::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await
+                self.join(JoinInstruction::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await
             }
             MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await,
             MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await,
@@ -188,13 +188,13 @@ impl MeshControl {
         }
     }
 
-    async fn join(&self, order: JoinOrder, timeout: Duration) -> Result<Value, Failure> {
+    async fn join(&self, instruction: JoinInstruction, timeout: Duration) -> Result<Value, Failure> {
         if let Some(mesh) = self.mesh_handle.mesh() {
-            mesh.use_token(order, timeout).await?;
+            mesh.use_token(instruction, timeout).await?;
         } else {
             let (reply, result) = oneshot::channel();
             // A closed queue drops the reply, which ends the wait.
-            drop(self.start_requests.send((order, reply)).await);
+            drop(self.start_requests.send((instruction, reply)).await);
             result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))?;
         }
         let node = self.mesh()?.wait_until_member(timeout).await?;

@@ -24,14 +24,14 @@ use crate::queries::server::{MemberQueryResult, QueryError, query_members};
 use crate::replica::attached_hosts;
 use crate::state::{Mesh, MeshState};
 
-/// Pause between two queries while the mesh is not converged.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Pause between two queries while it is. Only an agent that keeps running still asks then.
-const CONVERGED_PAUSE: Duration = Duration::from_secs(1);
+/// Delay between two queries while the mesh is not converged.
+const DELAY: Duration = Duration::from_millis(200);
+/// Delay between two queries while it is. Only an agent that keeps running still asks then.
+const CONVERGED_INTERVAL: Duration = Duration::from_secs(1);
 /// Both are longer by this for each host, because every host may be asking all others.
-const PAUSE_PER_HOST: Duration = Duration::from_millis(5);
-/// The shortest pause, also if the mesh may converge earlier.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
+const DELAY_PER_HOST: Duration = Duration::from_millis(5);
+/// The shortest delay, also if the mesh may converge earlier.
+const DELAY_MIN: Duration = Duration::from_millis(5);
 /// Time limit for an answer.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -71,11 +71,11 @@ pub async fn run_convergence_watch(
     loop {
         let convergence = check_convergence(&mesh_handle, timeout, &mut last_blocker).await;
         let hosts = mesh_handle.mesh().map_or(0, |mesh| mesh.store().read(|keyspace| keyspace.hosts().count()));
-        let longer = PAUSE_PER_HOST.mul_f64(hosts as f64);
-        let pause = match &convergence {
-            MeshConvergence::Converged => CONVERGED_PAUSE + longer,
-            MeshConvergence::ConvergedAfter(remaining) => (*remaining).clamp(PAUSE_MIN, PAUSE + longer),
-            MeshConvergence::NotConverged(_) | MeshConvergence::NoLongerMember(_) => PAUSE + longer,
+        let longer = DELAY_PER_HOST.mul_f64(hosts as f64);
+        let delay = match &convergence {
+            MeshConvergence::Converged => CONVERGED_INTERVAL + longer,
+            MeshConvergence::ConvergedAfter(remaining) => (*remaining).clamp(DELAY_MIN, DELAY + longer),
+            MeshConvergence::NotConverged(_) | MeshConvergence::NoLongerMember(_) => DELAY + longer,
         };
         sender.send_if_modified(|published| {
             let is_changed = *published != convergence;
@@ -86,7 +86,7 @@ pub async fn run_convergence_watch(
             biased;
             // The engine may stop before this task does.
             changed = engine_state.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }

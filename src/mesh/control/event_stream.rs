@@ -36,16 +36,16 @@ const PAST_HOSTS_MAX: usize = 128;
 const PAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may wait for a new event before it answers.
 const NEW_EVENT_WAIT: Duration = Duration::from_secs(5);
-/// Pause before a member is asked again that has not answered, or could not wait.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before a member is asked again that does not support the query.
-const UNSUPPORTED_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// Pause between two checks of the membership.
+/// Delay before a member is asked again that has not answered, or could not wait.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a member is asked again that does not support the query.
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Delay between two checks of the membership.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between two rounds of questions to the attached hosts …
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The delay between two rounds of questions to the attached hosts …
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// … is longer by this for each of them.
-const ROUND_PAUSE_PER_HOST: Duration = Duration::from_millis(3);
+const ROUND_INTERVAL_PER_HOST: Duration = Duration::from_millis(3);
 /// The position before all events, for a host that has just joined: all its events are shown.
 const BEFORE_ALL_EVENTS: EventPosition = EventPosition { run: 0, seen: 0 };
 
@@ -197,7 +197,7 @@ impl MeshEventFollower {
                     return;
                 }
             }
-            tokio::time::sleep(ROUND_PAUSE + ROUND_PAUSE_PER_HOST.mul_f64(hosts.len() as f64)).await;
+            tokio::time::sleep(ROUND_INTERVAL + ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64)).await;
         }
     }
 
@@ -343,24 +343,24 @@ impl MeshEventFollower {
             };
             let start = Instant::now();
             let answer = query_member(&replica, id, PeerQuery::Events(selection), wait + PAST_TIMEOUT).await;
-            let (sent, pause) = match answer {
+            let (sent, delay) = match answer {
                 Ok(PeerQueryAnswer::Events(page)) => {
-                    let is_idle = page.events.is_empty() && start.elapsed() < RETRY_PAUSE;
+                    let is_idle = page.events.is_empty() && start.elapsed() < RETRY_DELAY;
                     let sent = self.handle_answer(&host, position, is_silent, page).await;
                     is_silent = false;
-                    (sent, if is_idle { RETRY_PAUSE } else { Duration::ZERO })
+                    (sent, if is_idle { RETRY_DELAY } else { Duration::ZERO })
                 }
                 answer => {
                     let why = answer.err().unwrap_or(QueryError::Unsupported);
-                    let pause = if why == QueryError::Unsupported { UNSUPPORTED_RETRY_PAUSE } else { RETRY_PAUSE };
+                    let delay = if why == QueryError::Unsupported { UNSUPPORTED_RETRY_DELAY } else { RETRY_DELAY };
                     let was_silent = std::mem::replace(&mut is_silent, true);
-                    (if was_silent { Ok(()) } else { self.send_note(&host, why.to_string()).await }, pause)
+                    (if was_silent { Ok(()) } else { self.send_note(&host, why.to_string()).await }, delay)
                 }
             };
             if sent.is_err() {
                 return;
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 

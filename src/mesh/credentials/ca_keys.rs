@@ -33,7 +33,7 @@ use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::join::{IssuedCredentials, RejectionKind};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
 use crate::messages::{HexBlob, printable};
-use crate::replica::{Recipient, StoreClient, StoreReplica, check_pause, send_request};
+use crate::replica::{Recipient, StoreClient, StoreReplica, check_delay, send_request};
 
 use policy::{CaRequesterRights, KeyNeedTracker};
 
@@ -48,7 +48,7 @@ const CA_TASKS_MAX: usize = 64;
 const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two checks whether this host needs the key.
+/// Delay between two checks whether this host needs the key.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a host without a vote may keep the key. It counts as a candidate until then.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -323,7 +323,7 @@ impl CaKeyManager {
                 policy::KeyAction::Fetch => self.fetch_key().await,
                 policy::KeyAction::Delete => self.delete_key().await,
             }
-            check_pause(&self.replica, KEY_CHECK_INTERVAL).await;
+            check_delay(&self.replica, KEY_CHECK_INTERVAL).await;
         }
     }
 

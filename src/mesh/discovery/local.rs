@@ -37,9 +37,9 @@ const FOUND_LOCK: &str = "found.lock";
 const FILE_BYTES_MAX: u64 = 4096;
 /// Limit for the names that are read in the directory, and for the hosts in the prefix.
 const NAMES_MAX: usize = 4096;
-/// Pause between two checks while another process founds a mesh, which takes about as long.
+/// Delay between two checks while another process founds a mesh, which takes about as long.
 const FOUNDING_POLL: Duration = Duration::from_millis(10);
-/// Pause between two checks while waiting for a stopped host. Polling is needed, because the release of a lock causes
+/// Delay between two checks while waiting for a stopped host. Polling is needed, because the release of a lock causes
 /// no event in the directory. A check costs a few system calls.
 const WAITING_POLL: Duration = Duration::from_millis(200);
 /// Flags that make an open fail on a symlink, and not block on a pipe.

@@ -26,10 +26,10 @@ pub use crate::join::preauth_client::PreauthClient;
 
 /// Time limit for one answer: a few disk syncs and an election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first pause after all addresses were asked without success; it doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The first delay after all addresses were asked without success; it doubles each time.
+const DELAY_MIN: Duration = Duration::from_millis(50);
+/// The longest delay.
+const DELAY_MAX: Duration = Duration::from_secs(2);
 /// Limit for the addresses that servers refer this host to.
 const REFERRALS_MAX: usize = 64;
 
@@ -81,7 +81,7 @@ impl JoinError {
     #[must_use]
     pub const fn exit(&self) -> Exit {
         match self {
-            Self::Refused { kind: RejectionKind::Level | RejectionKind::TrialLevel, .. } => Exit::Outdated,
+            Self::Refused { kind: RejectionKind::Level | RejectionKind::ProbeLevel, .. } => Exit::Outdated,
             Self::Refused { .. } | Self::NoSeeds => Exit::NotAllowed,
             Self::Timeout { .. } | Self::InvalidCredentials { .. } => Exit::TryAgain,
         }
@@ -123,8 +123,8 @@ pub async fn try_token(
     (host, key): (&OwnHost, &KeyPair),
     timeout: Duration,
 ) -> Result<Option<JoinResult>, JoinError> {
-    let (level_min, level_max, trial_level) = (u32::MAX, u32::MAX, Some(host.versions.max));
-    let request = JoinRequest { level_min, level_max, trial_level, ..join_request(token, host, key) };
+    let (level_min, level_max, probe_level) = (u32::MAX, u32::MAX, Some(host.versions.max));
+    let request = JoinRequest { level_min, level_max, probe_level, ..join_request(token, host, key) };
     match send_join_request(client, seeds, token, &request, key, timeout).await {
         Err(JoinError::Refused { kind: RejectionKind::Level, .. }) => Ok(None),
         result => result.map(Some),
@@ -145,7 +145,7 @@ fn join_request(token: &JoinToken, host: &OwnHost, key: &KeyPair) -> JoinRequest
         level_max: host.versions.max,
         admission: Some(HexBytes(token.sign(&admission))),
         unix_ms: Some(unix_ms()),
-        trial_level: None,
+        probe_level: None,
     }
 }
 
@@ -221,7 +221,7 @@ async fn ask_members(
     }
     let deadline = tokio::time::Instant::now() + timeout;
     let mut attempts = BTreeMap::new();
-    let mut pause = PAUSE_MIN;
+    let mut delay = DELAY_MIN;
     loop {
         // A stack, last seed first. Addresses that a seed names are asked before the next seed, because those hosts can
         // sign.
@@ -251,11 +251,11 @@ async fn ask_members(
                 }
             }
         }
-        if deadline <= tokio::time::Instant::now() + pause {
+        if deadline <= tokio::time::Instant::now() + delay {
             return Err(JoinError::Timeout { timeout, attempts });
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(DELAY_MAX);
     }
 }
 

@@ -31,7 +31,7 @@ const FORMER_MEMBERSHIPS_MAX: u32 = 3;
 
 /// The request of a user that this host joins a mesh.
 #[derive(Debug, Clone)]
-pub struct JoinOrder {
+pub struct JoinInstruction {
     /// Members of that mesh.
     pub seeds: Vec<Seed>,
     /// The token.
@@ -49,7 +49,7 @@ pub enum TokenEffect {
     NewPeer,
 }
 
-impl JoinOrder {
+impl JoinInstruction {
     /// Reads the arguments of `mgmt join`.
     ///
     /// # Errors
@@ -64,13 +64,13 @@ impl JoinOrder {
         }
     }
 
-    /// The order in the flags of a run, unless this host has used that token before. So a service that always names
-    /// its first token does not undo a removal.
+    /// The instruction in the flags of a run, unless this host has used that token before. So a service that always
+    /// names its first token does not undo a removal.
     #[must_use]
     pub fn from_flags(settings: &MeshSettings) -> Option<Self> {
         let token = settings.flags.token.as_ref()?.as_ref().ok()?.parse().ok()?;
-        let order = Self { seeds: settings.flags.seeds.clone(), token };
-        (!order.seeds.is_empty() && !order.was_used(&settings.state)).then_some(order)
+        let instruction = Self { seeds: settings.flags.seeds.clone(), token };
+        (!instruction.seeds.is_empty() && !instruction.was_used(&settings.state)).then_some(instruction)
     }
 
     fn was_used(&self, state_dir: &Path) -> bool {

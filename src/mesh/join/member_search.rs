@@ -20,8 +20,8 @@ use crate::messages::join::{JoinServerReply, JoinServerRequest, RejectionKind};
 
 /// Time limit for one question.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before each search.
-pub const SEARCH_PAUSE: Duration = Duration::from_secs(3);
+/// Delay before each search.
+pub const SEARCH_DELAY: Duration = Duration::from_secs(3);
 
 /// The parts of a member that a search uses.
 pub struct MemberSearch {
@@ -56,7 +56,7 @@ impl MemberSearch {
     /// Searches until the mesh says that it no longer accepts this host, and returns the reason.
     pub async fn until_rejected(&self) -> String {
         loop {
-            tokio::time::sleep(SEARCH_PAUSE).await;
+            tokio::time::sleep(SEARCH_DELAY).await;
             if let Some(why) = self.search().await {
                 return why;
             }

@@ -27,17 +27,17 @@ use crate::join::client::{self, JoinResult};
 use crate::members::address_book::AddressBook;
 use crate::messages::HexBytes;
 use crate::messages::ca::{CaRequest, CaResponse};
-use crate::replica::{StoreReplica, check_pause};
+use crate::replica::{StoreReplica, check_delay};
 use crate::state_dir::StateFile;
 
-/// Pause between two checks of the clock, which may be changed.
+/// Delay between two checks of the clock, which may be changed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Pause between two checks of the trusted CAs.
+/// Delay between two checks of the trusted CAs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The first pause after a failed renewal. It doubles each time …
-const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// The first delay after a failed renewal. It doubles each time …
+const DELAY_MIN: Duration = Duration::from_secs(5);
 /// … up to this one.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+const DELAY_MAX: Duration = Duration::from_secs(600);
 /// Time limit for the answer of one member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a renewal without a valid certificate.
@@ -71,19 +71,19 @@ pub fn renewal_due_s(certificate: &Certificate, authorities: &[Certificate]) -> 
 
 /// Renews the certificate of a member when it is due or requested, until dropped.
 pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<RenewalReply>) {
-    let mut pauses = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX);
-    // In seconds since 1970, so that a correction of the clock ends the pause.
-    let mut pause = 0..0;
+    let mut delays = ExponentialBackoff::new(DELAY_MIN, DELAY_MAX);
+    // In seconds since 1970, so that a correction of the clock ends the delay.
+    let mut delay = 0..0;
     let mut next_ca_check = Instant::now() + CHECK_INTERVAL;
     loop {
         let MemberCredentials { certificate, ca_certificates, .. } = member.keyring.credentials();
         let now_s = unix_ms() / 1000;
         // A certificate that is not valid yet was signed while a clock was ahead.
         if certificate.is_valid_at(now_s) && now_s < renewal_due_s(&certificate, &ca_certificates) {
-            pauses.reset();
-            pause = 0..0;
-        } else if !pause.contains(&now_s) {
-            pause = now_s..now_s + pauses.next_pause().as_secs();
+            delays.reset();
+            delay = 0..0;
+        } else if !delay.contains(&now_s) {
+            delay = now_s..now_s + delays.next_delay().as_secs();
             let days_left = certificate.not_after_s().saturating_sub(now_s) / DAY_S;
             match member.renew_certificate().await {
                 Ok(()) => tracing::info!("mesh: renewed the certificate of this host"),
@@ -99,7 +99,7 @@ pub async fn run_renewal(member: &RenewalContext, mut requests: mpsc::Receiver<R
         tokio::select! {
             biased;
             Some(reply) = requests.recv() => drop(reply.send(member.renew_certificate().await)),
-            () = check_pause(&member.replica, CLOCK_CHECK_INTERVAL) => {}
+            () = check_delay(&member.replica, CLOCK_CHECK_INTERVAL) => {}
         }
         if Instant::now() >= next_ca_check {
             member.update_trusted_cas().await;

@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize};
 use crate::members::member_health::MemberHealthTable;
 use crate::members::own_host::OwnHost;
 use crate::members::removed_peers::RemovedPeers;
-use crate::replica::{StoreClient, StoreReplica, check_pause};
+use crate::replica::{StoreClient, StoreReplica, check_delay};
 use crate::state_dir::{MeshStateDir, StateFile};
 
-/// Pause between two reads of a registry that changes.
-const REGISTRY_PAUSE: Duration = Duration::from_millis(200);
+/// Delay between two reads of a registry that changes.
+const REGISTRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often this host checks its own addresses.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for publishing the own addresses before the next attempt.
@@ -247,7 +247,7 @@ pub async fn run_registry_follower(
 ) {
     // The saved state of an attached host may be older than its address book.
     while replica.feed().is_some_and(|feed| feed.age.is_none()) {
-        check_pause(&replica, ADDRESS_CHECK_INTERVAL).await;
+        check_delay(&replica, ADDRESS_CHECK_INTERVAL).await;
     }
     loop {
         let (revision, status) = (store.revision(), replica.status());
@@ -270,7 +270,7 @@ pub async fn run_registry_follower(
             }
         }
         wait_for_member_change(&replica, &store, (revision, *status.membership.log_id())).await;
-        tokio::time::sleep(REGISTRY_PAUSE).await;
+        tokio::time::sleep(REGISTRY_INTERVAL).await;
     }
 }
 
@@ -300,7 +300,7 @@ pub async fn run_entry_publisher(
             }
             tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         } else {
-            check_pause(&replica, ADDRESS_CHECK_INTERVAL).await;
+            check_delay(&replica, ADDRESS_CHECK_INTERVAL).await;
         }
     }
 }

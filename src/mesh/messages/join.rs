@@ -82,8 +82,9 @@ pub enum RejectionKind {
     Level,
     /// The host has a certificate of this cluster, but was removed from it.
     Removed,
-    /// The answer to a trial, if the host does not support the feature level of this mesh.
-    TrialLevel,
+    /// The answer to a probe, if the host does not support the feature level of this mesh.
+    #[serde(rename = "trial-level")]
+    ProbeLevel,
     /// A reason that this version does not know.
     #[serde(other)]
     Other,
@@ -130,8 +131,8 @@ pub struct JoinRequest {
     pub unix_ms: Option<u64>,
     /// The host only asks whether it would be admitted as a new peer, and supports up to this feature level. Its other
     /// levels are impossible ones, so the answer for "yes" is [`RejectionKind::Level`] in all versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial_level: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "trial_level")]
+    pub probe_level: Option<u32>,
 }
 
 /// A request to renew an expired certificate.

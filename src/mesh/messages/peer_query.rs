@@ -1,5 +1,5 @@
 //! Queries between members about their state. Every member may send them, so the answers contain nothing secret, and
-//! only a signed order changes anything.
+//! only a signed command changes anything.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ pub enum PeerQuery {
     Digests {},
     /// The facts of the host → [`PeerQueryAnswer::Facts`]
     Facts {},
-    /// A request about deploys, or an order of an operator. It carries its own authority → [`PeerQueryAnswer::Fleet`]
+    /// A request about deploys, or a signed command of an operator. It carries its own authority →
+    /// [`PeerQueryAnswer::Fleet`]
     Fleet {
         /// The request, which the mesh does not read.
         text: String,

@@ -17,7 +17,7 @@ use crate::messages::leader::LeaderMemberView;
 use crate::node::Node;
 use crate::replica::{StoreGroupReplica, attached_hosts};
 
-/// After this absence, a host no longer holds back the feature level.
+/// After this absence, a host no longer limits the feature level.
 const AWAY_MS: u64 = 7 * 86_400_000;
 /// A host that is silent for this long is called, and then again at the same interval. All masters may have new addresses.
 const CALL_AFTER_MS: u64 = 30_000;

@@ -10,9 +10,9 @@ use crate::messages::peer_query::{PeerQuery, PeerQueryAnswer};
 use crate::queries::server::query_members;
 use crate::replica::StoreReplica;
 
-/// Pause between two comparisons.
+/// Delay between two comparisons.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(30);
-/// The longest pause on an attached host.
+/// The longest delay on an attached host.
 const ATTACHED_INTERVAL: Duration = Duration::from_secs(600);
 /// Time limit for the answer of a master.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -27,10 +27,10 @@ const TOKEN_VALIDITY_MS: u64 = TOKEN_AGE_MS_MAX - DAY_MS;
 const RENEW_BEFORE_MS: u64 = 180 * DAY_MS;
 /// A member that cannot renew the token warns when less than this is left.
 const WARN_BEFORE_MS: u64 = 30 * DAY_MS;
-/// Pause between two checks. A check reads a file of one line and one record.
+/// Delay between two checks. A check reads a file of one line and one record.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause between two attempts to recreate a token during its renewal.
-const RECREATE_PAUSE: Duration = Duration::from_millis(200);
+/// Delay between two attempts to recreate a token during its renewal.
+const RECREATE_DELAY: Duration = Duration::from_millis(200);
 
 /// The registry record of a new local token.
 #[must_use]
@@ -152,7 +152,7 @@ async fn renew_token(
             Ok(_) => return Ok(()),
             // The token must be recreated. Otherwise all hosts would take it as revoked on purpose.
             Err(_) if store.read(|keyspace| token_record(keyspace, id)).is_none() => {
-                tokio::time::sleep(RECREATE_PAUSE).await;
+                tokio::time::sleep(RECREATE_DELAY).await;
             }
             Err(_) => return Ok(()),
         }

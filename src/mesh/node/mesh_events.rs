@@ -14,8 +14,8 @@ use crate::node::attendance::HostAttendance;
 use crate::node::{HEALTH_INTERVAL, Node};
 use crate::replica::StoreGroupReplica;
 
-/// Pause between two events about the clock of one host, which that host could cause at will.
-const CLOCK_EVENT_PAUSE_MS: u64 = 3_600_000;
+/// Delay between two events about the clock of one host, which that host could cause at will.
+const CLOCK_EVENT_INTERVAL_MS: u64 = 3_600_000;
 
 /// The last reported state of a host, so that each change causes one event.
 struct ReportedHost {
@@ -89,7 +89,7 @@ fn follow_health(node: &Node, (silent_ms, is_up): (u64, bool), peer: PeerId, hos
     }
     let (offset_ms, now_ms) = (node.member_health.clock_offset_ms(peer), node.replica.now_ms());
     if offset_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX && now_ms >= host.next_clock_event_ms {
-        host.next_clock_event_ms = now_ms + CLOCK_EVENT_PAUSE_MS;
+        host.next_clock_event_ms = now_ms + CLOCK_EVENT_INTERVAL_MS;
         let (offset, direction) =
             (rough_duration(offset_ms.unsigned_abs()), if offset_ms > 0 { "ahead of" } else { "behind" });
         report(node, &host.name, "clock", format!("{offset} {direction} that of {}; use NTP on both", node.host.name));

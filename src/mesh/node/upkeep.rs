@@ -9,23 +9,23 @@ use mgmt_consensus::PeerId;
 use mgmt_consensus::log_store::DiskSpace;
 use mgmt_store::PeerRole;
 
-use crate::join::member_search::{MemberSearch, SEARCH_PAUSE};
+use crate::join::member_search::{MemberSearch, SEARCH_DELAY};
 use crate::members::address_book::{self};
 use crate::messages::leader::{HealthReport, LeaderRequest, LeaderResponse};
 use crate::node::{HEALTH_INTERVAL, Node, NodeEnd};
-use crate::replica::check_pause;
+use crate::replica::check_delay;
 
 /// How long a member hears no leader before it asks others whether it is still a member.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// An attached host reports its health this often, unless the leader or its certificate has changed.
 const ATTACHED_HEALTH_MS: u64 = 55_000;
-/// The longest pause between two searches of an attached host. Many of them may search at once.
-const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(12);
+/// The longest delay between two searches of an attached host. Many of them may search at once.
+const SEARCH_DELAY_MAX: Duration = Duration::from_secs(12);
 
 impl Node {
     /// Whether this host has been without a leader, or as the leader without a quorum, for longer than an election.
     fn is_cut_off(&self) -> bool {
-        self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_PAUSE / 2
+        self.no_quorum_ms().is_some() || self.replica.time_without_leader() > SEARCH_DELAY / 2
     }
 
     pub(super) async fn watch_replica(&self) -> NodeEnd {
@@ -48,9 +48,9 @@ impl Node {
             }
             tokio::select! {
                 biased;
-                // The pause lets the answer to `cluster leave` go out first.
+                // The delay lets the answer to `cluster leave` go out first.
                 () = self.has_left.notified() => tokio::time::sleep(HEALTH_INTERVAL / 5).await,
-                () = check_pause(&self.replica, HEALTH_INTERVAL) => {}
+                () = check_delay(&self.replica, HEALTH_INTERVAL) => {}
             }
         }
     }
@@ -104,30 +104,30 @@ impl Node {
                 biased;
                 () = self.renewed.notified() => {}
                 () = tokio::time::sleep(HEALTH_INTERVAL), if reported.is_none() => {}
-                () = check_pause(&self.replica, HEALTH_INTERVAL) => {}
+                () = check_delay(&self.replica, HEALTH_INTERVAL) => {}
             }
         }
     }
 
     /// Looks for the other members whenever this host is cut off from them, until dropped.
     pub(super) async fn run_member_search(self: Arc<Self>, search: MemberSearch) {
-        let (mut pause, mut logged) = (SEARCH_PAUSE, None);
+        let (mut delay, mut logged) = (SEARCH_DELAY, None);
         loop {
             if self.replica.feed().is_some_and(|feed| feed.is_current) {
-                check_pause(&self.replica, SEARCH_PAUSE).await;
+                check_delay(&self.replica, SEARCH_DELAY).await;
             }
             if let Some(group) = self.replica.group().filter(|_| !self.is_cut_off()) {
-                group.sleep_until_beat(SEARCH_PAUSE).await;
+                group.sleep_until_beat(SEARCH_DELAY).await;
             } else if self.replica.feed().is_none_or(|feed| !feed.is_current) {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
             }
             if !self.is_cut_off() {
-                pause = SEARCH_PAUSE;
+                delay = SEARCH_DELAY;
                 *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = None;
             } else if self.rejection().is_none() {
                 let rejection = search.search().await;
                 if rejection.is_none() && self.replica.feed().is_some() {
-                    pause = (pause * 2).min(SEARCH_PAUSE_MAX);
+                    delay = (delay * 2).min(SEARCH_DELAY_MAX);
                 }
                 *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) = rejection;
             }

@@ -19,7 +19,7 @@ use crate::state_dir::{MeshStateDir, StateFile};
 
 /// How often a bind is retried while the address is in use.
 const BIND_TRIES_MAX: u32 = 30;
-const BIND_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Any free port for processes on this machine.
 const ANY_LOOPBACK_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -98,7 +98,7 @@ fn last_address(mesh_dir: &MeshStateDir) -> Option<SocketAddr> {
 async fn bind_with_retries(bind: impl Fn() -> io::Result<Endpoint>) -> io::Result<Endpoint> {
     for _ in 0..BIND_TRIES_MAX {
         match bind() {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => tokio::time::sleep(BIND_RETRY_PAUSE).await,
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => tokio::time::sleep(BIND_RETRY_DELAY).await,
             bound => return bound,
         }
     }

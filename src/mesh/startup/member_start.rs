@@ -21,7 +21,7 @@ use crate::credentials::member_credentials::MemberCredentials;
 use crate::discovery::local::{Announcement, AnnouncementGuard, DiscoveryResult, LocalDiscovery};
 use crate::discovery::seeds::{parse_seeds, resolve_seeds};
 use crate::join::client::{self, JoinError, JoinResult};
-use crate::join::fresh_token::JoinOrder;
+use crate::join::fresh_token::JoinInstruction;
 use crate::members::address_book::{self, PeerAddresses};
 use crate::members::own_host::OwnHost;
 use crate::members::versions;
@@ -102,7 +102,7 @@ impl MemberStart<'_> {
             }
             StartDecision::FoundMesh | StartDecision::Wait { .. } => self.discover().await,
             StartDecision::JoinLocal(member) => self.join_local(&member).await,
-            StartDecision::JoinSeeds { seeds, token } => self.join_seeds(&JoinOrder { seeds, token }).await,
+            StartDecision::JoinSeeds { seeds, token } => self.join_seeds(&JoinInstruction { seeds, token }).await,
             StartDecision::Bootstrap(config) => self.bootstrap(&config).await,
         }
     }
@@ -238,15 +238,15 @@ impl MemberStart<'_> {
     }
 
     /// Joins through one of the seeds.
-    async fn join_seeds(self, order: &JoinOrder) -> Result<StartedMember, MembershipAttempt> {
-        let resolved = resolve_seeds(&order.seeds).await;
+    async fn join_seeds(self, instruction: &JoinInstruction) -> Result<StartedMember, MembershipAttempt> {
+        let resolved = resolve_seeds(&instruction.seeds).await;
         for missing in &resolved.missing {
             tracing::warn!("mesh: {missing}");
         }
         if resolved.addresses.is_empty() {
             return Err(MembershipAttempt::Retry(format!("no seed has an address: {}", resolved.missing.join("; "))));
         }
-        self.join(&resolved.addresses, &order.token, |dir| order.record_use(dir)).await
+        self.join(&resolved.addresses, &instruction.token, |dir| instruction.record_use(dir)).await
     }
 
     /// Joins with a token through one of these members. `remember` saves what later runs need to know of the token.

@@ -1,13 +1,13 @@
 //! Locks and semaphores. They are released when their holder has not renewed its lease in time.
 //!
-//! A holder that was paused may continue for a moment although another client has the lock already. Its work in that
+//! A holder that was suspended may continue for a moment although another client has the lock already. Its work in that
 //! moment can be rejected by its fencing token, because every later holder has a higher one.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::client::ReplicatedStoreClient;
-use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryPauses, StoreCallError};
+use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryDelays, StoreCallError};
 use crate::command::CommandBody;
 use crate::model::event::LeaseId;
 use crate::model::key::{InvalidKey, Key};
@@ -198,7 +198,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
                 proposer.sleep(remaining).await;
             }
             let expires_at = CallDeadline::at(keep_alive.renewed_ms + keep_alive.ttl_ms);
-            let mut pauses = RetryPauses::new();
+            let mut delays = RetryDelays::new();
             loop {
                 let Some(remaining) = expires_at.left(proposer) else { return LockLost::NotRenewed };
                 let sent_ms = proposer.now_ms();
@@ -211,7 +211,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
                         break;
                     }
                     Ok(false) | Err(AttemptError::Stopped) => return LockLost::LeaseEnded,
-                    Err(AttemptError::NoLeader | AttemptError::Unknown) => pauses.wait_next(proposer, expires_at).await,
+                    Err(AttemptError::NoLeader | AttemptError::Unknown) => delays.wait_next(proposer, expires_at).await,
                 }
             }
         }

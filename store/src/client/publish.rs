@@ -7,7 +7,7 @@ use mgmt_consensus::limits::HOST_NAME_BYTES_MAX;
 
 use crate::client::ReplicatedStoreClient;
 use crate::client::host_exports::{HostExports, PublishOutcome};
-use crate::client::session::{CallDeadline, Proposer, RetryPauses, StoreCallError};
+use crate::client::session::{CallDeadline, Proposer, RetryDelays, StoreCallError};
 use crate::command::{CommandBody, ExportChange};
 use crate::model::event::ValueBytes;
 use crate::model::key::Key;
@@ -45,7 +45,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         let mut last_generation = inner.publishing.lock().await;
         // The generation must be higher than any that an earlier process of this host may still have in flight. That
         // process started from the id of an earlier session.
-        let (mut caught_up, mut pauses) = (false, RetryPauses::new());
+        let (mut caught_up, mut delays) = (false, RetryDelays::new());
         for attempt in 0..ATTEMPTS_MAX {
             let difference = inner.shared.read(|keyspace| diff_exports(keyspace, exports));
             if difference.pieces.is_empty() {
@@ -70,7 +70,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
                     CommandError::Conflict(Clash::Exports | Clash::Generation)
                     | CommandError::NotFound(Missing::Staged),
                 )) => {
-                    pauses.wait_next(&inner.proposer, deadline).await;
+                    delays.wait_next(&inner.proposer, deadline).await;
                     self.catch_up(deadline).await?;
                     caught_up = true;
                 }

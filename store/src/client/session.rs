@@ -21,10 +21,10 @@ use crate::model::revision::Revision;
 
 /// Time limit of one attempt: longer than an election takes, and shorter than users want to wait.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after the first failed attempt. Each further pause is twice as long.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The longest pause, about as long as an election.
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The delay after the first failed attempt. Each further delay is twice as long.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+/// The longest delay, about as long as an election.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Sends requests to the leader. The Raft replica implements this.
 pub trait Proposer: Send + Sync + 'static {
@@ -118,19 +118,19 @@ impl CallDeadline {
     }
 }
 
-/// Growing pauses between attempts.
+/// Growing delays between attempts.
 #[derive(Debug)]
-pub(crate) struct RetryPauses(Duration);
+pub(crate) struct RetryDelays(Duration);
 
-impl RetryPauses {
+impl RetryDelays {
     pub(crate) fn new() -> Self {
-        Self(RETRY_PAUSE_MIN)
+        Self(RETRY_DELAY_MIN)
     }
 
-    /// Waits for the next pause, but not past the deadline.
+    /// Waits for the next delay, but not past the deadline.
     pub(crate) async fn wait_next(&mut self, proposer: &impl Proposer, deadline: CallDeadline) {
         let time = self.0.min(deadline.left(proposer).unwrap_or_default());
-        self.0 = (self.0 * 2).min(RETRY_PAUSE_MAX);
+        self.0 = (self.0 * 2).min(RETRY_DELAY_MAX);
         proposer.sleep(time).await;
     }
 }
@@ -296,7 +296,7 @@ async fn propose_until_known(
     request: Bytes,
     deadline: CallDeadline,
 ) -> Result<(CommandOutcome, bool), StoreCallError> {
-    let (mut nothing_proposed, mut pauses) = (true, RetryPauses::new());
+    let (mut nothing_proposed, mut delays) = (true, RetryDelays::new());
     while let Some(remaining) = deadline.left(proposer) {
         match proposer.propose(request.clone(), remaining.min(ATTEMPT_TIMEOUT)).await {
             // The leader has refused this attempt without proposing it, but an earlier one may be in the log.
@@ -311,7 +311,7 @@ async fn propose_until_known(
                 return Err(if nothing_proposed { StoreCallError::Stopped } else { StoreCallError::Unknown });
             }
         }
-        pauses.wait_next(proposer, deadline).await;
+        delays.wait_next(proposer, deadline).await;
     }
     Err(if nothing_proposed { StoreCallError::Unavailable } else { StoreCallError::Unknown })
 }

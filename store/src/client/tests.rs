@@ -173,7 +173,7 @@ async fn a_holder_that_does_not_renew_its_lease_loses_its_lock_and_keys() {
     assert_eq!(two.lock("l", 1, 5, Duration::ZERO).await.unwrap_err(), LockError::Held);
     assert_eq!(two.lock("l", 1, 5, Duration::from_secs(2)).await.unwrap_err(), LockError::Held);
     let next = tokio::spawn(async move { two.lock("l", 1, 5, MINUTE).await.map(|held| held.fence()) });
-    // It does nothing for longer than its lease lives, like a process that was paused.
+    // It does nothing for longer than its lease lives, like a process that was suspended.
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(next.await.unwrap().unwrap() > held.fence());
     let working = held.run_while_held(tokio::time::sleep(MINUTE)).await;

@@ -21,8 +21,8 @@ const EXPIRIES_BURST: u64 = EXPIRIES_PER_S_MAX / 2;
 /// A lease that was reported as expired and still exists is reported again after this time, because the proposal to end
 /// it was lost.
 pub const REPORT_AGAIN_MS: u64 = 1_000;
-/// A leader that has not checked the leases for this long was paused, and renewals have waited in its sockets. The time
-/// that it missed does not count for any lease. The caller has to check at least four times as often.
+/// A leader that has not checked the leases for this long was suspended, and renewals have waited in its sockets. The
+/// time that it missed does not count for any lease. The caller has to check at least four times as often.
 pub const CHECK_GAP_MS_MAX: u64 = 2_000;
 
 /// One lease.
@@ -43,8 +43,8 @@ pub struct LeaseTracker {
     due: BTreeSet<(u64, LeaseId)>,
     /// The last moment that a caller has passed.
     last_ms: u64,
-    /// Total time during which this process was paused. It is subtracted from all moments.
-    paused_ms: u64,
+    /// Total time during which this process was suspended. It is subtracted from all moments.
+    suspended_ms: u64,
     /// Number of leases that may end now, in thousandths. It grows with time.
     allowance: u64,
     leads: bool,
@@ -158,17 +158,17 @@ impl LeaseTracker {
         self.leases.is_empty()
     }
 
-    /// The present moment, without the time during which this process was paused. Also refills the allowance.
+    /// The present moment, without the time during which this process was suspended. Also refills the allowance.
     fn advance_to(&mut self, now_ms: u64) -> u64 {
         let gap_ms = now_ms.saturating_sub(self.last_ms);
         self.last_ms = self.last_ms.max(now_ms);
         if gap_ms > CHECK_GAP_MS_MAX {
-            self.paused_ms += gap_ms - CHECK_GAP_MS_MAX;
+            self.suspended_ms += gap_ms - CHECK_GAP_MS_MAX;
         }
         // 1000 per second are one per millisecond, which is 1000 thousandths.
         self.allowance = gap_ms.saturating_mul(EXPIRIES_PER_S_MAX).saturating_add(self.allowance);
         self.allowance = self.allowance.min(EXPIRIES_BURST * 1000);
-        self.last_ms - self.paused_ms
+        self.last_ms - self.suspended_ms
     }
 
     /// Updates a lease in both maps.

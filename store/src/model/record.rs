@@ -35,7 +35,7 @@ pub struct PeerAbsence {
     pub since_ms: u64,
     /// Its run has ended by itself, so it is not expected back at any time.
     pub is_planned: bool,
-    /// It has been absent for days, and no longer holds back the feature level.
+    /// It has been absent for days, and no longer limits the feature level.
     pub is_away: bool,
 }
 

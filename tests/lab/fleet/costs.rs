@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::exchange_many_hosts::{cpu, memory_kib};
 use crate::fleet::hosts::{ADMINS, Fleet, full_size};
 use crate::fleet::watchers::FleetWatchers;
-use crate::mesh_support::pause_for;
+use crate::mesh_support::delay_for;
 use crate::tools::requirements::print_result;
 
 /// The parts of a [`Usage`].
@@ -55,8 +55,8 @@ impl FleetCosts {
         let (rest, writes) =
             if full_size().is_some() { (Duration::from_secs(15), 100) } else { (Duration::from_millis(500), 5) };
         let mut costs = Self { agents: fleet.agents().count() as f64, rows: Vec::new() };
-        pause_for(rest);
-        let idle = Usage::during(fleet, || pause_for(4 * rest));
+        delay_for(rest);
+        let idle = Usage::during(fleet, || delay_for(4 * rest));
         costs.add("an idle second", idle.0.map(|part| part / idle.1));
         costs.add_memory(fleet);
         costs.add_writes(fleet, writes, &idle);
@@ -90,7 +90,7 @@ impl FleetCosts {
         let single = Usage::during(fleet, || {
             for _ in 0..writes {
                 writer.write();
-                pause_for(Duration::from_millis(200));
+                delay_for(Duration::from_millis(200));
             }
         });
         self.add("a single write", single.of_each(writes, idle));
@@ -104,7 +104,7 @@ impl FleetCosts {
         fleet.agents().for_each(|host| drop(fleet.run(host, &["kv", "get", "--latest", "lab/tick"])));
         let mut watchers = FleetWatchers::start(fleet, fleet.agents());
         let times = (0..writes).map(|_| {
-            pause_for(Duration::from_millis(100));
+            delay_for(Duration::from_millis(100));
             watchers.write();
             watchers.longest_delay()
         });
@@ -117,7 +117,7 @@ impl FleetCosts {
         let usage = Usage::during(fleet, || {
             for number in 0..edits {
                 times.push(fleet.change_all(fleet.all(), &format!("{} {number}", fleet.hosts)));
-                pause_for(pause);
+                delay_for(pause);
             }
         });
         let wanted = before + (times.len() * fleet.agents().count()) as u64;
@@ -128,7 +128,7 @@ impl FleetCosts {
         let usage = Usage::during(fleet, || {
             for number in 0..edits {
                 times.push(fleet.change_role_file(ADMINS + 1, &format!("{} {number}", fleet.hosts)));
-                pause_for(pause);
+                delay_for(pause);
             }
         });
         self.add_agent("an export for one role", usage.of_each(edits, idle));

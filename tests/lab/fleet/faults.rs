@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::fleet::hosts::{ADMINS, Fleet, RunningCommand, full_size};
 use crate::fleet::watchers::FleetWatchers;
-use crate::mesh_support::pause_for;
+use crate::mesh_support::delay_for;
 use crate::tools::directory::LabDirectory;
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::network::NETWORK_NEEDS;
@@ -51,7 +51,7 @@ impl BusyFleet {
         let start = Instant::now();
         self.fleet.wait_for_each([1], what, |_| {
             self.watchers.write();
-            pause_for(Duration::from_millis(250));
+            delay_for(Duration::from_millis(250));
             is_over(&self.fleet, start.elapsed())
         });
         print_result(&format!(

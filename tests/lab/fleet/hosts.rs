@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::mesh_support::host_process::{HostProcess, HostRecipe, MGMT};
-use crate::mesh_support::{pause_for, wait_within};
+use crate::mesh_support::{delay_for, wait_within};
 use crate::tools::test_mesh::{TestMesh, expect_success};
 
 /// The hosts with the lowest numbers are admins: three masters and two spares.
@@ -180,7 +180,7 @@ impl Fleet {
     #[track_caller]
     pub(super) fn wait_until_up(&self, masters: usize) {
         self.wait_for_each([1], "all hosts are up", |host| {
-            pause_for(Duration::from_millis(200));
+            delay_for(Duration::from_millis(200));
             self.host(host).recipe.members().is_some_and(|list| list.is_healthy() && list.masters().len() == masters)
         });
     }

@@ -122,7 +122,7 @@ impl HonestClient {
                 let answer = pipe.request(&format!("PUT lab/honest v{writes}"));
                 assert!(matches!(answer, Told::Ok(_)), "{answer:?}");
                 (writes, slowest) = (writes + 1, slowest.max(start.elapsed()));
-                pause_for(Duration::from_millis(20));
+                delay_for(Duration::from_millis(20));
             }
             (writes, slowest)
         });

@@ -30,7 +30,7 @@ const CONFIG: u16 = PACKET | 2;
 /// The verdict that accepts a packet.
 const ACCEPT: u32 = 1;
 /// The pause between two checks whether the delay has ended.
-const END_CHECK_PAUSE: Duration = Duration::from_millis(50);
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delays packets to one host until it is dropped.
 pub(crate) struct PacketDelay<'a> {
@@ -102,8 +102,9 @@ fn delay_packets(socket: &OwnedFd, least: Duration, most: Duration, over: &Atomi
         if ends {
             return;
         }
-        let wait =
-            waiting.peek().map_or(END_CHECK_PAUSE, |Reverse((due, _))| due.duration_since(now).min(END_CHECK_PAUSE));
+        let wait = waiting
+            .peek()
+            .map_or(END_CHECK_INTERVAL, |Reverse((due, _))| due.duration_since(now).min(END_CHECK_INTERVAL));
         let timeout = Timespec { tv_sec: 0, tv_nsec: i64::from(wait.subsec_nanos()) };
         poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&timeout)).unwrap();
         while let Ok((length, _)) = recv(socket, &mut buffer[..], RecvFlags::empty()) {

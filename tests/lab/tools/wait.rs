@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 /// The longest wait for most conditions, on a busy machine.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause between two checks.
-const POLL_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until `condition` holds. Panics after `most`, with `what` in the message.
 pub(crate) fn wait_until_within(most: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < most, "waited {most:?} in vain until {what}");
-        std::thread::sleep(POLL_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

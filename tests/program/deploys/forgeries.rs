@@ -7,10 +7,10 @@ use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::choice::{SiteOffer, time_to_wait};
 use mgmt_agent::deploy::host::state::HostDeployState;
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
+use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest};
-use mgmt_agent::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
@@ -63,16 +63,16 @@ fn alter(random: &mut Random, signed: &SignedText, others: &[SignedText]) -> Sig
 #[test]
 fn no_forgery_succeeds() {
     let ((site, first), (_, staging)) = (new_site("prod"), new_site("staging"));
-    // Key 1 was removed, and key 3 may only give orders. Key 9 is that of the master.
+    // Key 1 was removed, and key 3 may only sign commands. Key 9 is that of the master.
     let mut second = key_list("prod", Some(first.list()), &[2, 3]);
-    second.keys[1].may = [KeyRight::Order].into();
+    second.keys[1].may = [KeyRight::Command].into();
     let trust = SiteTrust::advance(Some(&first), site.id, sign(&second, &[2])).unwrap();
     let (runs, next) = (sign(&manifest(&trust, 57), &[2]), manifest(&trust, 58));
     let mut state = HostDeployState::default();
     (state.trust, state.runs, state.way_back) =
         (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::WayBack { runs: None }));
-    let order = |site, action| OperatorOrder { site, time_ms: START_MS, hosts: HostSelector::default(), action };
-    let decision = |manifest, decision| order(site.id, OrderAction::Decide { manifest, decisions: 0, decision });
+    let command = |site, action| OperatorCommand { site, time_ms: START_MS, hosts: HostSelector::default(), action };
+    let decision = |manifest, decision| command(site.id, OperatorAction::Decide { manifest, decisions: 0, decision });
     let (back, third) = (decision(runs.hash(), DeployDecision::Back), key_list("prod", Some(trust.list()), &[2, 9]));
     let genuine: [SignedText; 3] = [sign(&next, &[2]).into(), sign(&third, &[2]).into(), sign(&back, &[2]).into()];
     let mut forged: Vec<SignedText> = [1, 3, 9].map(|key| sign(&next, &[key]).into()).into();
@@ -97,19 +97,19 @@ fn no_forgery_succeeds() {
         .map(Into::into),
     );
     forged.extend(
-        [sign(&back, &[1]), sign(&back, &[3]), sign(&OperatorOrder { site: staging.site(), ..back.clone() }, &[2])]
+        [sign(&back, &[1]), sign(&back, &[3]), sign(&OperatorCommand { site: staging.site(), ..back.clone() }, &[2])]
             .map(Into::into),
     );
     forged.extend(
         [decision(runs.hash(), DeployDecision::Stop), decision(ContentHash::of("other"), DeployDecision::Back)]
-            .map(|order| sign(&order, &[2]).into()),
+            .map(|command| sign(&command, &[2]).into()),
     );
     let all = [&genuine[..], &forged].concat();
 
     let succeeds = |text: &SignedText, random: &mut Random| {
         let (number, stage) = (
             random.pick(&[58, 58, 58, 57, 56, u64::MAX]),
-            random.pick(&[TurnState::Open, TurnState::Done, TurnState::Held]),
+            random.pick(&[TurnState::Open, TurnState::Done, TurnState::Halted]),
         );
         let mut offer = done_offer(number, text.clone());
         (offer.turn.state, offer.turn.back, offer.newest) = (stage, Some(text.clone()), Some(text.clone()));
@@ -170,14 +170,14 @@ fn a_new_host_keeps_to_its_line_and_to_the_times() {
     assert!(state.is_new(&manifest(&second, 6)), "a new list outranks the highest number");
 
     assert!(first.check_manifest(&old, START_MS + 31 * 86_400_000).unwrap_err().contains("ended"));
-    let pause = OperatorOrder {
+    let pause = OperatorCommand {
         site: site.id,
         time_ms: START_MS,
         hosts: HostSelector::default(),
-        action: OrderAction::Resume { targets: Vec::new() },
+        action: OperatorAction::Resume { targets: Vec::new() },
     };
     assert_eq!(
-        [0, 599_000, 601_000].map(|age| first.check_order(&sign(&pause, &[1]), START_MS + age).is_ok()),
+        [0, 599_000, 601_000].map(|age| first.check_command(&sign(&pause, &[1]), START_MS + age).is_ok()),
         [true, true, false]
     );
     let version = DeployManifest { first: Some("web1".to_owned()), ..manifest(&first, 6) };

@@ -32,7 +32,7 @@ pub(crate) fn key_list(name: &str, previous: Option<&Signed<KeyList>>, keys: &[u
     let listed = |number: &u8| ListedKey {
         name: format!("key{number}"),
         key: OperatorKey::parse(&private_key(*number).public_key().to_openssh().unwrap()).unwrap().0,
-        may: [KeyRight::Keys, KeyRight::Deploy, KeyRight::Order].into(),
+        may: [KeyRight::Keys, KeyRight::Deploy, KeyRight::Command].into(),
     };
     let (version, ends) = (previous.map_or(1, |list| list.version + 1), START_MS / 1000 + 30 * 86_400);
     KeyList {

@@ -33,7 +33,7 @@ fn a_failure_holds_back_only_what_depends_on_it() {
     catalog.class("Other", json!({})).add("Exec", "cat @/file >>@/log", json!({}));
     let output = catalog.mgmt("apply web1.json");
     assert_eq!((catalog.read("log"), output.code), ("first\nx".to_owned(), 1), "{output:?}");
-    assert_has(&output.out, &["1 failed, 1 held back", "(/code/manifests/site.pp:3, in Class[main])"]);
+    assert_has(&output.out, &["1 failed, 1 blocked", "(/code/manifests/site.pp:3, in Class[main])"]);
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn without_puppet_its_part_is_refused_by_name_and_the_rest_runs() {
         &output.err,
         &["only Puppet knows the type Mysql_user", "`content` is of the type Deferred", "`future`"],
     );
-    assert_has(&output.out, &["! puppet[Mysql_user[anna@db]]", "3 failed, 1 held back"]);
+    assert_has(&output.out, &["! puppet[Mysql_user[anna@db]]", "3 failed, 1 blocked"]);
     assert!(catalog.read("log") == "other\n" && !catalog.has("late") && !catalog.has("odd"));
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mgmt_testkit::wait::{WAIT_MAX, pause_for, wait_until};
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until};
 use rustix::process::Signal;
 
 use super::helpers::NOTIFYING;
@@ -104,7 +104,7 @@ fn a_hup_during_a_restart_does_not_end_the_agent() {
         while host.read("state/h/history/current.jsonl").matches("\"started\"").count() <= round {
             assert!(start.elapsed() < WAIT_MAX, "it has not started again:\n{}", agent.log_tail());
             agent.signal(Signal::HUP);
-            pause_for(Duration::from_millis(5));
+            delay_for(Duration::from_millis(5));
         }
     }
     host.wait_for_output("status --check", "MGMT OK: 1 of 1");

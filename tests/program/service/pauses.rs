@@ -102,7 +102,7 @@ fn wrong_requests_are_refused() {
 }
 
 #[test]
-fn pausing_everything_holds_back_publications() {
+fn pausing_everything_delays_publications() {
     let host = site(
         "resources:\n  file:\n  - {name: '@@e', path: /e, content: one}\n== in/x\n== other.yaml\ncollect:\n- {kind: file, pattern: in/}",
     );

@@ -108,7 +108,7 @@ impl SimFiles {
         tree.watched += 1;
         let number = tree.watched;
         tree.watches.insert(number, (path.to_owned(), signal.clone()));
-        ResourceWatch::Held(Box::new(SimWatchGuard(self.clone(), number)))
+        ResourceWatch::Guard(Box::new(SimWatchGuard(self.clone(), number)))
     }
 
     /// The files below a directory that are not managed.

@@ -23,7 +23,7 @@ use crate::wire::feed::{FedLog, FeedAnswer, FeedRequest, PollPurpose};
 /// Bytes of entries that are kept while a snapshot is fetched.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// A host saves a changed state in an idle moment, but not more often than this …
-const SAVE_PAUSE_S: u64 = 60;
+const SAVE_INTERVAL_S: u64 = 60;
 /// … and not more bytes a second on average than this.
 const SAVED_BYTES_PER_S: u64 = 4 << 10;
 
@@ -150,7 +150,7 @@ impl<G: Platform, M: StateMachine> Attachment<G, M> {
             }
         };
         // Chance keeps hosts that share a disk from writing at the same moment.
-        let pause_s = SAVE_PAUSE_S.max(bytes / SAVED_BYTES_PER_S) + random::<G>() % SAVE_PAUSE_S;
-        self.state().next_save = Deadline::of(Duration::from_secs(pause_s));
+        let delay_s = SAVE_INTERVAL_S.max(bytes / SAVED_BYTES_PER_S) + random::<G>() % SAVE_INTERVAL_S;
+        self.state().next_save = Deadline::of(Duration::from_secs(delay_s));
     }
 }

@@ -10,11 +10,11 @@ use futures_util::{Stream, StreamExt as _};
 use openraft::{AsyncRuntime, Instant as _};
 
 /// How long a notice waits for the next message. The timer may add a millisecond.
-const HOLD_TIME: Duration = Duration::from_millis(1);
+const NOTICE_DELAY: Duration = Duration::from_millis(1);
 /// A write is quick if it follows a notice within this time, which includes the round trip of the notice.
 const QUICK_WRITE_TIME: Duration = Duration::from_millis(2);
-/// Notices are held after this many quick writes in a row, until one is held in vain. So a client that waits for each
-/// write to reach another member is delayed at most once in this many writes.
+/// Notices are delayed after this many quick writes in a row, until one is delayed in vain. So a client that waits for
+/// each write to reach another member is delayed at most once in this many writes.
 const QUICK_WRITES_MIN: u32 = 16;
 
 struct NoticeMerger<R: AsyncRuntime, S> {
@@ -42,11 +42,11 @@ impl<R: AsyncRuntime, S: Stream + Unpin> NoticeMerger<R, S> {
             self.quick_writes = if is_quick { self.quick_writes.saturating_add(1) } else { 0 };
         }
         if is_notice(&message) && self.quick_writes >= QUICK_WRITES_MIN {
-            let mut pause = std::pin::pin!(R::sleep(HOLD_TIME));
+            let mut delay = std::pin::pin!(R::sleep(NOTICE_DELAY));
             tokio::select! {
                 biased;
                 next = self.messages.next() => message = next.unwrap_or(message),
-                () = &mut pause => self.quick_writes = 0,
+                () = &mut delay => self.quick_writes = 0,
             }
         }
         self.notice_sent = is_notice(&message).then(R::Instant::now);

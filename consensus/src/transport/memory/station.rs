@@ -62,8 +62,8 @@ pub(super) struct PeerStation {
     inbox: [VecDeque<ArrivedRequest>; Lane::ALL.len()],
     /// Calls without an answer. Each gets `None` if the called peer is gone.
     pub(super) calls: BTreeMap<u64, UnansweredCall>,
-    /// Messages from and to the peer while it is paused.
-    pub(super) paused: Option<PausedMessages>,
+    /// Messages from and to the peer while it is suspended.
+    pub(super) suspended: Option<SuspendedMessages>,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ pub(super) struct UnansweredCall {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct PausedMessages {
+pub(super) struct SuspendedMessages {
     pub(super) sent: VecDeque<Packet>,
     pub(super) received: VecDeque<Packet>,
 }
@@ -89,7 +89,7 @@ pub(super) enum NextRequest {
 
 impl PeerStation {
     pub(super) fn new(end: Arc<TransportEnd>) -> Self {
-        Self { end, inbox: Default::default(), calls: BTreeMap::new(), paused: None }
+        Self { end, inbox: Default::default(), calls: BTreeMap::new(), suspended: None }
     }
 
     /// Queues a request. Returns `false` if the lane is full.
@@ -103,9 +103,9 @@ impl PeerStation {
         true
     }
 
-    /// Takes the most urgent request. A paused peer gets none.
+    /// Takes the most urgent request. A suspended peer gets none.
     pub(super) fn accept(&mut self) -> NextRequest {
-        if self.paused.is_some() {
+        if self.suspended.is_some() {
             return NextRequest::Nothing;
         }
         let Some(request) = self.inbox.iter_mut().find_map(VecDeque::pop_front) else { return NextRequest::Nothing };

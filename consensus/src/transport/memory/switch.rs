@@ -13,7 +13,7 @@ use crate::limits::FRAME_BYTES_MAX;
 use crate::random::SeededRandom;
 use crate::transport::memory::packet::{ArrivedRequest, Packet, PacketContents};
 use crate::transport::memory::paths::NetworkPaths;
-use crate::transport::memory::station::{NextRequest, PausedMessages, PeerStation, TransportEnd, UnansweredCall};
+use crate::transport::memory::station::{NextRequest, PeerStation, SuspendedMessages, TransportEnd, UnansweredCall};
 use crate::transport::{INBOX_MESSAGES_MAX, Lane};
 
 /// Message counts of one lane, for requests and answers together.
@@ -144,12 +144,12 @@ impl<I: Instant> NetworkSwitch<I> {
         self.station(end).map_or(NextRequest::Closed, PeerStation::accept)
     }
 
-    /// Sends a message, subject to pauses, cuts and random faults.
+    /// Sends a message, subject to suspensions, cuts and random faults.
     fn send(&mut self, packet: Packet, now: I) {
         let Packet { from, to, lane, ref contents } = packet;
         let bytes = contents.bytes();
-        if let Some(PausedMessages { sent, .. }) =
-            self.stations.get_mut(&from).and_then(|station| station.paused.as_mut())
+        if let Some(SuspendedMessages { sent, .. }) =
+            self.stations.get_mut(&from).and_then(|station| station.suspended.as_mut())
         {
             if sent.len() < INBOX_MESSAGES_MAX {
                 sent.push_back(packet);
@@ -198,8 +198,8 @@ impl<I: Instant> NetworkSwitch<I> {
 
     fn arrive(&mut self, packet: Packet, now: I) {
         let Packet { from, to, lane, .. } = packet;
-        let held = self.stations.get_mut(&to).and_then(|station| station.paused.as_mut());
-        if let Some(PausedMessages { received: come, .. }) = held {
+        let held = self.stations.get_mut(&to).and_then(|station| station.suspended.as_mut());
+        if let Some(SuspendedMessages { received: come, .. }) = held {
             if come.len() < INBOX_MESSAGES_MAX {
                 come.push_back(packet);
             } else {
@@ -244,15 +244,15 @@ impl<I: Instant> NetworkSwitch<I> {
         });
     }
 
-    pub(super) fn pause(&mut self, peer: PeerId) {
+    pub(super) fn suspend(&mut self, peer: PeerId) {
         if let Some(station) = self.stations.get_mut(&peer) {
-            station.paused.get_or_insert_default();
+            station.suspended.get_or_insert_default();
         }
     }
 
     pub(super) fn resume(&mut self, peer: PeerId, now: I) {
         let Some(station) = self.stations.get_mut(&peer) else { return };
-        let Some(PausedMessages { sent, received: come }) = station.paused.take() else { return };
+        let Some(SuspendedMessages { sent, received: come }) = station.suspended.take() else { return };
         station.end.arrived.notify_one();
         come.into_iter().for_each(|packet| self.arrive(packet, now));
         sent.into_iter().for_each(|packet| self.send(packet, now));

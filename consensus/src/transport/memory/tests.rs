@@ -179,28 +179,28 @@ fn a_cut_loses_messages_in_transit() {
 }
 
 #[test]
-fn a_paused_peer_continues_where_it_was() {
+fn a_suspended_peer_continues_where_it_was() {
     simulate(async |network| {
         network.set_paths(path(DELAY));
         let (a, b) = (network.join(A), network.join(B));
         echo(&b);
-        network.pause(B);
-        let (caller, paused) = (a.clone(), b.clone());
+        network.suspend(B);
+        let (caller, suspended) = (a.clone(), b.clone());
         let to_it = SimRuntime::spawn(async move { ask(&caller, B).await });
-        let of_it = SimRuntime::spawn(async move { ask(&paused, A).await });
+        let of_it = SimRuntime::spawn(async move { ask(&suspended, A).await });
         SimRuntime::sleep(SECOND / 2).await;
         assert_eq!(network.counts(Lane::Control).delivered, 0);
         network.resume(B);
         a.accept().await.unwrap().reply.send(Bytes::new());
         assert!(to_it.await.unwrap().is_ok() && of_it.await.unwrap().is_ok());
-        network.pause(B);
+        network.suspend(B);
         assert_eq!(ask(&a, B).await, SILENCE);
         network.clear_faults();
         assert!(ask(&a, B).await.is_ok());
     });
 }
 
-/// Messages that were queued before a pause wake all accepting tasks after it.
+/// Messages that were queued before a suspension wake all accepting tasks after it.
 #[test]
 fn resuming_a_peer_wakes_all_accepting_tasks() {
     simulate(async |network| {
@@ -210,7 +210,7 @@ fn resuming_a_peer_wakes_all_accepting_tasks() {
             drop(SimRuntime::spawn(async move { a.call(B, lane, Bytes::new(), SECOND).await }));
         }
         SimRuntime::sleep(DELAY).await;
-        network.pause(B);
+        network.suspend(B);
         let accepting = [&b, &b].map(|end| {
             let end = end.clone();
             SimRuntime::spawn(async move { SimRuntime::timeout(SECOND, end.accept()).await.is_ok() })

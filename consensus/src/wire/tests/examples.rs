@@ -12,8 +12,8 @@ use crate::types::{
     LeaderId, LogEntry, LogId, Membership, OpaqueBytes, Payload, RaftMember, SnapshotMeta, StoredMembership, Vote,
 };
 use crate::wire::feed::{
-    FedLog, FeedAnswer, FeedPoll, FeedRequest, FeedUpdate, FeederOrders, GatherRequest, HostQuestion, HostSighting,
-    LeaderCall, PeerMessage, PollPurpose,
+    FedLog, FeedAnswer, FeedPoll, FeedRequest, FeedUpdate, FeederInstructions, GatherRequest, HostQuestion,
+    HostSighting, LeaderCall, PeerMessage, PollPurpose,
 };
 use crate::wire::message::{
     AppendMessage, AppendReply, LeaderAddress, MemberStatus, RaftRole, RequestMismatch, TransferMessage, TransferReply,
@@ -263,7 +263,8 @@ fn feed_answers() -> impl Iterator<Item = (&'static str, WireAnswer)> {
         }))
     };
     let block = crate::wire::encode_block(vec![LogEntry { log_id: id(5, 1, 1001), payload: Payload::Blank }]).unwrap();
-    let orders = FeederOrders { hosts: 300, feeders: 4, invited: vec![peer], duplicates: vec![(peer, Incarnation(3))] };
+    let instructions =
+        FeederInstructions { hosts: 300, feeders: 4, invited: vec![peer], duplicates: vec![(peer, Incarnation(3))] };
     let answers = [
         ("answer-feed-entries", fed(FedLog::Entries(block))),
         ("answer-feed-nothing", fed(FedLog::Nothing)),
@@ -278,7 +279,7 @@ fn feed_answers() -> impl Iterator<Item = (&'static str, WireAnswer)> {
             "answer-feed-gathered",
             FeedAnswer::Gathered { answers: vec![PeerMessage(peer, message)], omitted: vec![PeerId(0xf5)] },
         ),
-        ("answer-feed-orders", FeedAnswer::Orders(orders)),
+        ("answer-feed-orders", FeedAnswer::Instructions(instructions)),
         ("answer-feed-attach", FeedAnswer::Attach),
     ];
     answers.into_iter().map(|(name, answer)| (name, WireAnswer::Feed(answer)))

@@ -62,7 +62,7 @@ fn writes_in_a_row_carry_the_commit_notices_and_the_last_one_follows_soon() {
         let before = world.network.counts(Lane::Control).sent;
         for _ in 0..200 {
             world.put(leader, "x").await.unwrap();
-            // Without this pause, the next entry would be there before the notice is due.
+            // Without this delay, the next entry would be there before the notice is due.
             SimRuntime::sleep(MILLISECOND / 2).await;
         }
         let messages = world.network.counts(Lane::Control).sent - before;

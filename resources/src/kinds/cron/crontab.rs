@@ -68,7 +68,7 @@ impl Resource for Crontab {
         let watches = &self.host.watches;
         let files = self.spool_files().map(|path| watches.watch_path(&path, signal));
         let files = files.into_iter().collect::<Result<Vec<_>, Fault>>()?;
-        Ok(ResourceWatch::Held(Box::new((files, self.host.accounts.watch(watches, signal)?))))
+        Ok(ResourceWatch::Guard(Box::new((files, self.host.accounts.watch(watches, signal)?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CrontabDrift>, Fault> {

@@ -135,7 +135,7 @@ const FIELDS: &[ParamInfo] = &[
         ParamType::Text,
         "",
         "A command that keeps running; each line that it prints is an event. It is restarted \
-         with growing pauses (1 to 60 seconds) when it fails, and not restarted when it exits with 0.",
+         with growing delays (1 to 60 seconds) when it fails, and not restarted when it exits with 0.",
     ),
     field("watchshell", ParamType::Text, "", "The shell that runs `watchcmd`."),
     field("watchcwd", ParamType::Path, "`cwd`", "The working directory of `watchcmd`."),

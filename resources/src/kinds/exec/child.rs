@@ -30,7 +30,7 @@ const OUTPUT_SILENCE: Duration = Duration::from_millis(100);
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for a process to end after SIGKILL. After that it hangs in the kernel and is left there.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two checks whether a group is gone after its leader has ended. Doubles from the first value to the
+/// The delay between two checks whether a group is gone after its leader has ended. Doubles from the first value to the
 /// second.
 const EXIT_POLL_MIN: Duration = Duration::from_millis(1);
 const EXIT_POLL_MAX: Duration = Duration::from_millis(50);
@@ -38,8 +38,8 @@ const EXIT_POLL_MAX: Duration = Duration::from_millis(50);
 /// pipe.
 const READ_BYTES_FIRST: usize = 4 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Pauses before a program is started again that another process has open for writing.
-const BUSY_PAUSES_MS: [u64; 4] = [2, 10, 50, 200];
+/// Delays before a program is started again that another process has open for writing.
+const BUSY_DELAYS_MS: [u64; 4] = [2, 10, 50, 200];
 
 /// Receives the output.
 pub(super) type OutputSink<'a> = &'a mut (dyn FnMut(OutputStream, &[u8]) + Send);
@@ -75,10 +75,10 @@ impl ChildProcess {
     /// A program that was written a moment ago may still be open for writing in another child that has been forked but
     /// has not called exec yet. "Text file busy" therefore passes within milliseconds.
     pub(super) async fn start(command: &mut Command, grace: Duration) -> io::Result<Self> {
-        for pause in BUSY_PAUSES_MS {
+        for delay in BUSY_DELAYS_MS {
             match Self::try_start(command, grace) {
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
-                    sleep(Duration::from_millis(pause)).await;
+                    sleep(Duration::from_millis(delay)).await;
                 }
                 started => return started,
             }
@@ -215,7 +215,7 @@ impl Inner {
         if let Err(error) = self.wait_for_leader(sink).await {
             tracing::warn!("cannot wait for a child: {error}");
         }
-        let mut pause = EXIT_POLL_MIN;
+        let mut delay = EXIT_POLL_MIN;
         while !self.is_gone().await {
             if let Some(signal) = repeated_signal {
                 // Processes that were forked in between get the next signal.
@@ -227,8 +227,8 @@ impl Inner {
                 }
                 pending::<()>().await;
             };
-            timeout(pause, reading).await.ok();
-            pause = (pause * 2).min(EXIT_POLL_MAX);
+            timeout(delay, reading).await.ok();
+            delay = (delay * 2).min(EXIT_POLL_MAX);
         }
     }
 }

@@ -51,13 +51,13 @@ pub(super) struct ExecTuning {
     /// upgrade.
     pub(super) mgmt_program: PathBuf,
     pub(super) grace: Duration,
-    /// The first pause before a failed `watchcmd` is restarted.
-    pub(super) restart_pause: Duration,
+    /// The first delay before a failed `watchcmd` is restarted.
+    pub(super) restart_delay: Duration,
 }
 
 impl Default for ExecTuning {
     fn default() -> Self {
-        Self { mgmt_program: PathBuf::from("/proc/self/exe"), grace: STOP_GRACE, restart_pause: Duration::from_secs(1) }
+        Self { mgmt_program: PathBuf::from("/proc/self/exe"), grace: STOP_GRACE, restart_delay: Duration::from_secs(1) }
     }
 }
 

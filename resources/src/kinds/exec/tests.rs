@@ -65,7 +65,7 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         host: crate::HostRef(test_host(directory.path())),
         tuning: settings::ExecTuning {
             grace: GRACE,
-            restart_pause: Duration::from_millis(10),
+            restart_delay: Duration::from_millis(10),
             ..settings::ExecTuning::default()
         },
     };

@@ -1,7 +1,7 @@
 //! Runs `watchcmd`: each line that it prints is an event.
 //!
-//! The command is restarted with growing pauses when it fails, and not restarted when it exits with 0. Events during a
-//! pause are lost, so the log tells when the command was down.
+//! The command is restarted with growing delays when it fails, and not restarted when it exits with 0. Events during a
+//! delay are lost, so the log tells when the command was down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::kinds::exec::command::CommandLine;
 use crate::kinds::exec::output::{OutputLevel, OutputStream, logged_output};
 use crate::kinds::exec::settings::{CommandSettings, describe_exit};
 
-/// The longest pause. Pauses double up to this value. A command that ran for at least this long starts again with the
-/// first pause.
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The longest delay. Delays double up to this value. A command that ran for at least this long starts again with the
+/// first delay.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Watches as long as the future lives. Dropping it stops the command.
 pub(super) async fn run_watchcmd(
@@ -25,7 +25,7 @@ pub(super) async fn run_watchcmd(
     command: CommandLine,
     signal: Signal,
 ) -> Result<(), Fault> {
-    let mut pause = settings.tuning.restart_pause;
+    let mut delay = settings.tuning.restart_delay;
     let mut has_run = false;
     loop {
         let start = Instant::now();
@@ -38,13 +38,13 @@ pub(super) async fn run_watchcmd(
             Err(fault) => fault.to_string(),
         };
         has_run = true;
-        if start.elapsed() >= RESTART_PAUSE_MAX {
-            pause = settings.tuning.restart_pause;
+        if start.elapsed() >= RESTART_DELAY_MAX {
+            delay = settings.tuning.restart_delay;
         }
         let failure = if settings.sensitive { "the reason is hidden: sensitive resource" } else { &failure };
-        tracing::warn!(target: "exec", id = settings.id, "watchcmd failed: {failure}; restarting it in {pause:?}");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RESTART_PAUSE_MAX);
+        tracing::warn!(target: "exec", id = settings.id, "watchcmd failed: {failure}; restarting it in {delay:?}");
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(RESTART_DELAY_MAX);
     }
 }
 

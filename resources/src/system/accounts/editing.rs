@@ -12,8 +12,8 @@ use crate::system::tools::{self, Tool, ToolOutput};
 
 /// How long another process, such as `vipw`, may hold the lock. Each try of a program waits up to 15 s by itself.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two tries.
-pub(crate) const LOCK_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay between two tries.
+pub(crate) const LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A program that runs longer than this hangs in a home directory or a directory service, and is killed. Killed between
 /// two of its renames, it leaves a user without its group; the next check finds and repairs that.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);

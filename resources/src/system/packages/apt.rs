@@ -29,14 +29,14 @@ use output::RepairableProblem;
 /// How long apt-get waits for the lock of dpkg: longer than another process needs to upgrade the whole system.
 const LOCK_TIMEOUT_SECONDS: u32 = 1_800;
 /// apt-get cannot wait for the lock of the package lists. It is tried again at this interval, for at most this time.
-const LISTS_LOCK_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const LISTS_LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LISTS_LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 /// The time limit for apt-cache, which takes a second on a slow machine with many sources.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The limit for the output of a tool: it prints some hundred bytes a package.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// A package tool that holds a lock is waited for: the pause between two tries, and the limit for all of them.
-const LOCK_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A package tool that holds a lock is waited for: the delay between two tries, and the limit for all of them.
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_TIMEOUT_SECONDS as u64);
 /// How many different problems are repaired in one transaction. Each kind of problem is repaired only once.
 const REPAIRS_MAX: u32 = 4;
@@ -174,7 +174,7 @@ impl AptBackend {
                 Ok(output) => output,
             };
             if output::lists_locked(&output) && Instant::now() < deadline {
-                sleep(LISTS_LOCK_RETRY_PAUSE).await;
+                sleep(LISTS_LOCK_RETRY_DELAY).await;
                 continue;
             }
             break output::update_errors(&output);
@@ -215,7 +215,7 @@ impl AptBackend {
                 if !std::mem::replace(&mut lock_reported, true) {
                     tracing::warn!("waiting for another package tool: {}", error.message);
                 }
-                sleep(LOCK_RETRY_PAUSE).await;
+                sleep(LOCK_RETRY_DELAY).await;
                 continue;
             }
             let Some(problem) =

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use crate::system::packages::file_cache::FileSetVersion;
 
-/// The pause after a refresh, and after a failed one.
-const REFRESH_PAUSE: Duration = Duration::from_secs(3_600);
-const RETRY_PAUSE: Duration = Duration::from_secs(45);
+/// The delay after a refresh, and after a failed one.
+const REFRESH_DELAY: Duration = Duration::from_secs(3_600);
+const RETRY_DELAY: Duration = Duration::from_secs(45);
 
 /// How many files of package sources are examined.
 const SOURCES_MAX: usize = 1_000;
@@ -43,8 +43,8 @@ impl ListRefreshLimit {
     pub(super) fn recent_result(&self) -> Option<Option<String>> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let is_recent = |last: &&LastRefresh| {
-            let pause = if last.error.is_some() { RETRY_PAUSE } else { REFRESH_PAUSE };
-            last.time.elapsed() < pause && last.sources == self.sources_version()
+            let delay = if last.error.is_some() { RETRY_DELAY } else { REFRESH_DELAY };
+            last.time.elapsed() < delay && last.sources == self.sources_version()
         };
         last.as_ref().filter(is_recent).map(|last| last.error.clone())
     }
@@ -52,7 +52,7 @@ impl ListRefreshLimit {
     /// Allows a new refresh because the lists turned out to be outdated. Returns `false` if the last one was just now.
     pub(super) fn allow_refresh(&self) -> bool {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_recent = last.as_ref().is_some_and(|last| last.time.elapsed() < RETRY_PAUSE);
+        let is_recent = last.as_ref().is_some_and(|last| last.time.elapsed() < RETRY_DELAY);
         if !is_recent {
             *last = None;
         }
@@ -90,10 +90,10 @@ mod tests {
         record(Some("no network".to_owned()));
         assert_eq!(limit.recent_result(), Some(Some("no network".to_owned())));
         assert!(!limit.allow_refresh());
-        tokio::time::advance(RETRY_PAUSE).await;
+        tokio::time::advance(RETRY_DELAY).await;
         assert_eq!(limit.recent_result(), None);
         record(None);
-        tokio::time::advance(RETRY_PAUSE).await;
+        tokio::time::advance(RETRY_DELAY).await;
         assert_eq!(limit.recent_result(), Some(None));
         assert!(limit.allow_refresh());
         assert_eq!(limit.recent_result(), None);

@@ -25,17 +25,17 @@ use crate::system::systemd::registry::UnitSubscriptions;
 use crate::system::systemd::unit::{UnitStateDigest, unit_path};
 use crate::system::watches::{FileWatchGuard, FileWatches};
 
-/// The first and the longest pause between attempts to reconnect. A new socket is noticed at once; the pauses are for a
+/// The first and the longest delay between attempts to reconnect. A new socket is noticed at once; the delays are for a
 /// bus whose socket exists but which is not ready.
-const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
-const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The pause before subscribing again if systemd is on its bus but not ready.
-const SUBSCRIBE_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The delay before subscribing again if systemd is on its bus but not ready.
+const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Signals that may wait before the connection stops reading. A reload sends two for each unit, which are all ignored.
 const QUEUE_MAX: usize = 4_096;
-/// The pause between two comparisons of all units. Enabling a hundred units causes a hundred events that may concern any
-/// unit.
-const COMPARE_ALL_PAUSE: Duration = Duration::from_millis(200);
+/// The delay between two comparisons of all units. Enabling a hundred units causes a hundred events that may concern
+/// any unit.
+const COMPARE_ALL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of the connection to systemd.
 #[derive(Debug, Clone)]
@@ -62,18 +62,18 @@ pub(super) struct SignalListener {
 impl SignalListener {
     /// Runs until it is dropped.
     pub(super) async fn run(self) {
-        let mut pause = RECONNECT_PAUSE_MIN;
+        let mut delay = RECONNECT_DELAY_MIN;
         loop {
             let fault = match self.connect().await {
                 Ok((connection, streams)) => {
-                    pause = RECONNECT_PAUSE_MIN;
+                    delay = RECONNECT_DELAY_MIN;
                     self.follow(&connection, streams).await
                 }
                 Err(fault) => fault,
             };
             self.set_disconnected(fault);
-            self.wait_for_socket(pause).await;
-            pause = (pause * 2).min(RECONNECT_PAUSE_MAX);
+            self.wait_for_socket(delay).await;
+            delay = (delay * 2).min(RECONNECT_DELAY_MAX);
         }
     }
 
@@ -90,7 +90,7 @@ impl SignalListener {
             Ok(false) => Err(Fault::new("systemd is not on its bus")),
             Err(error) => return bus_fault(&error),
         };
-        let mut pause: Option<std::pin::Pin<Box<Sleep>>> = None;
+        let mut delay: Option<std::pin::Pin<Box<Sleep>>> = None;
         let calls = ManagerCalls { connection: connection.clone(), permits: Arc::clone(&self.call_permits) };
         let (mut comparison, mut comparison_due): (Option<BoxFuture<'_, ()>>, bool) = (None, false);
         loop {
@@ -98,14 +98,14 @@ impl SignalListener {
             let retry = async {
                 if let Err(fault) = &subscribed {
                     self.set_disconnected(fault.clone());
-                    sleep(SUBSCRIBE_RETRY_PAUSE).await;
+                    sleep(SUBSCRIBE_RETRY_DELAY).await;
                 } else {
                     std::future::pending::<()>().await;
                 }
             };
-            let pause_end = async {
-                match pause.as_mut() {
-                    Some(pause) => pause.await,
+            let delay_end = async {
+                match delay.as_mut() {
+                    Some(delay) => delay.await,
                     None => std::future::pending().await,
                 }
             };
@@ -122,13 +122,13 @@ impl SignalListener {
                     Some(Err(error)) => return bus_fault(&error),
                     None => return Fault::new("the connection to the bus was closed"),
                 },
-                () = pause_end => {
-                    pause = None;
+                () = delay_end => {
+                    delay = None;
                     SignalEffect::Nothing
                 }
                 () = comparison_end => {
                     comparison = None;
-                    pause = Some(Box::pin(sleep(COMPARE_ALL_PAUSE)));
+                    delay = Some(Box::pin(sleep(COMPARE_ALL_INTERVAL)));
                     SignalEffect::Nothing
                 }
                 () = retry => SignalEffect::SystemdBack,
@@ -142,7 +142,7 @@ impl SignalListener {
                     continue;
                 }
             }
-            if comparison_due && pause.is_none() && comparison.is_none() {
+            if comparison_due && delay.is_none() && comparison.is_none() {
                 comparison_due = false;
                 comparison = Some(Box::pin(self.raise_changed_units(&calls)));
             }
@@ -236,8 +236,8 @@ impl SignalListener {
         }
     }
 
-    /// Waits until the bus's socket changes, or until the pause is over.
-    async fn wait_for_socket(&self, pause: Duration) {
+    /// Waits until the bus's socket changes, or until the delay is over.
+    async fn wait_for_socket(&self, delay: Duration) {
         let wake_sink = Arc::new(WakeSink::default());
         let signal = Signal::without_vertex(Arc::clone(&wake_sink) as Arc<dyn SignalReceiver>, 0);
         let guard: Option<FileWatchGuard> =
@@ -245,7 +245,7 @@ impl SignalListener {
         tokio::select! {
             biased;
             () = wake_sink.0.notified() => {}
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
         }
         drop(guard);
     }

@@ -16,8 +16,8 @@ use mgmt_engine::resource::Fault;
 
 use crate::system::systemd::calls::{LinkChange, ManagerCalls};
 
-/// The pause between two checks of the queue while a batch gathers.
-const GATHER_PAUSE: Duration = Duration::from_millis(2);
+/// The delay between two checks of the queue while a batch gathers.
+const GATHER_DELAY: Duration = Duration::from_millis(2);
 /// A batch waits this long after the last request or read, for each request in it. So a single service hardly waits.
 const QUIET_FOR_EACH_REQUEST: Duration = Duration::from_millis(2);
 const QUIET_MAX: Duration = Duration::from_millis(100);
@@ -107,7 +107,7 @@ impl ReloadQueue {
             } else if last_activity.elapsed() >= quiet.min(QUIET_MAX) {
                 return;
             }
-            sleep(GATHER_PAUSE).await;
+            sleep(GATHER_DELAY).await;
         }
     }
 }

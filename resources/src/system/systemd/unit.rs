@@ -138,7 +138,7 @@ impl SystemdUnit {
         }
     }
 
-    /// Whether systemd will restart the unit by itself after a pause. No process runs, and there is no job.
+    /// Whether systemd will restart the unit by itself after a delay. No process runs, and there is no job.
     #[must_use]
     pub fn awaits_restart(&self) -> bool {
         self.active == ActiveState::Activating && self.sub_state.starts_with("auto-restart") && self.job.is_none()

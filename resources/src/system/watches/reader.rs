@@ -22,18 +22,18 @@ use crate::system::watches::trie::WatchTurn;
 /// The size of the read buffer, enough for about 2,000 events.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// After this many waits in a row that were shorter than [`BURST_GAP`], the thread pauses for [`BURST_PAUSE`]. So it
+/// After this many waits in a row that were shorter than [`BURST_GAP`], the thread waits for [`BURST_DELAY`]. So it
 /// handles the events of a burst in batches, and does not take a core from their writer for each. A single repair causes
 /// fewer events.
 const BURST_TURNS: u32 = 12;
 const BURST_GAP: Duration = Duration::from_micros(300);
-const BURST_PAUSE: Duration = Duration::from_millis(2);
+const BURST_DELAY: Duration = Duration::from_millis(2);
 
 /// Overflows within this time of each other are logged only once.
 const OVERFLOW_BURST_SECONDS: u64 = 60;
 
-/// The pause after an internal error. It doubles with each further error, up to the polling interval.
-const RECOVERY_PAUSE_SECONDS: u64 = 1;
+/// The delay after an internal error. It doubles with each further error, up to the polling interval.
+const RECOVERY_DELAY_SECONDS: u64 = 1;
 
 /// How often the kernel is asked for an inotify instance while there is none.
 const INSTANCE_RETRY_SECONDS: u64 = 2;
@@ -97,7 +97,7 @@ impl EventReader {
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut poll_at: Option<Instant> = None;
         let mut overflow_logged_at: Option<Instant> = None;
-        let mut pause = RECOVERY_PAUSE_SECONDS;
+        let mut delay = RECOVERY_DELAY_SECONDS;
         let mut quick_turns = 0;
         loop {
             let wait_start = Instant::now();
@@ -110,12 +110,12 @@ impl EventReader {
             let result = catch_unwind(AssertUnwindSafe(|| {
                 self.handle_events(reasons, &mut buffer, &mut poll_at, &mut overflow_logged_at)
             }));
-            pause = match result {
-                Ok(()) => RECOVERY_PAUSE_SECONDS,
-                Err(_) => self.recover(pause),
+            delay = match result {
+                Ok(()) => RECOVERY_DELAY_SECONDS,
+                Err(_) => self.recover(delay),
             };
             if quick_turns == BURST_TURNS {
-                std::thread::sleep(BURST_PAUSE);
+                std::thread::sleep(BURST_DELAY);
             }
         }
     }
@@ -165,17 +165,17 @@ impl EventReader {
     }
 
     /// Recovers from a panic. The events of that turn are lost, and the registry may be out of step with the kernel.
-    /// All signals are raised, and the next turn arms every watch again. A pause comes first, because the error may
-    /// well happen again; then this amounts to polling. Returns the next pause.
-    fn recover(&self, pause: u64) -> u64 {
+    /// All signals are raised, and the next turn arms every watch again. A delay comes first, because the error may
+    /// well happen again; then this amounts to polling. Returns the next delay.
+    fn recover(&self, delay: u64) -> u64 {
         tracing::error!("internal error in the file watches; checking every watched path");
         let signals = self.shared.registry().request_full_check();
         if catch_unwind(AssertUnwindSafe(|| Signal::raise_all(&signals))).is_err() {
             tracing::error!("internal error while raising the signals of file watches");
         }
-        std::thread::sleep(Duration::from_secs(pause));
+        std::thread::sleep(Duration::from_secs(delay));
         self.shared.wake();
-        (pause * 2).min(self.shared.poll_seconds.max(RECOVERY_PAUSE_SECONDS))
+        (delay * 2).min(self.shared.poll_seconds.max(RECOVERY_DELAY_SECONDS))
     }
 
     fn next_poll(&self, polling: bool, poll_at: Option<Instant>) -> Option<Instant> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::deploy::records::{DeployTurn, HostPermit, SiteRecords, TurnState};
+use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::manifest::{DeployManifest, parse_program_version};
-use crate::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
 use crate::deploy::signed::site::ObeyedSite;
 use crate::deploy::signed::text::{Signed, SignedText};
 
@@ -62,12 +62,12 @@ impl SiteOffer {
         done.filter(|_| !has_permit).into_iter().chain(newest).filter_map(offered).collect()
     }
 
-    /// The operator whose order takes back the version that the host tries or has just confirmed.
+    /// The operator whose signed command takes back the version that the host tries or has just confirmed.
     pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {
         let version = state.active().filter(|_| state.trial.is_some() || state.way_back.is_some())?;
-        let order = Signed::<OperatorOrder>::try_from(self.turn.back.clone()?).ok()?;
-        let is_meant = matches!(order.action, OrderAction::Decide { manifest, decision: DeployDecision::Back, .. } if manifest == version.hash());
-        state.trust.as_ref().filter(|_| is_meant)?.check_lasting_order(&order).ok()
+        let command = Signed::<OperatorCommand>::try_from(self.turn.back.clone()?).ok()?;
+        let is_meant = matches!(command.action, OperatorAction::Decide { manifest, decision: DeployDecision::Back, .. } if manifest == version.hash());
+        state.trust.as_ref().filter(|_| is_meant)?.check_lasting_command(&command).ok()
     }
 
     /// A warning if the site's keys have signed another version with the number of the one that runs.

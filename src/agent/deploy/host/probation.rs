@@ -12,10 +12,10 @@ use crate::deploy::signed::manifest::DeployPolicy;
 
 /// The same failure, or loss of a port, this many times ends the trial.
 const FAILURES_MAX: u32 = 3;
-/// The pause before a failed resource or test is tried again.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The pause between two tests that pass. Each one is a line in the log of the SSH server.
-const TEST_PAUSE: Duration = Duration::from_secs(15);
+/// The delay before a failed resource or test is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The delay between two tests that pass. Each one is a line in the log of the SSH server.
+const TEST_INTERVAL: Duration = Duration::from_secs(15);
 const CHECKS_FAIL_MAX: Duration = Duration::from_secs(30);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -73,9 +73,9 @@ impl RepeatedTest {
 
     /// A test is due once after `moment`, and regularly.
     fn is_due(&self, moment: Option<Duration>, now: Duration) -> bool {
-        let (last, pause) =
-            (self.last_start.unwrap_or_default(), if self.failing.is_some() { RETRY_PAUSE } else { TEST_PAUSE });
-        now >= last + pause || (moment.is_some() && self.last_start < moment)
+        let (last, delay) =
+            (self.last_start.unwrap_or_default(), if self.failing.is_some() { RETRY_DELAY } else { TEST_INTERVAL });
+        now >= last + delay || (moment.is_some() && self.last_start < moment)
     }
 }
 
@@ -142,7 +142,7 @@ impl Probation {
 
     /// Takes a sample of the resources, and decides.
     pub fn next(&mut self, health: &ResourceHealth, now: Duration) -> ProbationStep {
-        let retries = !health.failed.is_empty() && self.retried_at.is_none_or(|last| now >= last + RETRY_PAUSE);
+        let retries = !health.failed.is_empty() && self.retried_at.is_none_or(|last| now >= last + RETRY_DELAY);
         if retries {
             self.retried_at = Some(now);
             health.failed.iter().for_each(|(resource, fault)| self.record_failure(resource, fault));

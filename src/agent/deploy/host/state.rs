@@ -63,8 +63,9 @@ pub struct HostDeployState {
     /// The versions from which it has gone back.
     refused: BTreeSet<VersionRank>,
     refused_up_to: Option<VersionRank>,
-    /// The orders that have changed something and have not ended, with their times.
-    pub orders: BTreeMap<ContentHash, u64>,
+    /// The signed commands that have changed something and have not ended, with their times.
+    #[serde(rename = "orders")]
+    pub commands: BTreeMap<ContentHash, u64>,
 }
 
 impl HostDeployState {

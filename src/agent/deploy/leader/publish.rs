@@ -16,10 +16,10 @@ use mgmt_store::{Keyspace, PeerRole, StoreCallError};
 use crate::deploy::messages::Publication;
 use crate::deploy::peers::STORE_TIMEOUT;
 use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key};
+use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::order::{DeployDecision, OperatorOrder, OrderAction};
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 
@@ -67,7 +67,7 @@ pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, 
             match publication {
                 Publication::Keys(list) => keys_transaction(records, trust.ok(), list, role),
                 Publication::Version { manifest, instead } => version_transaction(records, &trust?, manifest, *instead),
-                Publication::Decision(order) => decision_transaction(records, &trust?, order, &presence),
+                Publication::Decision(command) => decision_transaction(records, &trust?, command, &presence),
             }
         })?;
         let Some(txn) = txn else { return Ok(()) };
@@ -153,13 +153,13 @@ fn version_transaction(
 fn decision_transaction(
     records: SiteRecords<'_>,
     trust: &SiteTrust,
-    order: &Signed<OperatorOrder>,
+    command: &Signed<OperatorCommand>,
     presence: &HostPresence,
 ) -> Result<Option<Txn>, Failure> {
-    let (by, turn) = (trust.check_order(order, unix_ms()).map_err(not_allowed)?, records.turn());
+    let (by, turn) = (trust.check_command(command, unix_ms()).map_err(not_allowed)?, records.turn());
     let manifest = records.get::<Signed<DeployManifest>>(&format!("m/{}", turn.number));
-    let (manifest, decision) = match (manifest, &order.action) {
-        (Some(stored), OrderAction::Decide { manifest, decisions, decision })
+    let (manifest, decision) = match (manifest, &command.action) {
+        (Some(stored), OperatorAction::Decide { manifest, decisions, decision })
             if stored.hash() == *manifest && turn.decisions == *decisions =>
         {
             (stored, *decision)
@@ -174,6 +174,6 @@ fn decision_transaction(
     let hosts = presence.hosts(records, Duration::ZERO, |_| Duration::ZERO);
     let mut step =
         apply_decision(&manifest, &turn, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
-    step.turn.back = (decision == DeployDecision::Back).then(|| order.clone().into());
+    step.turn.back = (decision == DeployDecision::Back).then(|| command.clone().into());
     Ok(Some(step_transaction(records, &step)))
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use mgmt_base::time::rough_duration;
 
 use crate::deploy::records::{DeployTurn, DeployWave, HostPermit, HostReport, HostStage, OfferReport, TurnState};
+use crate::deploy::signed::command::DeployDecision;
 use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::order::DeployDecision;
 
 /// A host that is silent for this long is off, and does not hold up a deploy.
 pub const OFF_AFTER: Duration = Duration::from_secs(30);
@@ -120,9 +120,9 @@ pub fn decide_rollout(
     (rollout.step.turn.state, rollout.step.turn.why) = rollout.advance();
     let turn = &mut rollout.step.turn;
     match turn.state {
-        TurnState::Held if turn_age > manifest.policy.limit() => turn.state = TurnState::Stopped,
+        TurnState::Halted if turn_age > manifest.policy.limit() => turn.state = TurnState::Stopped,
         TurnState::Done => turn.done = Some(turn.number),
-        TurnState::Open | TurnState::Held | TurnState::Stopped => {}
+        TurnState::Open | TurnState::Halted | TurnState::Stopped => {}
     }
     rollout.step
 }
@@ -208,7 +208,7 @@ impl<'r> Rollout<'r> {
             match self.first().cloned() {
                 Some((host, HostProgress::Ready)) => self.grant(host),
                 Some((_, HostProgress::Pending | HostProgress::Active)) => {}
-                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Held, why),
+                Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Halted, why),
                 Some((host, HostProgress::Late(why))) => {
                     let own = host.offer(self.manifest.number).filter(|offer| !offer.why.is_empty());
                     return (
@@ -244,7 +244,7 @@ impl<'r> Rollout<'r> {
         match obstacle.filter(|_| self.count(&HostProgress::Good) == 0) {
             Some(why) => {
                 let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
-                (if may_come { TurnState::Held } else { TurnState::Stopped }, format!("no host can take it: {why}"))
+                (if may_come { TurnState::Halted } else { TurnState::Stopped }, format!("no host can take it: {why}"))
             }
             None => (TurnState::Done, String::new()),
         }

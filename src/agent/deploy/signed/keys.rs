@@ -23,7 +23,9 @@ pub enum KeyRight {
     /// Plan, deploy, stop and take back versions
     Deploy,
     /// Pause, resume and plan with `mgmt on`
-    Order,
+    #[serde(rename = "order")]
+    #[value(name = "order")]
+    Command,
 }
 
 impl KeyRight {
@@ -32,7 +34,7 @@ impl KeyRight {
         match self {
             Self::Keys => "keys",
             Self::Deploy => "deploy",
-            Self::Order => "order",
+            Self::Command => "order",
         }
     }
 }

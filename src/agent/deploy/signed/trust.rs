@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use mgmt_base::plural::counted;
 use mgmt_base::time::rfc3339_of_ms;
 
+use super::command::{COMMAND_LIFE_MS, OperatorCommand};
 use super::hash::ContentHash;
 use super::keys::{KeyList, KeyRight};
 use super::manifest::DeployManifest;
-use super::order::{ORDER_LIFE_MS, OperatorOrder};
 use super::text::{Signed, SignedKind};
 
 /// A list of keys to which a chain of signatures leads from the first list of its site.
@@ -74,29 +74,29 @@ impl SiteTrust {
         require(&self.list, manifest, KeyRight::Deploy, self.list.need).map(drop)
     }
 
-    /// Checks that an order counts at this time, and returns who gave it.
+    /// Checks that a signed command counts at this time, and returns who gave it.
     ///
     /// # Errors
     /// The reason.
-    pub fn check_order(&self, order: &Signed<OperatorOrder>, now_ms: u64) -> Result<String, String> {
-        self.check_in_force(order.site, now_ms)?;
-        if order.time_ms.abs_diff(now_ms) > ORDER_LIFE_MS {
+    pub fn check_command(&self, command: &Signed<OperatorCommand>, now_ms: u64) -> Result<String, String> {
+        self.check_in_force(command.site, now_ms)?;
+        if command.time_ms.abs_diff(now_ms) > COMMAND_LIFE_MS {
             return Err(format!(
-                "the order is of {}, more than 10 minutes from the time here: compare the clocks",
-                rfc3339_of_ms(order.time_ms.min(u64::MAX >> 8))
+                "the signed command is of {}, more than 10 minutes from the time here: compare the clocks",
+                rfc3339_of_ms(command.time_ms.min(u64::MAX >> 8))
             ));
         }
-        self.check_lasting_order(order)
+        self.check_lasting_command(command)
     }
 
-    /// Like [`SiteTrust::check_order`], for an order that does not end.
+    /// Like [`SiteTrust::check_command`], for a signed command that does not end.
     ///
     /// # Errors
     /// The reason.
-    pub fn check_lasting_order(&self, order: &Signed<OperatorOrder>) -> Result<String, String> {
-        self.check_in_force(order.site, 0)?;
-        let (right, needs_all) = order.action.authority();
-        require(&self.list, order, right, if needs_all { self.list.need } else { 1 })
+    pub fn check_lasting_command(&self, command: &Signed<OperatorCommand>) -> Result<String, String> {
+        self.check_in_force(command.site, 0)?;
+        let (right, needs_all) = command.action.authority();
+        require(&self.list, command, right, if needs_all { self.list.need } else { 1 })
     }
 
     fn check_in_force(&self, site: ContentHash, now_ms: u64) -> Result<(), String> {

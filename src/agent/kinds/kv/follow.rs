@@ -30,11 +30,11 @@ impl KvTarget {
     }
 }
 
-/// Longest time of one check for a quorum. It is repeated without a pause, because the store pauses between its
+/// Longest time of one check for a quorum. It is repeated without a delay, because the store waits between its
 /// attempts.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before another attempt to open a watch, if there are too many.
-const WATCH_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before another attempt to open a watch, if there are too many.
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why the last write failed, if waiting can help.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ async fn open_watch(node: &Node, key: &Key) -> StoreWatch {
             Ok(watch) => return watch,
             Err(error) => {
                 tracing::warn!("kv: cannot watch {} yet: {error}", key.as_str());
-                tokio::time::sleep(WATCH_RETRY_PAUSE).await;
+                tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }
         }
     }

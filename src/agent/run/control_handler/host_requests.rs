@@ -27,11 +27,11 @@ impl AgentControlHandler {
             HostControlRequest::Index => {
                 serde_json::to_value(&*self.records.index()).map_err(|error| Failure::new(Exit::Failed, error))?
             }
-            HostControlRequest::ReadBrakes => tokio::task::block_in_place(|| {
-                self.brakes.review();
-                self.brakes.announced.notify_one();
-                self.brakes.recheck_held();
-                json!(self.brakes.begun_work())
+            HostControlRequest::ReadPauses => tokio::task::block_in_place(|| {
+                self.pauses.review();
+                self.pauses.announced.notify_one();
+                self.pauses.recheck_held();
+                json!(self.pauses.begun_work())
             }),
             HostControlRequest::Preview { resources, validate } => {
                 json!(self.preview(&parse_ids(&resources), validate).await)

@@ -81,17 +81,17 @@ impl Agent {
             if start.settings.is_none() {
                 self.apply_reporting(&loaded.settings()).await;
             }
-            return self.control.brakes.set_settings_problem(Some(loaded.problems.join("; ")));
+            return self.control.pauses.set_settings_problem(Some(loaded.problems.join("; ")));
         }
         let new = loaded.settings();
         self.operator.restart.has_other_settings = start.settings.as_ref().is_none_or(|old| old.need_restart_for(&new));
         let (had_problems, starts_noop) = (start.settings.is_none(), new.noop && !self.host.noop);
         self.apply_limits(&new);
         self.apply_reporting(&new).await;
-        // After a start with problems, only the restart may release the brake: the graph may be the wrong one.
-        self.control.brakes.state().awaits_restart = had_problems || starts_noop;
-        self.control.brakes.set_settings_problem(None);
-        self.control.brakes.recheck_held();
+        // After a start with problems, only the restart may end the pause: the graph may be the wrong one.
+        self.control.pauses.state().awaits_restart = had_problems || starts_noop;
+        self.control.pauses.set_settings_problem(None);
+        self.control.pauses.recheck_held();
     }
 
     fn apply_limits(&self, new: &AgentSettings) {
@@ -113,7 +113,7 @@ impl Agent {
 
     /// Tries again what may have become right without an event: permissions of directories, a port, a token file.
     pub(super) async fn retry_refused(&mut self) {
-        if self.control.brakes.state().problem().is_some() {
+        if self.control.pauses.state().problem().is_some() {
             self.reload_settings().await;
         }
         if self.site_watch.rejected_site.as_ref().is_some_and(|site| untrusted_part(site) != self.site_watch.distrust) {

@@ -46,7 +46,7 @@ pub(in crate::run) struct PuppetFollower {
 
 impl PuppetFollower {
     pub(in crate::run) fn start(start: PuppetStart, watches_edits: bool, host: &HostServices) -> Self {
-        let pause = match (&start.compiled_files, &start.failure) {
+        let delay = match (&start.compiled_files, &start.failure) {
             (None, _) => Duration::ZERO,
             (Some(_), Some(_)) => RETRY_INTERVAL,
             (Some(_), None) => COMPILE_INTERVAL,
@@ -61,7 +61,7 @@ impl PuppetFollower {
             watch: FileSetWatch::of_paths(host, []),
             compilation: JoinSet::new(),
             is_due_again: false,
-            timer: Box::pin(tokio::time::sleep(pause)),
+            timer: Box::pin(tokio::time::sleep(delay)),
         };
         follower.is_due_again = watches_edits && follower.list_files(host).fingerprint != follower.files;
         follower

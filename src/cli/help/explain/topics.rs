@@ -76,12 +76,12 @@ pub(super) fn paragraph(text: &str, width: usize) -> String {
 
 const INTRODUCTION: &str = "meta: settings that every kind of resource has. Written as a map inside the resource.";
 
-const FAILED: &str = "A resource fails when no retries are left. Then the resources that wait for it are held back; \
+const FAILED: &str = "A resource fails when no retries are left. Then the resources that wait for it are blocked; \
     all others continue. The exit code is 1. The next attempt follows an event of its watch, a change of a resource \
     before it, or a reload.";
 
 const CONTESTED: &str = "A resource is contested if it was repaired more than 20 times within 10 seconds and has no \
-    limit: something else keeps changing it. This is reported once. The pause between repairs then grows from 1 second \
+    limit: something else keeps changing it. This is reported once. The delay between repairs then grows from 1 second \
     to 5 minutes, until there was no change for a minute. If two resources of the graph undo each other, both are named: \
     `apply` fails, and an agent repairs one of them at most once a minute.";
 

@@ -12,10 +12,10 @@ use crate::messages::bootstrap::{ADDRESSES_MAX, BootstrapHost, KNOWN_MAX, KnownB
 
 /// A host that has been silent for longer does not count as present.
 pub(super) const PRESENT_SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The shortest pause between two requests to one address.
-const REQUEST_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The pause grows by this for each address, because each request needs a handshake.
-const REQUEST_PAUSE_PER_ADDRESS: Duration = Duration::from_millis(25);
+/// The shortest delay between two requests to one address.
+const REQUEST_DELAY_MIN: Duration = Duration::from_millis(250);
+/// The delay grows by this for each address, because each request needs a handshake.
+const REQUEST_DELAY_PER_ADDRESS: Duration = Duration::from_millis(25);
 /// Limit for the addresses that are asked.
 const ASKED_ADDRESSES_MAX: usize = 256;
 
@@ -111,10 +111,10 @@ impl ElectionPeers {
     /// Returns the addresses that are due, and counts a request to each as started.
     pub(super) fn start_due_requests(&mut self, now: Moment) -> Vec<SocketAddr> {
         let count = u32::try_from(self.addresses.len()).unwrap_or(u32::MAX);
-        let pause = REQUEST_PAUSE_MIN.max(REQUEST_PAUSE_PER_ADDRESS.saturating_mul(count));
+        let delay = REQUEST_DELAY_MIN.max(REQUEST_DELAY_PER_ADDRESS.saturating_mul(count));
         let due = self.addresses.iter_mut().filter(|(_, progress)| progress.is_due(now));
         due.map(|(address, progress)| {
-            (progress.request_pending, progress.next_request) = (true, now.after(pause));
+            (progress.request_pending, progress.next_request) = (true, now.after(delay));
             *address
         })
         .collect()

@@ -21,9 +21,9 @@ use crate::credentials::ca_keys::{
 use crate::credentials::member_credentials::decode_ca_certificates;
 use crate::messages::ca::{CaRequest, CaResponse};
 use crate::messages::member_request::{MemberRequest, MemberResponse};
-use crate::replica::{StoreReplica, attached_hosts, check_pause, send_to_attached};
+use crate::replica::{StoreReplica, attached_hosts, check_delay, send_to_attached};
 
-/// Pause between two checks whether a rotation is finished.
+/// Delay between two checks whether a rotation is finished.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time limit for sending a new CA to all masters, and for undoing that.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -139,7 +139,7 @@ impl CaKeyManager {
     /// CA of the leader.
     pub async fn run_rotation_cleanup(self) {
         loop {
-            check_pause(&self.replica, ROTATION_CHECK_INTERVAL).await;
+            check_delay(&self.replica, ROTATION_CHECK_INTERVAL).await;
             if self.replica.leading_term().is_some() {
                 self.drop_old_ca().await;
             } else if self.keyring.ca().is_some() {

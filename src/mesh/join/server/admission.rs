@@ -93,7 +93,7 @@ pub fn decide_admission(
             return usable.map(|()| AdmissionDecision::Admit { host, role, replace, used });
         }
         // It may be a clone, and then needs a key of its own. The mesh would end with the log of its only master.
-        Some(_) if request.trial_level.is_some() && replace && usable.is_ok() && facts.masters != [peer] => {}
+        Some(_) if request.probe_level.is_some() && replace && usable.is_ok() && facts.masters != [peer] => {}
         // Public keys are no secret, but only its owner can use a certificate for one.
         Some(member) => return Ok(AdmissionDecision::AlreadyMember { host, role: member.role }),
         None if keyspace.host_of(peer).is_some() => {
@@ -105,8 +105,8 @@ pub fn decide_admission(
         level if levels.includes(level) => Ok(()),
         level => Err((kind, versions::level_rejection_message(host.as_str(), level, levels))),
     };
-    if let Some(max) = request.trial_level {
-        check_level(RejectionKind::TrialLevel, FeatureLevels { min: 0, max })?;
+    if let Some(max) = request.probe_level {
+        check_level(RejectionKind::ProbeLevel, FeatureLevels { min: 0, max })?;
         check_place(keyspace, facts, &host, &token)?;
     }
     // Checked after the token: the doctor tests tokens with an unsupported level, which must not use them up.

@@ -180,7 +180,7 @@ fn join_request(token: &JoinToken, host: &str, peer: u128, key: &KeyPair) -> Joi
         level_max: 1,
         admission: None,
         unix_ms: None,
-        trial_level: None,
+        probe_level: None,
     }
 }
 

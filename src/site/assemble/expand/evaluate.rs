@@ -236,7 +236,7 @@ impl Expander<'_> {
             Err(JinjaFailure::Error(error)) => self.fail_template(place, *error),
         };
         // A failure that another host has caused must not uncover an error.
-        let is_from_outside = !self.pass.is_trial && matches!(reason, Unavailable::Waiting(_));
+        let is_from_outside = !self.pass.is_dry_run && matches!(reason, Unavailable::Waiting(_));
         if !is_from_outside && self.searched_templates.insert(place) {
             for error in self.input.templates.unknown_names(path, scope) {
                 self.fail_template(place, error);

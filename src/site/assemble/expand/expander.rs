@@ -60,7 +60,7 @@ pub(super) enum ErrorHandling {
 #[derive(Default)]
 pub(super) struct ExpansionPass {
     /// Whether sample values stand for everything that may not be there yet. Only the author's mistakes count then.
-    pub(super) is_trial: bool,
+    pub(super) is_dry_run: bool,
     pub(super) items: Vec<Arc<ExpandedItem>>,
     pub(super) result: Expansion,
     /// The prefixes of all used modules, with the positions of their `use`.
@@ -72,7 +72,7 @@ pub(super) struct ExpansionPass {
     /// How often each memory key has occurred.
     pub(super) declarations: HashMap<String, usize>,
     /// Whether anything was read that may not be there yet.
-    pub(super) needs_trial: bool,
+    pub(super) needs_dry_run: bool,
     pub(super) nodes: usize,
     pub(super) bytes: usize,
 }
@@ -93,7 +93,7 @@ pub(super) struct Expander<'a> {
     secret_sources: BTreeSet<u32>,
     /// An item in a loop has the same problem in each round, and each use of a module may have it.
     reported: HashSet<(Option<String>, String)>,
-    /// Failures with values from outside. They are warnings, unless the trial shows a mistake at their position.
+    /// Failures with values from outside. They are warnings, unless the dry run shows a mistake at their position.
     outside_failures: BTreeMap<Option<SourceLocation>, GraphProblem>,
     deadline: Instant,
     pub(super) is_stopped: bool,
@@ -240,16 +240,16 @@ impl<'a> Expander<'a> {
 
     /// Reports a failure with values that have these marks. If they come from outside, it only makes their user wait.
     pub(super) fn fail(&mut self, problem: GraphProblem, marks: Marks, is_certain: bool) -> Unavailable {
-        let may_wait = marks.has(Marks::OUTSIDE) && !self.input.options.site.is_review && !self.pass.is_trial;
+        let may_wait = marks.has(Marks::OUTSIDE) && !self.input.options.site.is_review && !self.pass.is_dry_run;
         if may_wait && self.error_handling != ErrorHandling::Ignore {
             let reason = self.problems.headline(&GraphProblem { subject: String::new(), ..problem.clone() });
-            self.pass.needs_trial = true;
+            self.pass.needs_dry_run = true;
             self.outside_failures
                 .entry(problem.location)
                 .or_insert(GraphProblem { severity: Severity::Warning, ..problem });
             return Unavailable::Waiting(format!("a value that fits: {reason}").into());
         }
-        if is_certain || !self.pass.is_trial {
+        if is_certain || !self.pass.is_dry_run {
             self.report(problem);
         }
         Unavailable::Reported

@@ -85,9 +85,9 @@ impl Expander<'_> {
             Err(reason @ Unavailable::Waiting(_)) if is_export(item) => return Err(reason),
             Err(Unavailable::Waiting(reason)) => {
                 if node.get("path").is_some() && item.get("path").is_none() {
-                    self.hold_purges(item.section, node, &item.module, scope);
+                    self.defer_purges(item.section, node, &item.module, scope);
                 }
-                self.pass.needs_trial = true;
+                self.pass.needs_dry_run = true;
                 keep_last_version(item, last);
                 item.note.waits_for = Some(reason);
             }
@@ -309,7 +309,8 @@ impl Expander<'_> {
                 self.problem(field.datum.place, message, "name the hosts that need it in the layer of the secret");
             return Err(self.fail(problem, marks, true));
         }
-        if secret.is_some_and(|field| field.name() == "content") && item.get("mode").is_none() && !self.pass.is_trial {
+        if secret.is_some_and(|field| field.name() == "content") && item.get("mode").is_none() && !self.pass.is_dry_run
+        {
             let problem = self.problem(
                 item.place,
                 "it contains a secret, and all users may read a new file",

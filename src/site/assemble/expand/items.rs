@@ -131,9 +131,9 @@ impl Expander<'_> {
     ) {
         let written = ["name", "path", "module"].iter().find_map(|key| node.get(key)?.as_text()).unwrap_or_default();
         let is_resource = matches!(section, ItemSection::Resources(_));
-        self.pass.needs_trial = true;
+        self.pass.needs_dry_run = true;
         self.pass.result.gaps.may_share_more |= written.starts_with("@@") || matches!(section.name(), "use" | "kv");
-        self.hold_purges(section, node, module, scope);
+        self.defer_purges(section, node, module, scope);
         let info = if is_resource { Some(section) } else { self.input.kinds.get("noop").map(ItemSection::Resources) };
         let mut item = ExpandedItem::new(info.expect("every table of kinds has noop"), module, node.place());
         if is_resource && node.get("for").or(node.get("when")).is_none() {
@@ -157,7 +157,7 @@ impl Expander<'_> {
     }
 
     /// Makes the purges wait that could remove what a declaration has made, while its path is unknown.
-    pub(super) fn hold_purges(
+    pub(super) fn defer_purges(
         &mut self,
         section: ItemSection,
         node: YamlNode<'_>,

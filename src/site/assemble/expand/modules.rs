@@ -40,7 +40,7 @@ impl Expander<'_> {
         let (input, root) = (self.input, document.root());
         self.checked(|problems| TopLevelKeys::read(document, input.kinds, input.options, problems));
         let directory = path.parent().unwrap_or(path).to_owned();
-        let files = (!self.pass.is_trial).then(|| Arc::clone(&input.host.files));
+        let files = (!self.pass.is_dry_run).then(|| Arc::clone(&input.host.files));
         let scope =
             ValueScope::new(&input.options.hostname, Arc::clone(&input.host.facts), files, directory.clone(), marks);
         let mut module =

@@ -211,9 +211,10 @@ impl GraphSite {
         };
         expand_all(&mut expander);
         expander.check_command_line_values();
-        let pass = std::mem::replace(&mut expander.pass, ExpansionPass { is_trial: true, ..ExpansionPass::default() });
-        // The trial finds the mistakes that would show only when other hosts have announced something.
-        if pass.needs_trial && (self.host_inputs.is_none() || options.site.is_review) {
+        let pass =
+            std::mem::replace(&mut expander.pass, ExpansionPass { is_dry_run: true, ..ExpansionPass::default() });
+        // The dry run finds the mistakes that would show only when other hosts have announced something.
+        if pass.needs_dry_run && (self.host_inputs.is_none() || options.site.is_review) {
             expand_all(&mut expander);
         }
         expander.report_outside_failures();

@@ -228,7 +228,7 @@ impl Expander<'_> {
             binding
         };
         self.subject = subject;
-        self.pass.needs_trial |= matches!(binding, Err(Unavailable::Waiting(_)));
+        self.pass.needs_dry_run |= matches!(binding, Err(Unavailable::Waiting(_)));
         table.declared[number].has_chosen = table.choosing;
         table.scope.bind(&table.declared[number].name, binding.clone());
         binding

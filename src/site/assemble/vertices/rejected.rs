@@ -1,5 +1,5 @@
 //! The resource that takes the place of one with a key that must not be ignored. It changes nothing and always fails,
-//! so that what depends on it is held back.
+//! so that what depends on it is blocked.
 
 use std::convert::Infallible;
 use std::fmt;

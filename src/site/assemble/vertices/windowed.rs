@@ -92,15 +92,15 @@ impl Resource for WindowedResource {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let timer = raise_when_due(Arc::clone(&self.windows), self.poll, signal.clone());
-        let (held, task): (Box<dyn Send>, _) =
+        let (guard, task): (Box<dyn Send>, _) =
             match self.poll.is_none().then(|| self.inner.watch(signal)).transpose()? {
                 None | Some(ResourceWatch::Nothing) => (Box::new(()), None),
-                Some(ResourceWatch::Held(held)) => (held, None),
+                Some(ResourceWatch::Guard(guard)) => (guard, None),
                 Some(ResourceWatch::Task(task)) => (Box::new(()), Some(task)),
-                Some(ResourceWatch::Both(held, task)) => (held, Some(task)),
+                Some(ResourceWatch::Both(guard, task)) => (guard, Some(task)),
             };
         let task = task.unwrap_or_else(|| Box::pin(async { Ok(()) }));
-        Ok(ResourceWatch::Both(held, Box::pin(async { tokio::try_join!(timer, task).map(drop) })))
+        Ok(ResourceWatch::Both(guard, Box::pin(async { tokio::try_join!(timer, task).map(drop) })))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<WindowedDrift>, Fault> {

@@ -30,10 +30,10 @@ pub(super) fn translate(reader: &mut ParameterReader<'_>) -> Result<CatalogItem,
     if set_guards(reader, &mut item)? && !refresh_only {
         item.meta.insert("poll".to_owned(), POLL_SECONDS.into());
     }
-    let pause = reader.text("try_sleep")?.map(|text| seconds("try_sleep", &text)).transpose()?;
+    let try_sleep = reader.text("try_sleep")?.map(|text| seconds("try_sleep", &text)).transpose()?;
     if let Some(tries @ 2..) = reader.number("tries")? {
         item.meta.insert("retry".to_owned(), (tries - 1).into());
-        let delay = pause.map(|pause| (pause * 1000.0) as u64).filter(|delay| *delay > 0);
+        let delay = try_sleep.map(|try_sleep| (try_sleep * 1000.0) as u64).filter(|delay| *delay > 0);
         item.meta.extend(delay.map(|delay| ("delay".to_owned(), delay.into())));
     }
     Ok(item)

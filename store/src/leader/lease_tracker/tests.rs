@@ -166,7 +166,7 @@ fn a_follower_tracks_no_leases() {
 }
 
 #[test]
-fn a_pause_of_the_leader_expires_no_lease() {
+fn a_suspension_of_the_leader_expires_no_lease() {
     check(
         "
         0 promote 1:5000

@@ -33,7 +33,7 @@ fn trace(seed: u64) -> String {
             let message = Bytes::from(number.to_string());
             calls.push(SimRuntime::spawn(async move { from.call(to, Lane::ALL[number % 4], message, SECOND).await }));
             if number == 150 {
-                network.pause(B);
+                network.suspend(B);
             }
             if number % 10 == 0 {
                 SimRuntime::sleep(DELAY).await;

@@ -47,7 +47,7 @@ async fn a_watchcmd_that_fails_is_started_again() {
 }
 
 #[tokio::test]
-async fn a_watchcmd_that_is_replaced_during_its_pause_is_started_again() {
+async fn a_watchcmd_that_is_replaced_during_its_delay_is_started_again() {
     let bed = shell("true", |exec, _, directory| {
         exec.watchcmd = CommandLine::parse(&directory.join("script").display().to_string(), Vec::new()).0;
         write_script(&directory.join("script"), "rm script; touch down; exit 1");
@@ -87,7 +87,7 @@ async fn a_watchcmd_ends_with_its_watch() {
 async fn files_are_watched() {
     let signal = Signal::without_vertex(Arc::new(Raises::default()), 0);
     let bed = shell("true", |exec, _, directory| exec.watchfiles = vec![directory.join("a")]);
-    assert!(matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Held(_)));
+    assert!(matches!(bed.exec.watch(&signal).unwrap(), ResourceWatch::Guard(_)));
     let bed = shell("true", |exec, _, directory| {
         exec.mtimes = vec![directory.join("a")];
         exec.watchcmd = Some(sh("true"));

@@ -73,9 +73,9 @@ const FLAG_ALLOW_DOWNGRADE: u64 = 1 << 6;
 const EXIT_SUCCESS: u32 = 1;
 /// How many of our own recent transactions are remembered, to tell them from those of other programs.
 const OWN_TRANSACTIONS_MAX: usize = 64;
-/// The first and the longest pause before connecting to the bus again.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The first and the longest delay before connecting to the bus again.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// One package in the answer of the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -196,13 +196,13 @@ impl PackageKitDaemon {
     pub(super) fn follow(&self, notifier: Arc<PackageChangeNotifier>) -> impl Future<Output = ()> + Send + 'static {
         let (bus, own) = (Arc::clone(&self.bus), Arc::clone(&self.own_transactions));
         async move {
-            let mut pause = RECONNECT_PAUSE;
+            let mut delay = RECONNECT_DELAY;
             let mut first = true;
             loop {
                 if let Ok(connection) = bus.connection().await
                     && let Ok(mut signals) = daemon_signals(&connection).await
                 {
-                    pause = RECONNECT_PAUSE;
+                    delay = RECONNECT_DELAY;
                     if !std::mem::take(&mut first) {
                         notifier.notify();
                     }
@@ -213,8 +213,8 @@ impl PackageKitDaemon {
                         }
                     }
                 }
-                sleep(pause).await;
-                pause = (pause * 2).min(RECONNECT_PAUSE_MAX);
+                sleep(delay).await;
+                delay = (delay * 2).min(RECONNECT_DELAY_MAX);
             }
         }
     }

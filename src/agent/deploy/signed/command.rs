@@ -1,4 +1,4 @@
-//! Orders: what an operator asks of hosts or of the leader, besides a new version.
+//! Signed commands: what an operator asks of hosts or of the leader, besides a new version.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +8,15 @@ use super::manifest::BundleId;
 use super::selector::HostSelector;
 use super::text::SignedKind;
 
-/// An order counts for this long after its time, and before it on a host whose clock is late.
-pub const ORDER_LIFE_MS: u64 = 600_000;
-/// The longest pause that can be ordered from another host.
+/// A signed command counts for this long after its time, and before it on a host whose clock is late.
+pub const COMMAND_LIFE_MS: u64 = 600_000;
+/// The longest pause that can be set from another host.
 pub const REMOTE_PAUSE_MS_MAX: u64 = 24 * 3_600_000;
 
-/// An order of an operator.
+/// A signed command of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct OperatorOrder {
+pub struct OperatorCommand {
     /// The id of the site.
     pub site: ContentHash,
     /// When it was signed, in milliseconds since 1970.
@@ -24,19 +24,19 @@ pub struct OperatorOrder {
     /// The hosts that it is for.
     pub hosts: HostSelector,
     /// The requested action.
-    pub action: OrderAction,
+    pub action: OperatorAction,
 }
 
-/// What an order asks for.
+/// What a signed command asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 #[expect(missing_docs, reason = "the fields are the arguments of the commands, described in `cli::args`")]
-pub enum OrderAction {
+pub enum OperatorAction {
     /// Plan these files, or else the graph that runs.
     Plan { files: Option<BundleId>, guards: bool },
     /// Pause resources, or else everything.
     Pause { targets: Vec<String>, length_ms: u64, message: Option<String> },
-    /// End the pauses that orders have made.
+    /// End the pauses that signed commands have made.
     Resume { targets: Vec<String> },
     /// Decide about the deploy of this manifest. `decisions` counts earlier ones, so that none can be repeated.
     Decide { manifest: ContentHash, decisions: u32, decision: DeployDecision },
@@ -54,23 +54,23 @@ pub enum DeployDecision {
     Back,
 }
 
-impl OrderAction {
+impl OperatorAction {
     /// The right that it takes, and whether as many keys must sign as for a version: new guards run as root.
     pub const fn authority(&self) -> (KeyRight, bool) {
         match self {
             Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
             Self::Decide { .. } => (KeyRight::Deploy, false),
-            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } => (KeyRight::Order, false),
+            Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } => (KeyRight::Command, false),
         }
     }
 }
 
-impl SignedKind for OperatorOrder {
+impl SignedKind for OperatorCommand {
     const NAMESPACE: &'static str = "order@mgmt";
 
     fn validate(&self) -> Result<(), String> {
         match self.action {
-            OrderAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => Err(
+            OperatorAction::Pause { length_ms, .. } if length_ms > REMOTE_PAUSE_MS_MAX => Err(
                 "a pause from another host lasts 24 hours at most: use a shorter --for, or `mgmt pause` on the host"
                     .to_owned(),
             ),

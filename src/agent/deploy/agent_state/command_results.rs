@@ -1,4 +1,5 @@
-//! The orders that this agent has received, so that a repeated question gets the same answer and causes no work.
+//! The signed commands that this agent has received, so that a repeated question gets the same answer and causes no
+//! work.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,18 +10,18 @@ use tokio::task::AbortHandle;
 use crate::deploy::messages::FleetAnswer;
 use crate::deploy::signed::hash::ContentHash;
 
-pub(crate) struct OrderResult {
+pub(crate) struct CommandResult {
     pub(crate) time_ms: u64,
     pub(crate) answer: watch::Receiver<FleetAnswer>,
     pub(crate) task: AbortHandle,
 }
 
-impl Drop for OrderResult {
+impl Drop for CommandResult {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-/// The orders that still count, with their answers.
+/// The signed commands that still count, with their answers.
 #[derive(Default)]
-pub(crate) struct OrderResults(pub(crate) Mutex<BTreeMap<ContentHash, OrderResult>>);
+pub(crate) struct CommandResults(pub(crate) Mutex<BTreeMap<ContentHash, CommandResult>>);

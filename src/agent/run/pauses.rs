@@ -23,9 +23,9 @@ const WARNING_TIME: Duration = Duration::from_secs(600);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(crate) struct BrakeState {
+pub(crate) struct PauseState {
     /// The pauses in force.
-    pub(crate) pauses: Vec<HostPause>,
+    pub(crate) in_force: Vec<HostPause>,
     pub(crate) paused: PausedVertices,
     pub(super) review_at: Option<Instant>,
     /// Nothing may be changed until the service has started again with new settings.
@@ -39,14 +39,14 @@ pub(crate) struct BrakeState {
     settings_problem: Option<String>,
 }
 
-impl BrakeState {
+impl PauseState {
     /// Why nothing may be changed.
     pub(crate) fn problem(&self) -> Option<String> {
         self.settings_problem.clone().or_else(|| self.file_problem.clone())
     }
 
     fn vertices_of(&self, index: &HostIndex) -> PausedVertices {
-        let paused = paused_vertices(&self.pauses, index);
+        let paused = paused_vertices(&self.in_force, index);
         PausedVertices {
             everything: paused.everything || self.awaits_restart || self.is_switching || self.problem().is_some(),
             ..paused
@@ -54,22 +54,22 @@ impl BrakeState {
     }
 }
 
-pub(crate) struct AgentBrakes {
+pub(crate) struct AgentPauses {
     pub(crate) file: PauseFile,
     /// Wakes the agent's loop when a command has changed the file.
     pub(crate) announced: tokio::sync::Notify,
     engine: Arc<Engine>,
     records: Arc<HostRecords>,
     /// Locked while the engine is updated, so that an older state cannot overtake a newer one.
-    state: Mutex<BrakeState>,
+    state: Mutex<PauseState>,
 }
 
-impl AgentBrakes {
+impl AgentPauses {
     pub(super) fn new(file: PauseFile, engine: Arc<Engine>, records: Arc<HostRecords>) -> Self {
         Self { file, announced: tokio::sync::Notify::new(), engine, records, state: Mutex::default() }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, BrakeState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, PauseState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +79,7 @@ impl AgentBrakes {
         let problem = self.file.load().map(|pauses| self.take_pauses(&mut state, pauses, &now)).err();
         self.set_problem("pauses", &mut state.file_problem, problem.map(|failure| failure.message));
         let waits = state
-            .pauses
+            .in_force
             .iter()
             .map(|pause| pause.time_left(&now))
             .map(|left| if left > WARNING_TIME { left - WARNING_TIME } else { left });
@@ -127,13 +127,13 @@ impl AgentBrakes {
         self.engine.recheck(|_, state| state == VertexState::Held);
     }
 
-    fn take_pauses(&self, state: &mut BrakeState, all: Vec<HostPause>, now: &BootMoment) {
+    fn take_pauses(&self, state: &mut PauseState, all: Vec<HostPause>, now: &BootMoment) {
         let (ended, pauses): (Vec<_>, Vec<_>) = all.into_iter().partition(|pause| pause.time_left(now).is_zero());
         let target = |pause: &HostPause| Escaped(&pause.target.to_string()).to_string();
-        for pause in pauses.iter().filter(|pause| !state.pauses.contains(pause)) {
+        for pause in pauses.iter().filter(|pause| !state.in_force.contains(pause)) {
             tracing::info!("{}: {}", target(pause), Escaped(&pause.to_string()));
         }
-        for pause in state.pauses.iter().filter(|old| pauses.iter().all(|new| new.target != old.target)) {
+        for pause in state.in_force.iter().filter(|old| pauses.iter().all(|new| new.target != old.target)) {
             tracing::info!("{}: the pause has ended", target(pause));
         }
         let ending: Vec<_> = pauses.iter().filter(|pause| pause.time_left(now) <= WARNING_TIME).cloned().collect();
@@ -157,7 +157,7 @@ impl AgentBrakes {
         {
             tracing::warn!("{}", failure.message);
         }
-        (state.pauses, state.ending, state.ended) = (pauses, ending, ended);
+        (state.in_force, state.ending, state.ended) = (pauses, ending, ended);
     }
 
     fn set_problem(&self, subject: &str, known: &mut Option<String>, problem: Option<String>) {
@@ -172,10 +172,10 @@ impl AgentBrakes {
         *known = problem;
     }
 
-    fn enforce(&self, state: &mut BrakeState) {
+    fn enforce(&self, state: &mut PauseState) {
         let index = self.records.index();
         let has_other_paths =
-            self.records.host.safety.set_paused_paths(state.pauses.iter().flat_map(HostPause::paths).collect());
+            self.records.host.safety.set_paused_paths(state.in_force.iter().flat_map(HostPause::paths).collect());
         state.paused = state.vertices_of(&index);
         self.engine.set_paused(state.paused.clone());
         if has_other_paths {

@@ -1,4 +1,4 @@
-//! Answers the questions of `mgmt on` and `mgmt deploy --plan`, and carries out signed orders, each of them once.
+//! Answers the questions of `mgmt on` and `mgmt deploy --plan`, and carries out signed commands, each of them once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
+use crate::deploy::agent_state::command_results::CommandResult;
 use crate::deploy::agent_state::locked;
-use crate::deploy::agent_state::order_results::OrderResult;
 use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
 use crate::deploy::peers::fetch_bundle;
-use crate::deploy::signed::order::{ORDER_LIFE_MS, OperatorOrder, OrderAction};
+use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;
 
-/// The most orders in the time that one counts.
-const ORDERS_MAX: usize = 200;
-/// How long a question waits for the result of its order, before the answer is "pending".
+/// The most signed commands in the time that one counts.
+const COMMANDS_MAX: usize = 200;
+/// How long a question waits for the result of its signed command, before the answer is "pending".
 const RESULT_WAIT: Duration = Duration::from_millis(400);
 
 fn still_counts(time_ms: u64) -> bool {
-    unix_ms() <= time_ms.saturating_add(ORDER_LIFE_MS)
+    unix_ms() <= time_ms.saturating_add(COMMAND_LIFE_MS)
 }
 
 impl AgentControlHandler {
@@ -54,7 +54,9 @@ impl AgentControlHandler {
                 Some(fact) => FleetAnswer::Answer(fact.clone()),
                 None => FleetAnswer::Refused(format!("there is no fact {}: `mgmt facts` lists them", printable(&name))),
             },
-            FleetQuestion::Order(order) => self.answer_order(node, order).await.unwrap_or_else(FleetAnswer::Refused),
+            FleetQuestion::Command(command) => {
+                self.answer_command(node, command).await.unwrap_or_else(FleetAnswer::Refused)
+            }
         };
         match json!(answer).to_string().len() {
             ..=HOST_ANSWER_BYTES_MAX => answer,
@@ -69,9 +71,9 @@ impl AgentControlHandler {
     fn brief_status(&self) -> Value {
         let (status, deploy) = (self.status(), self.deploys.status());
         let pauses: Vec<_> = self
-            .brakes
-            .state()
             .pauses
+            .state()
+            .in_force
             .iter()
             .map(|pause| json!({"target": pause.target.to_string(), "by": pause.by}))
             .collect();
@@ -87,14 +89,15 @@ impl AgentControlHandler {
         })
     }
 
-    async fn answer_order(
+    async fn answer_command(
         self: &Arc<Self>,
         node: &Arc<Node>,
-        order: Signed<OperatorOrder>,
+        command: Signed<OperatorCommand>,
     ) -> Result<FleetAnswer, String> {
-        let (deploys, is_deploy) = (&self.deploys, matches!(order.action, OrderAction::Plan { files: Some(_), .. }));
+        let (deploys, is_deploy) =
+            (&self.deploys, matches!(command.action, OperatorAction::Plan { files: Some(_), .. }));
         let site = match deploys.obedience() {
-            Some(site) if site.id == order.site && (deploys.takes_versions || !is_deploy) => site,
+            Some(site) if site.id == command.site && (deploys.takes_versions || !is_deploy) => site,
             _ if is_deploy => return Ok(FleetAnswer::NotMeant),
             Some(site) => return Err(format!("it obeys another site, {}", site.name)),
             None => return Err("it obeys no site: run `mgmt obey SITE` there".to_owned()),
@@ -104,24 +107,24 @@ impl AgentControlHandler {
         let Some(trust) = deploys.state().trust.filter(|trust| trust.list().version >= site.lowest_keys) else {
             return Ok(FleetAnswer::Pending);
         };
-        let by = trust.check_order(&order, unix_ms())?;
+        let by = trust.check_command(&command, unix_ms())?;
         let mut answer = {
-            let mut results = locked(&deploys.orders.0);
+            let mut results = locked(&deploys.commands.0);
             results.retain(|_, result| still_counts(result.time_ms));
-            if results.len() >= ORDERS_MAX && !results.contains_key(&order.hash()) {
-                return Err(format!("it takes at most {ORDERS_MAX} orders in 10 minutes"));
+            if results.len() >= COMMANDS_MAX && !results.contains_key(&command.hash()) {
+                return Err(format!("it takes at most {COMMANDS_MAX} signed commands in 10 minutes"));
             }
-            let result = results.entry(order.hash()).or_insert_with(|| {
+            let result = results.entry(command.hash()).or_insert_with(|| {
                 let ((sender, answer), control, node, time_ms) =
-                    (watch::channel(FleetAnswer::Pending), Arc::clone(self), Arc::clone(node), order.time_ms);
+                    (watch::channel(FleetAnswer::Pending), Arc::clone(self), Arc::clone(node), command.time_ms);
                 let work = async move {
                     sender.send_replace(
-                        Box::pin(control.carry_out(&node, &order, by))
+                        Box::pin(control.carry_out(&node, &command, by))
                             .await
                             .map_or_else(FleetAnswer::Refused, FleetAnswer::Answer),
                     )
                 };
-                OrderResult { time_ms, answer, task: tokio::spawn(work).abort_handle() }
+                CommandResult { time_ms, answer, task: tokio::spawn(work).abort_handle() }
             });
             result.answer.clone()
         };
@@ -130,16 +133,16 @@ impl AgentControlHandler {
         Ok(answer.borrow().clone())
     }
 
-    async fn carry_out(&self, node: &Node, order: &Signed<OperatorOrder>, by: String) -> Result<Value, String> {
-        match &order.action {
-            OrderAction::Plan { files: None, .. } => Ok(json!(self.plan_present().await)),
-            OrderAction::Plan { files: Some(bundle), guards } => {
+    async fn carry_out(&self, node: &Node, command: &Signed<OperatorCommand>, by: String) -> Result<Value, String> {
+        match &command.action {
+            OperatorAction::Plan { files: None, .. } => Ok(json!(self.plan_present().await)),
+            OperatorAction::Plan { files: Some(bundle), guards } => {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
                 let plan = self.plan_version(*bundle, *guards).await.map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
                 plan.map(|plan| json!(plan))
             }
-            OrderAction::Pause { targets, length_ms, message } => {
+            OperatorAction::Pause { targets, length_ms, message } => {
                 let index = self.records.index();
                 let pause = |target: ResourceSelector| match target.select(&index).is_empty()
                     && target != ResourceSelector::Everything
@@ -156,18 +159,18 @@ impl AgentControlHandler {
                 let pauses = parse_targets(targets)?.into_iter().map(pause).collect::<Result<Vec<_>, _>>()?;
                 let targets: Vec<_> = pauses.iter().map(|pause| pause.target.clone()).collect();
                 let changed =
-                    self.change_pauses(order, &by, "paused", |pause| targets.contains(&pause.target), pauses)?;
+                    self.change_pauses(command, &by, "paused", |pause| targets.contains(&pause.target), pauses)?;
                 Ok(json!({"paused": changed.0, "kept": changed.1, "by": by}))
             }
-            OrderAction::Resume { targets } => {
+            OperatorAction::Resume { targets } => {
                 let targets = parse_targets(targets)?;
                 let is_meant = |pause: &HostPause| {
                     targets.contains(&ResourceSelector::Everything) || targets.contains(&pause.target)
                 };
-                let changed = self.change_pauses(order, &by, "resumed", is_meant, Vec::new())?;
+                let changed = self.change_pauses(command, &by, "resumed", is_meant, Vec::new())?;
                 Ok(json!({"resumed": changed.0, "kept": changed.1}))
             }
-            OrderAction::Decide { .. } => Err("this order is for the leader".to_owned()),
+            OperatorAction::Decide { .. } => Err("this signed command is for the leader".to_owned()),
         }
     }
 
@@ -175,19 +178,19 @@ impl AgentControlHandler {
     /// pauses that have changed, and descriptions of those that stay.
     fn change_pauses(
         &self,
-        order: &Signed<OperatorOrder>,
+        command: &Signed<OperatorCommand>,
         by: &str,
         event: &str,
         selects: impl Fn(&HostPause) -> bool,
         mut new: Vec<HostPause>,
     ) -> Result<(Vec<String>, Vec<String>), String> {
-        if self.deploys.state().orders.contains_key(&order.hash()) {
-            return Err("this order was carried out before the agent started again".to_owned());
+        if self.deploys.state().commands.contains_key(&command.hash()) {
+            return Err("this signed command was carried out before the agent started again".to_owned());
         }
         let (mut changed, mut kept) = (Vec::new(), Vec::new());
         let remembered = self.deploys.update(|state| {
-            state.orders.retain(|_, time_ms| still_counts(*time_ms));
-            state.orders.insert(order.hash(), order.time_ms);
+            state.commands.retain(|_, time_ms| still_counts(*time_ms));
+            state.commands.insert(command.hash(), command.time_ms);
         });
         let change = |pauses: &mut Vec<HostPause>| {
             let ended: Vec<_> = pauses.extract_if(.., |pause| pause.is_remote && selects(pause)).collect();
@@ -201,10 +204,10 @@ impl AgentControlHandler {
             changed = if is_resume { ended } else { new };
         };
         remembered
-            .and_then(|()| block_in_place(|| self.brakes.file.change(change)))
+            .and_then(|()| block_in_place(|| self.pauses.file.change(change)))
             .map_err(|failure| failure.message)?;
-        block_in_place(|| self.brakes.review());
-        self.brakes.announced.notify_one();
+        block_in_place(|| self.pauses.review());
+        self.pauses.announced.notify_one();
         for pause in &changed {
             let note = HistoryEntry::note(
                 event,

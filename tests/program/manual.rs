@@ -1,19 +1,19 @@
 //! The manual agrees with the program: everything that the program can print is generated from its tables.
 //!
-//! `UPDATE_EXPECT=1 cargo test --test manual` writes the generated parts again.
+//! `UPDATE_EXPECT=1 cargo test --test program manual` writes the generated parts again.
 
 use std::fmt::Write as _;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory as _};
-use expect_test::{ExpectFile, expect_file};
+use expect_test::expect_file;
 
 use mgmt::cli::Exit;
 use mgmt::cli::args::CliArgs;
 use mgmt::cli::help::explain::kind::type_text;
 use mgmt::cli::help::explain::topics::{self, KeyDoc};
-use mgmt::cli::help::explain::{collect, edges, format};
+use mgmt::cli::help::explain::{authoring, collect, edges, format};
 use mgmt::cli::print;
 use mgmt_agent::kinds::KINDS;
 use mgmt_resources::KindInfo;
@@ -22,16 +22,35 @@ use mgmt_resources::kind::{ParamInfo, ParamType};
 /// The width of paragraphs.
 const WIDTH: usize = 120;
 
-/// The beginning of `docs/kinds.md`.
+/// The top-level keys that only a file of the first format has.
+const FIRST_FORMAT_KEYS: [&str; 4] = ["graph", "types", "remote", "hostname"];
+
+/// The beginning of `docs/reference/kinds.md`.
 const KINDS_HEAD: &str = "\
 # Kinds
 
-<!-- Generated: change the tables in the code, then run `UPDATE_EXPECT=1 cargo test --test manual`. -->
+<!-- Generated: change the tables in the code, then run `UPDATE_EXPECT=1 cargo test --test program manual`. -->
 
-A kind is a type of resource. Resources of all kinds also have [common keys](#every-resource), and can be exported to
-[other hosts](exchange.md). `mgmt explain KIND` prints the same text as this page.
+A kind is a type of resource. This page lists the parameters of each kind, with an example. In a [graph file](graphs.md), resources
+are listed below their kind:
+
+```yaml
+resources:
+  file:                          # the kind
+  - path: /etc/motd              # its parameters
+    content: Welcome
+    meta:                        # a key that every resource has
+      retry: 3
+```
+
+Resources of all kinds have these [common keys](#every-resource), and can be exported to [other hosts](exchange.md).
+`mgmt explain KIND` prints the same text as this page.
 
 ";
+
+fn page_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference").join(name)
+}
 
 /// A Markdown table. Pipes in cells are escaped.
 fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
@@ -101,7 +120,7 @@ fn the_page_of_kinds_is_current() {
     }
     write!(page, "## Every resource\n\n{}\n", keys(&format::RESOURCE_KEY_DOCS)).unwrap();
     write!(page, "### Meta parameters\n\nKeys of `meta`:\n\n{}", keys(&topics::META_KEY_DOCS)).unwrap();
-    expect_file!["../docs/kinds.md"].assert_eq(&page);
+    expect_file![page_path("kinds.md")].assert_eq(&page);
 }
 
 /// A command as it is typed, without optional options: `kv put KEY VALUE`.
@@ -157,8 +176,8 @@ fn pipe_protocol() -> String {
 }
 
 /// Compares the parts of a page between `<!-- generated: NAME -->` and `<!-- end -->` with these texts.
-fn check_parts(file: &str, expected: ExpectFile, parts: &[(&str, String)]) {
-    let mut page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+fn check_parts(file: &str, parts: &[(&str, String)]) {
+    let mut page = fs::read_to_string(page_path(file)).unwrap();
     assert_eq!(page.matches("<!-- generated: ").count(), parts.len(), "{file}: a part has no text here");
     for (name, text) in parts {
         let start = format!("<!-- generated: {name} -->\n");
@@ -166,29 +185,25 @@ fn check_parts(file: &str, expected: ExpectFile, parts: &[(&str, String)]) {
         let (_, after) = rest.split_once("<!-- end -->").unwrap_or_else(|| panic!("{file}: {name} has no end"));
         page = format!("{before}{start}{text}<!-- end -->{after}");
     }
-    expected.assert_eq(&page);
+    expect_file![page_path(file)].assert_eq(&page);
 }
 
 #[test]
 fn the_tables_in_other_pages_are_current() {
+    let all_keys = format::TOP_KEY_DOCS.into_iter().chain(authoring::TOP_KEY_DOCS);
+    let (first_format, mut top): (Vec<_>, Vec<_>) = all_keys.partition(|key| FIRST_FORMAT_KEYS.contains(&key.name));
+    top.sort_by_key(|key| key.name != "resources");
+    let automatic = edges::AUTOMATIC_EDGE_DOCS.iter().map(|edge| [code(edge.name), edge.doc.to_owned()]);
     check_parts(
-        "docs/guide.md",
-        expect_file!["../docs/guide.md"],
+        "graphs.md",
         &[
-            ("graph keys", keys(&format::TOP_KEY_DOCS)),
+            ("graph keys", keys(&top)),
             ("edge keys", keys(&format::EDGE_KEY_DOCS)),
-            ("automatic edges", {
-                let rows = edges::AUTOMATIC_EDGE_DOCS.iter().map(|edge| [code(edge.name), edge.doc.to_owned()]);
-                table(["resource", "waits for"], rows)
-            }),
-            ("verbs", verbs()),
-            ("exit codes", exit_codes()),
+            ("automatic edges", table(["resource", "waits for"], automatic)),
         ],
     );
-    check_parts(
-        "docs/exchange.md",
-        expect_file!["../docs/exchange.md"],
-        &[("collect keys", keys(&collect::ITEM_KEY_DOCS))],
-    );
-    check_parts("docs/mesh.md", expect_file!["../docs/mesh.md"], &[("kv pipe", pipe_protocol())]);
+    check_parts("first-format.md", &[("first format keys", keys(&first_format))]);
+    check_parts("commands.md", &[("verbs", verbs()), ("exit codes", exit_codes())]);
+    check_parts("exchange.md", &[("collect keys", keys(&collect::ITEM_KEY_DOCS))]);
+    check_parts("mesh.md", &[("kv pipe", pipe_protocol())]);
 }

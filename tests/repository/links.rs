@@ -5,12 +5,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Top folders. A word in a page that starts with one of them is a path of the repository.
-const FOLDERS: [&str; 9] =
-    ["benches/", "consensus/", "docs/", "engine/", "examples/", "resources/", "src/", "store/", "tests/"];
+const FOLDERS: [&str; 11] = [
+    ".ci/",
+    ".packaging/",
+    "benches/",
+    "consensus/",
+    "docs/",
+    "engine/",
+    "examples/",
+    "resources/",
+    "src/",
+    "store/",
+    "tests/",
+];
 /// The page whose tables name the test for each promise.
-const PAGE_OF_TESTS: &str = "docs/reliability.md";
+const PAGE_OF_TESTS: &str = "docs/reference/reliability.md";
 
-/// All text files by their path in the repository. Folders that start with a dot or hold build output are left out.
+/// All text files by their path in the repository. Those of git and of builds are left out.
 fn texts() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (mut found, mut left) = (BTreeMap::new(), vec![root.to_owned()]);
@@ -18,7 +29,7 @@ fn texts() -> BTreeMap<String, String> {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
-            if name.starts_with('.') || name == "target" {
+            if name == ".git" || path.ends_with("target") {
                 continue;
             }
             if path.is_dir() {
@@ -68,13 +79,45 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(anchor).collect()
 }
 
+/// The links of a page that have no scheme.
+fn local_links(text: &str) -> impl Iterator<Item = &str> {
+    let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
+    links.filter(|link| !link.contains("://"))
+}
+
+#[test]
+fn the_installed_manual_links_only_to_what_is_installed() {
+    let installed = tempfile::tempdir().unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".packaging/manual");
+    assert!(std::process::Command::new(script).arg(installed.path()).status().unwrap().success());
+    let texts = texts();
+    let is_installed = |path: &str| installed.path().join(path).exists();
+    let (mut missing, mut count) = (Vec::new(), 0);
+    for (page, text) in pages(&texts).filter(|(page, _)| is_installed(page)) {
+        for link in local_links(text) {
+            count += 1;
+            if !is_installed(&resolve(page, link.split('#').next().unwrap())) {
+                missing.push(format!("{page}: {link}"));
+            }
+        }
+    }
+    // Help texts and messages name pages too.
+    for (file, text) in texts.iter().filter(|(name, _)| name.starts_with("src/")) {
+        let by_full_path = text.split("/usr/share/doc/mgmt/").skip(1).filter_map(|rest| rest.split([' ', '"']).next());
+        let named = paths(text).filter(|path| path.starts_with("docs/") && path.ends_with(".md")).chain(by_full_path);
+        let absent = named.filter(|path| !is_installed(path.trim_end_matches('.')));
+        missing.extend(absent.map(|path| format!("{file}: {path}")));
+    }
+    assert!(count > 50, "only {count} links were found");
+    assert!(missing.is_empty(), ".packaging/manual does not install the targets of:\n{}", missing.join("\n"));
+}
+
 #[test]
 fn every_link_has_a_target() {
     let texts = texts();
     let (mut dead, mut count) = (Vec::new(), 0);
     for (page, text) in pages(&texts) {
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
-        for link in links.filter(|link| !link.contains("://")) {
+        for link in local_links(text) {
             count += 1;
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { page.to_owned() } else { resolve(page, file) };
@@ -110,7 +153,7 @@ fn every_path_exists() {
     }
     // The code names pages of the documentation. A decision may be cited by its number.
     for (file, text) in texts.iter().filter(|(name, _)| !name.ends_with(".md")) {
-        for path in paths(text).filter(|path| path.starts_with("docs/")) {
+        for path in paths(text).filter(|path| path.starts_with("docs/") && !path.contains('*')) {
             if !exists(path) && !texts.keys().any(|name| name.starts_with(&format!("{path}-"))) {
                 missing.push(format!("{file}: {path}"));
             }
@@ -120,14 +163,13 @@ fn every_path_exists() {
     assert!(missing.is_empty(), "paths that do not exist:\n{}", missing.join("\n"));
 }
 
-/// The folders that the map in `docs/architecture.md` must have: those directly in a crate, and those of the mesh.
+/// The folders that the map in `docs/architecture.md` must have, with their numbers of files: those directly in a crate.
 fn main_folders(texts: &BTreeMap<String, String>) -> BTreeMap<&str, usize> {
     let mut folders = BTreeMap::new();
     for file in texts.keys().filter(|name| name.ends_with(".rs") && !name.contains("tests")) {
         let Some((folder, _)) = file.rsplit_once('/') else { continue };
-        let Some((top, below)) = folder.split_once("src/") else { continue };
-        let (is_crate, is_mesh) = (top.matches('/').count() <= 1, top.is_empty() && below.starts_with("mesh/"));
-        if is_crate && below.matches('/').count() == usize::from(is_mesh) {
+        let Some((parent, _)) = folder.rsplit_once('/') else { continue };
+        if texts.contains_key(&format!("{parent}/lib.rs")) {
             *folders.entry(folder).or_default() += 1;
         }
     }
@@ -160,16 +202,47 @@ fn test_exists(texts: &BTreeMap<String, String>, name: &str) -> bool {
 }
 
 #[test]
-fn every_test_that_a_promise_names_exists() {
+fn every_test_that_a_page_names_exists() {
     let texts = texts();
-    let names = texts[PAGE_OF_TESTS].split('`').skip(1).step_by(2).filter(|code| code.contains("::"));
     let (mut missing, mut count) = (Vec::new(), 0);
-    for name in names {
-        count += 1;
-        if !test_exists(&texts, name) {
-            missing.push(name);
+    for (page, text) in pages(&texts) {
+        // On other pages, `a::b` is usually a name of the product.
+        let is_test = |code: &&str| code.starts_with("lab::") || page == PAGE_OF_TESTS && code.contains("::");
+        let outside_of_blocks = text.split("```").step_by(2);
+        for name in outside_of_blocks.flat_map(|part| part.split('`').skip(1).step_by(2)).filter(is_test) {
+            count += 1;
+            if !test_exists(&texts, name) {
+                missing.push(format!("{page}: {name}"));
+            }
         }
     }
     assert!(count > 50, "only {count} tests were found");
-    assert!(missing.is_empty(), "{PAGE_OF_TESTS} names tests that do not exist:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "tests that do not exist:\n{}", missing.join("\n"));
+}
+
+/// Cargo succeeds if a filter selects no test, so a reader would not notice an outdated command.
+#[test]
+fn every_command_for_the_lab_selects_a_test() {
+    let texts = texts();
+    let (mut missing, mut count) = (Vec::new(), 0);
+    for (page, text) in pages(&texts) {
+        for rest in text.split("--test lab -- ").skip(1) {
+            let arguments = rest.split(['`', '#', '\n']).next().unwrap().split_whitespace();
+            for filter in arguments.filter(|word| word.starts_with(|c: char| c.is_ascii_lowercase())) {
+                count += 1;
+                let lab = texts.iter().filter(|(file, _)| file.starts_with("tests/lab/"));
+                let mut names = lab.flat_map(|(file, code)| {
+                    let module = file.trim_end_matches(".rs").replace('/', "::");
+                    code.split("\nfn ")
+                        .skip(1)
+                        .map(move |rest| format!("{module}::{}", rest.split('(').next().unwrap()))
+                });
+                if !names.any(|name| name.contains(filter)) {
+                    missing.push(format!("{page}: {filter}"));
+                }
+            }
+        }
+    }
+    assert!(count > 10, "only {count} filters were found");
+    assert!(missing.is_empty(), "filters that select nothing:\n{}", missing.join("\n"));
 }

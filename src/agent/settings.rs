@@ -7,6 +7,7 @@ use std::time::Duration;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_dir::LockedHostDir;
+use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_mesh::MeshSettings;
 use mgmt_site::assemble::{AssembleOptions, KnownExports};
 
@@ -83,6 +84,8 @@ pub struct RunSettings {
     pub metrics: Option<std::net::SocketAddr>,
     /// Asks the operator whether a held removal may go ahead.
     pub consent: Option<ConsentPrompt>,
+    /// Shortens the time until a contest counts as over.
+    pub timer_divisor: TimerDivisor,
     /// Only for `mgmt agent`.
     pub service: Option<ServiceStart>,
 }
@@ -116,6 +119,7 @@ impl RunSettings {
             mesh: None,
             metrics: None,
             consent: None,
+            timer_divisor: TimerDivisor::NONE,
             service: None,
         }
     }

@@ -12,4 +12,6 @@ pub mod journal;
 pub mod plural;
 pub mod time;
 pub mod time_window;
+pub mod timer_divisor;
 pub mod wait_group;
+pub mod wording;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::RaftId;
@@ -25,6 +26,7 @@ use mgmt_consensus::replica::startup::{NewMemberMode, ReplicaStartup, StartupErr
 use mgmt_consensus::{PeerId, RaftMember, RaftSettings};
 use mgmt_store::leader::LeaderService;
 use mgmt_store::model::limits::LEVEL_ATTACHED;
+use mgmt_store::state::feature_level::LEVEL_STABLE_MS;
 use mgmt_store::{PeerRole, StoreHandle, StoreMachine, StoreWatches};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
@@ -85,6 +87,8 @@ pub struct NodeSetup {
     pub bootstrap_config: Option<BootstrapConfig>,
     /// The run ends by itself: this host never becomes a master, and its member id is released at the end.
     pub transient: bool,
+    /// Shortens the waits of the leader.
+    pub timer_divisor: TimerDivisor,
     /// The state of the store. Readers keep it across nodes.
     pub store: Arc<StoreHandle>,
     /// The server for queries from other members.
@@ -92,6 +96,10 @@ pub struct NodeSetup {
 }
 
 impl NodeSetup {
+    fn masters_policy(&self) -> MastersPolicy {
+        MastersPolicy::LAN.with_waits_divided_by(self.timer_divisor.get())
+    }
+
     fn router(
         &self,
         member_health: &Arc<MemberHealthTable>,
@@ -100,8 +108,11 @@ impl NodeSetup {
     ) -> Arc<MemberRequestRouter> {
         let roles = member_health.clone();
         let role_of = Box::new(move |member: &RaftMember| roles.role(member.peer));
+        let level_stable_ms = LEVEL_STABLE_MS / u64::from(self.timer_divisor.get().get());
         Arc::new(MemberRequestRouter {
-            leader_service: Arc::new(LeaderService::new(role_of, self.store.clone())),
+            leader_service: Arc::new(
+                LeaderService::new(role_of, self.store.clone()).with_level_stable_ms(level_stable_ms),
+            ),
             member_health: member_health.clone(),
             ca_keys,
             address_book: address_book.clone(),
@@ -209,7 +220,7 @@ impl Node {
         let (ca_keys, ca_key_tasks) = CaKeySender::new();
         let own_role = (host.peer, role);
         let member_health =
-            Arc::new(MemberHealthTable::new(setup.store.clone(), own_role, MastersPolicy::LAN, transfers));
+            Arc::new(MemberHealthTable::new(setup.store.clone(), own_role, setup.masters_policy(), transfers));
         let removed = RemovedPeers::load(&setup.mesh_dir);
         let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, removed, member_health.clone()));
         let router = setup.router(&member_health, &address_book, ca_keys);

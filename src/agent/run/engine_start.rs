@@ -8,6 +8,7 @@ use mgmt_base::journal::is_journal;
 use mgmt_engine::Clock;
 use mgmt_engine::runner::{Config, Engine};
 use mgmt_engine::schedule::ScheduleOptions;
+use mgmt_engine::schedule::backoff::FLAPPING_QUIET_TIME;
 use mgmt_mesh::control::api::MeshControl;
 use mgmt_resources::HostServices;
 use tokio::runtime::Handle;
@@ -56,6 +57,7 @@ pub(super) fn start_engine(
     let engine = Engine::start(config, Handle::current(), Box::new(reporter), Box::new(refresh_file.clone()))
         .map(Arc::new)
         .map_err(|error| operation_failure("start threads", &error))?;
+    engine.set_flapping_quiet_time(settings.timer_divisor.shorten(FLAPPING_QUIET_TIME));
     Ok(Arc::new(AgentControlHandler {
         mesh,
         pauses: AgentPauses::new(pauses, Arc::clone(&engine), Arc::clone(&records)),

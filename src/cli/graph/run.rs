@@ -11,6 +11,7 @@ use mgmt_agent::run::RunOutcome;
 use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{self, HostDir};
+use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_mesh::discovery::seeds::parse_seeds;
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
 use mgmt_store::model::record::FeatureLevels;
@@ -31,6 +32,7 @@ pub fn run(
     versions: FeatureLevels,
 ) -> Result<Exit, Failure> {
     let variables = OriginalVariables::read()?;
+    let timer_divisor = TimerDivisor::from_environment()?;
     args.common.max_runtime = args.common.max_runtime.or(variables.max_runtime);
     args.no_network |= variables.no_network;
     let ignored = args.obsolete.given();
@@ -60,6 +62,7 @@ pub fn run(
             transient,
             isolated: args.common.tmp_prefix,
             graph: if source == GraphSource::Empty { GraphMeshUse::NoGraph } else { GraphMeshUse::NoMeshUse },
+            timer_divisor,
             ..mesh
         }),
         known_exports: Arc::new(known_exports),
@@ -75,6 +78,7 @@ pub fn run(
             tracing::warn!("no metrics: {}", failure.message);
             None
         }),
+        timer_divisor,
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = mgmt_agent::run::run(settings, &host, start)?;
@@ -108,6 +112,7 @@ pub(crate) fn mesh_settings(
         transient: false,
         isolated: false,
         versions,
+        timer_divisor: TimerDivisor::NONE,
     })
 }
 

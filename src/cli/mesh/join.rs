@@ -10,6 +10,7 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir, default_prefix};
 use mgmt_base::host_name;
+use mgmt_base::timer_divisor::TimerDivisor;
 use mgmt_mesh::control::one_shot;
 use mgmt_mesh::join::fresh_token::{JoinInstruction, TokenEffect};
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags};
@@ -122,5 +123,6 @@ pub(super) fn short_term_settings(
         transient: false,
         isolated: false,
         versions,
+        timer_divisor: TimerDivisor::NONE,
     })
 }

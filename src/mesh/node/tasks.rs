@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use mgmt_consensus::autopilot::MastersPolicy;
 use mgmt_consensus::replica::autopilot::run_autopilot;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -28,7 +27,7 @@ impl Node {
             let group = self.replica.wait_for_group().await;
             let mut tasks = JoinSet::new();
             tasks.spawn(router.leader_service.clone().run(group.clone()));
-            tasks.spawn(run_autopilot(group.clone(), router.clone(), MastersPolicy::LAN));
+            tasks.spawn(run_autopilot(group.clone(), router.clone(), self.setup.masters_policy()));
             tasks.spawn(self.clone().report_mesh_events(group.clone()));
             while let Some(Some(LeaderTransferRequest(target))) = group.until_stopped(transfers.recv()).await {
                 if let Err(error) = group.transfer_leadership(target).await {

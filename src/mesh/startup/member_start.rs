@@ -66,6 +66,7 @@ pub(crate) async fn start_member(
         seeds: [settings.flags.seeds.clone(), saved_seeds].concat(),
         bootstrap_config: decision.bootstrap_config().cloned(),
         transient: settings.transient,
+        timer_divisor: settings.timer_divisor,
         store: mesh.store().clone(),
         query_server: mesh.query_server().clone(),
     };

@@ -83,6 +83,7 @@ fn as_member(fleet: &LocalFleet, role: &str, work: impl AsyncFnOnce(&Node)) {
         transient: true,
         isolated: false,
         versions: mgmt_mesh::members::versions::SUPPORTED_LEVELS,
+        timer_divisor: mgmt_base::timer_divisor::TimerDivisor::NONE,
     };
     let work = async |node: &Node| {
         work(node).await;

@@ -4,9 +4,11 @@
 use std::fmt::Write as _;
 use std::time::Instant;
 
+use mgmt_testkit::wait::wait_until;
+
 use crate::tools::requirements::print_result;
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::wait_until;
 
 const GRAPH: &str = "\
 graph: parts
@@ -48,7 +50,7 @@ fn repaired(host: &SystemdHost, what: &str, line: &str, right: impl Fn() -> bool
 
 #[test]
 fn accounts_mounts_and_settings_are_created_and_repaired() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.write("/etc/conf", "# kept\nRoot yes\nOther x\n");
     let plan = |graph: &str| {
@@ -117,7 +119,7 @@ fn accounts_mounts_and_settings_are_created_and_repaired() {
 
 #[test]
 fn a_logged_in_user_is_removed_after_the_logout() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let gone = "graph: gone\nresources:\n  group:\n  - {name: web, state: absent}\n  user:\n  - {name: bob, group: web, state: absent}\n";
     host.run(&["sh", "-c", "groupadd web && useradd -m -d /srv/bob -g web bob"]);
@@ -137,7 +139,7 @@ fn a_logged_in_user_is_removed_after_the_logout() {
 
 #[test]
 fn a_held_account_lock_is_waited_for() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.write("/etc/mgmt/apply.yaml", "graph: g\nresources:\n  user:\n  - {name: bob}\n");
     // A lock like that of `vipw`, which is removed after two seconds.
@@ -149,7 +151,7 @@ fn a_held_account_lock_is_waited_for() {
 
 #[test]
 fn a_mount_is_recognised_through_a_link_and_by_its_source() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.shell("mkdir -p /srv/deep/m /srv/one /srv/two /srv/t; ln -s deep /srv/short; mount --bind /srv/one /srv/t");
     let apply = |mount: &str| applied(&host, &format!("graph: g\nresources:\n  mount:\n  - {{{mount}}}\n"));
@@ -168,7 +170,7 @@ fn a_mount_is_recognised_through_a_link_and_by_its_source() {
 
 #[test]
 fn a_mount_in_use_is_reported_and_removed_later() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.run(&["sh", "-c", "mkdir /srv/m && mount -t tmpfs tmpfs /srv/m"]);
     host.run(&["sh", "-c", "cd /srv/m && setsid sleep 1000 >/dev/null 2>&1 </dev/null & echo"]);

@@ -5,18 +5,22 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::wait::{self, WAIT_MAX, delay_for};
 use rustix::process::Signal;
 
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{LabDirectory, files};
-use crate::tools::process::ProcFolder;
 use crate::tools::requirements::{self, Requirement};
-use crate::tools::wait;
+use crate::tools::slots::{LIGHT, MEDIUM};
+use crate::tools::test_size::short_or_full;
 
-const RELOADS: usize = 1_000;
 /// Reloads before the measurement. They fill the history of the last 4,096 events; each reload adds 21.
 const WARM_UP_RELOADS: usize = 250;
 const GROWTH_KIB_MAX: u64 = 2 << 10;
+
+fn reloads() -> usize {
+    short_or_full(100, 1_000)
+}
 
 /// A graph in which half of the resources differ from the version before. One file contains the version number.
 fn version(scratch: &LabDirectory, number: usize) -> String {
@@ -28,24 +32,24 @@ fn version(scratch: &LabDirectory, number: usize) -> String {
 
 /// Replaces the graph many times, and checks the resources of the agent.
 fn reload(scratch: &LabDirectory, agent: &LabAgent, mut replace: impl FnMut(usize)) {
-    let process = ProcFolder::new(agent.pid());
+    let process = agent.proc_folder();
     (1..=WARM_UP_RELOADS).for_each(&mut replace);
     agent.wait_until_converged();
     let warm = process.resources();
     let start = Instant::now();
-    (WARM_UP_RELOADS + 1..=WARM_UP_RELOADS + RELOADS).for_each(&mut replace);
+    (WARM_UP_RELOADS + 1..=WARM_UP_RELOADS + reloads()).for_each(&mut replace);
     let took = start.elapsed();
     agent.wait_until_converged();
     let marker = fs::read_to_string(scratch.path("marker")).unwrap();
-    assert_eq!(marker, (WARM_UP_RELOADS + RELOADS).to_string());
+    assert_eq!(marker, (WARM_UP_RELOADS + reloads()).to_string());
     // Threads for blocking work end some time after it.
     agent.wait_until("it uses no more than before", || {
         let now = process.resources();
         now.descriptors <= warm.descriptors && now.watches <= warm.watches && now.threads <= warm.threads
     });
     let now = process.resources();
-    requirements::print_result(&format!("{RELOADS} replacements in {took:?}: {warm:?} before, {now:?} after"));
-    let growth = now.memory_kib.saturating_sub(warm.memory_kib);
+    requirements::print_result(&format!("{} replacements in {took:?}: {warm:?} before, {now:?} after", reloads()));
+    let growth = now.private_kib.saturating_sub(warm.private_kib);
     assert!(growth <= GROWTH_KIB_MAX, "memory grew by {growth} KiB");
 }
 
@@ -60,7 +64,7 @@ fn wait_for_version(scratch: &LabDirectory, agent: &LabAgent, number: usize) {
 
 #[test]
 fn a_thousand_edits_of_the_graph_file_cause_no_growth() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let scratch = LabDirectory::new();
     directories(&scratch);
     let agent = LabAgent::start_converged(&scratch, &scratch.graph(&version(&scratch, 0)));
@@ -76,7 +80,7 @@ fn a_thousand_edits_of_the_graph_file_cause_no_growth() {
 
 #[test]
 fn a_thousand_reloads_by_signal_cause_no_growth() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let scratch = LabDirectory::new();
     directories(&scratch);
     let graph = scratch.graph(&version(&scratch, 0));
@@ -89,7 +93,7 @@ fn a_thousand_reloads_by_signal_cause_no_growth() {
         agent.signal(Signal::HUP);
         wait_for_version(&scratch, &agent, number);
     });
-    assert_eq!(agent.log_count("HUP: reloading the graph file"), WARM_UP_RELOADS + RELOADS);
+    assert_eq!(agent.log_count("HUP: reloading the graph file"), WARM_UP_RELOADS + reloads());
     assert_eq!(agent.stop(), 0);
 }
 
@@ -99,36 +103,35 @@ const IDLE_DIRECTORY: &str = "/mnt";
 
 #[test]
 fn an_idle_agent_with_5000_files_does_not_wake_up() {
-    /// The most wake-ups of all threads in half a minute. Usually there are none; the kernel may cause a few.
+    /// The most wake-ups of all threads while it is observed. Usually there are none; the kernel may cause a few.
     const WAKE_UPS_MAX: u64 = 2;
-    needs!(&[Requirement::Root, Requirement::Program("unshare")]);
+    needs!(LIGHT, &[Requirement::Program("unshare", "util-linux")]);
     let scratch = LabDirectory::new();
+    let (count, observed) = short_or_full((500, Duration::from_secs(10)), (5_000, Duration::from_secs(30)));
     let path = |n: usize| Path::new(IDLE_DIRECTORY).join(format!("d{}", n % 50)).join(format!("f{n}"));
-    scratch.graph(&files((0..5_000).map(|n| (path(n), format!("{n}\n")))));
+    scratch.graph(&files((0..count).map(|n| (path(n), format!("{n}\n")))));
     let inner = scratch.graph_command("run", &Path::new(IDLE_DIRECTORY).join("graph.yaml"));
+    let temporary = scratch.root.parent().unwrap().display();
+    // The namespace begins with copies of the mounts of other tests, whose removal would wake the agent.
     let script = format!(
-        "mount -t tmpfs -o mode=755,size=256m mgmt-lab {IDLE_DIRECTORY} && cp \"$1\" {IDLE_DIRECTORY} && shift && cd {IDLE_DIRECTORY} && \
+        "for copy in $(findmnt -rno TARGET | grep -E '^(/run/netns|/run/lab|{temporary})/' | sort -r); do umount -l $copy; done
+         mount -t tmpfs -o mode=755,size=256m mgmt-lab {IDLE_DIRECTORY} && cp \"$1\" {IDLE_DIRECTORY} && shift && cd {IDLE_DIRECTORY} && \
          mkdir $(seq -f d%g 0 49) && exec \"$@\""
     );
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "sh", "-c", &script, "sh"]).arg(scratch.path("graph.yaml"));
     command.arg(inner.get_program()).args(inner.get_args()).stdin(Stdio::null());
     let agent = LabAgent::start_as(&scratch, command, &scratch.prefix());
-    agent.wait_until_within(Duration::from_secs(60), "all files exist", || agent.log_count("converged after") > 0);
-    assert!(agent.status_number("/watches/subscriptions") >= 5_000);
-    let process = ProcFolder::new(agent.pid());
+    agent.wait_for_log("converged after", 1);
+    assert!(agent.status_number("/watches/subscriptions") >= count as u64);
+    let process = agent.proc_folder();
     // The status request has woken it, and idle threads end after ten seconds.
-    let before = wait::wait_until_steady(Duration::from_secs(11), Duration::from_secs(60), "it sleeps", || {
-        process.sleep_counts()
-    });
-    let start = Instant::now();
-    wait::wait_until_within(Duration::from_secs(60), "half a minute has passed", || {
-        start.elapsed() >= Duration::from_secs(30)
-    });
+    let before = wait::wait_until_steady(Duration::from_secs(11), WAIT_MAX, "it sleeps", || process.sleep_counts());
+    delay_for(observed);
     let after = process.sleep_counts();
     let woken: u64 = after.iter().map(|(task, sleeps)| sleeps - before.get(task).copied().unwrap_or_default()).sum();
     requirements::print_result(&format!(
-        "5,000 files watched for half a minute by {} threads: {woken} wake-ups",
+        "{count} files watched for {observed:?} by {} threads: {woken} wake-ups",
         after.len()
     ));
     assert!(woken <= WAKE_UPS_MAX, "{woken} wake-ups: {before:?}, {after:?}");

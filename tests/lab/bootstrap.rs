@@ -4,33 +4,20 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::mesh_support::host_process::{HostProcesses, HostRecipe};
-use crate::mesh_support::{delay_for, wait_within};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::random::Random;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
+
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
-use crate::tools::test_mesh::{TestMesh, format_times};
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_mesh::{TestMesh, format_times, lab_recipe};
+use crate::tools::test_size::short_or_full;
 
 const HOSTS: usize = 5;
-/// `MGMT_SLOW=1` runs 50 rounds.
-const ROUNDS: u64 = 6;
-/// All hosts must be members within this time after the last fault.
-const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Pseudorandom numbers (SplitMix64), so that the faults of a round are always the same.
-struct FoundingRandom(u64);
-
-impl FoundingRandom {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
-
-    fn host(&mut self) -> usize {
-        1 + usize::try_from(self.below(HOSTS as u64)).unwrap()
-    }
+fn any_host(chance: &mut Random) -> usize {
+    1 + chance.below(HOSTS)
 }
 
 /// The cluster of each host, if it has one.
@@ -43,14 +30,14 @@ fn clusters(recipes: &[HostRecipe]) -> Vec<Option<String>> {
 }
 
 /// Injects one random fault for a moment.
-fn inject_fault(field: &TestMesh, peers: &mut HostProcesses, chance: &mut FoundingRandom) {
+fn inject_fault(field: &TestMesh, peers: &mut HostProcesses, chance: &mut Random) {
     let network = field.network();
     network.heal();
-    let host = chance.host();
-    match chance.below(6) {
+    let host = any_host(chance);
+    match chance.below(6_u32) {
         0 => network.partition(&[&[host], &network.others(&[host])]),
         1 => {
-            let pair = BTreeSet::from([host, chance.host()]).into_iter().collect::<Vec<_>>();
+            let pair = BTreeSet::from([host, any_host(chance)]).into_iter().collect::<Vec<_>>();
             network.partition(&[&pair, &network.others(&pair)]);
         }
         2 => network.cut(&[host], &network.others(&[host])),
@@ -67,17 +54,17 @@ fn inject_fault(field: &TestMesh, peers: &mut HostProcesses, chance: &mut Foundi
 
 #[test]
 fn five_empty_hosts_found_one_mesh_whatever_the_network_does() {
-    needs!(NETWORK_NEEDS);
+    needs!(MEDIUM.long(), NETWORK_NEEDS);
     let field = TestMesh::hosts(HOSTS);
-    let rounds = if std::env::var_os("MGMT_SLOW").is_some() { 50 } else { ROUNDS };
+    let rounds = short_or_full(4, 50);
     let secret = field.scratch.path("secret");
     std::fs::write(&secret, "a secret that all five founders share\n").unwrap();
     let seeds: Vec<_> = (1..=HOSTS).map(|host| field.listen(host)).collect();
     let mut took = Vec::new();
     for round in 0..rounds {
-        let mut chance = FoundingRandom(round);
+        let mut chance = Random::new(round);
         let recipe = |host: usize| {
-            let mut recipe = HostRecipe::new(&field.scratch.path(&format!("r{round}h{host}")), &format!("p{host}"));
+            let mut recipe = lab_recipe(&field.scratch.path(&format!("r{round}h{host}")), &format!("p{host}"));
             recipe.launcher = field.network().launcher(host);
             let expect = HOSTS.to_string();
             recipe
@@ -89,18 +76,18 @@ fn five_empty_hosts_found_one_mesh_whatever_the_network_does() {
         for recipe in &recipes {
             peers.start(recipe.clone());
         }
-        for _ in 0..2 + chance.below(5) {
+        for _ in 0..2 + chance.below(5_u32) {
             inject_fault(&field, &mut peers, &mut chance);
             let found: BTreeSet<_> = clusters(&recipes).into_iter().flatten().collect();
             assert!(found.len() < 2, "round {round}: {found:?}\n{}", peers.describe());
         }
         field.network().heal();
         let all = |found: &[Option<String>]| found.iter().all(Option::is_some);
-        let healed = wait_within(RECOVERY_TIME_MAX, || all(&clusters(&recipes)));
+        let healed = wait_within(WAIT_MAX, || all(&clusters(&recipes)));
         let healed = healed.unwrap_or_else(|| panic!("round {round}: not all are members\n{}", peers.describe()));
         let found: BTreeSet<_> = clusters(&recipes).into_iter().flatten().collect();
         assert_eq!(found.len(), 1, "round {round}: {found:?}\n{}", peers.describe());
-        peers.wait_for_members(RECOVERY_TIME_MAX, "five members", |members| {
+        peers.wait_for_members(WAIT_MAX, "five members", |members| {
             members.leader.is_some() && members.hosts().len() == HOSTS
         });
         took.push(healed);

@@ -1,7 +1,9 @@
 //! The `cron` kind on a host with a real systemd.
 
+use mgmt_testkit::wait::wait_until;
+
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::wait_until;
 
 fn graph(more: &str) -> String {
     format!("graph: g\nresources:\n  cron:\n  - {{name: tick, {more}}}\n")
@@ -16,7 +18,7 @@ fn ticks(host: &SystemdHost) -> usize {
 
 #[test]
 fn a_cron_timer_runs_and_is_repaired_after_changes() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let agent = host.agent(&graph(EVERY_SECOND));
     wait_until("it has run twice", || ticks(&host) >= 2);
@@ -61,7 +63,7 @@ fn a_cron_timer_runs_and_is_repaired_after_changes() {
 
 #[test]
 fn crontab_schedules_work_and_invalid_ones_are_rejected() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let more = "schedule: \"*/20 8,9 * * mon-fri\", cmd: 'true', persistent: true, delay: 90, user: nobody";
     host.write("/etc/mgmt/graph.yaml", &graph(more));

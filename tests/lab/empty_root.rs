@@ -5,8 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::tools::directory::{HOST, LabDirectory, RunOutput, copy_program};
-use crate::tools::requirements::Requirement;
+use mgmt_testkit::process::{ProgramOutput, copy_program};
+
+use crate::tools::directory::{HOST, LabDirectory};
+use crate::tools::slots::LIGHT;
 
 /// One resource of each kind that needs other programs, with the expected message.
 const KINDS: &[(&str, &str, &str)] = &[
@@ -23,7 +25,7 @@ const KINDS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn each_kind_reports_in_one_line_what_is_missing() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
     copy_program(&root.join("mgmt"));
@@ -47,7 +49,7 @@ fn each_kind_reports_in_one_line_what_is_missing() {
 
 #[test]
 fn kinds_without_requirements_work_in_an_empty_root() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
     copy_program(&root.join("mgmt"));
@@ -63,10 +65,10 @@ fn kinds_without_requirements_work_in_an_empty_root() {
 }
 
 /// Runs the program in such a root, in separate namespaces for processes, mounts and the host name.
-fn alone(root: &Path) -> RunOutput {
+fn alone(root: &Path) -> ProgramOutput {
     let line = "mount -t proc proc \"$0/proc\" && exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot \"$0\" \
                 /mgmt apply --hostname \"$1\" /graph.yaml";
     let mut command = Command::new("unshare");
     command.args(["--uts", "--mount", "--pid", "--fork", "sh", "-c", line]).arg(root).arg(HOST);
-    RunOutput::run(&mut command)
+    ProgramOutput::run(&mut command)
 }

@@ -7,16 +7,15 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 use rustix::process::Signal;
 
 use crate::exchange::{ExchangeHosts, FILES_PER_HOST, assert_never_removed, export_name};
-use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
+use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::test_mesh::{expect_success, format_times};
 
-/// A minority must report the lost quorum within this time.
-const REPORT_TIME_MAX: Duration = Duration::from_secs(15);
 /// The pause between two changes. The exporter repairs its own copy too, and more than 20 repairs in 10 seconds would
 /// be contested, which is not tested here.
 const CHANGE_DELAY: Duration = Duration::from_millis(120);
@@ -48,7 +47,7 @@ fn no_failures(exchange: &mut ExchangeHosts) {
 
 #[test]
 fn changes_on_both_sides_of_a_partition_are_merged() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut exchange = ExchangeHosts::started(5, 5);
     let before = changes(&exchange);
     let first = exchange.wanted(&[1, 2, 3, 4, 5]);
@@ -73,7 +72,7 @@ fn changes_on_both_sides_of_a_partition_are_merged() {
         }
         for host in few {
             let pending = || exchange.status(host).is_some_and(|status| status["exchange"]["publishing"] == "pending");
-            assert!(wait_within(REPORT_TIME_MAX, pending).is_some(), "p{host} does not report pending exports");
+            assert!(wait_within(WAIT_MAX, pending).is_some(), "p{host} does not report pending exports");
         }
         exchange.field.network().heal();
         let took = exchange.wait_for_all_files("all changes are everywhere");
@@ -90,7 +89,7 @@ fn changes_on_both_sides_of_a_partition_are_merged() {
 
 #[test]
 fn a_leader_killed_in_the_middle_of_an_exchange_loses_nothing() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut exchange = ExchangeHosts::started(3, 3);
     let files = all_files(&exchange);
     let mut took = Vec::new();
@@ -135,7 +134,7 @@ fn a_leader_killed_in_the_middle_of_an_exchange_loses_nothing() {
 
 #[test]
 fn exports_of_a_lost_host_are_removed_on_request() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut exchange = ExchangeHosts::started(4, 3);
     exchange.peer(4).kill();
     exchange.field.peers.0.remove("p4");
@@ -187,7 +186,7 @@ fn no_failures_of(exchange: &mut ExchangeHosts, hosts: &[usize]) {
 
 #[test]
 fn a_collector_that_starts_without_a_mesh_removes_nothing() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut exchange = ExchangeHosts::started(3, 3);
     for host in 1..=3 {
         exchange.peer(host).kill();
@@ -233,7 +232,7 @@ fn a_collector_that_starts_without_a_mesh_removes_nothing() {
 
 #[test]
 fn changes_of_masters_do_not_disturb_exports() {
-    needs!(NETWORK_NEEDS);
+    needs!(MEDIUM, NETWORK_NEEDS);
     let mut exchange = ExchangeHosts::new(5).purge();
     let sources: Vec<PathBuf> = (1..=5).map(|host| exchange.field.scratch.path(&format!("source{host}"))).collect();
     for (host, source) in (1..=5).zip(&sources) {

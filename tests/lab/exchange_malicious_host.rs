@@ -15,13 +15,14 @@ use mgmt_store::command::ExportChange;
 use mgmt_store::model::key::Key;
 use mgmt_store::model::outcome::{CommandError, CommandOutcome};
 use mgmt_store::{CommandBody, HostName, Revision};
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 
 use crate::hostile_peers::{StolenCredentials, load_identity, proposal, send_request};
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
-use crate::tools::requirements::{self, Requirement};
+use crate::tools::requirements;
 use crate::tools::rogue_client::MaliciousStream;
-use crate::tools::test_mesh::TestMesh;
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_mesh::{TestMesh, lab_recipe};
 
 /// The malicious host. If two hosts export the same path, the lowest name wins, so this one sorts last.
 const MALICIOUS_HOST: &str = "zed";
@@ -65,7 +66,7 @@ impl MaliciousExporter {
         let at = members.members.iter().find(|member| member.host == leader).unwrap().address.parse().unwrap();
         let leader = field.peers.get(&leader).recipe.clone();
         let token = field.token(&["--role", "agent", "--uses", "1"]);
-        let recipe = HostRecipe::new(&field.scratch.path(MALICIOUS_HOST), MALICIOUS_HOST);
+        let recipe = lab_recipe(&field.scratch.path(MALICIOUS_HOST), MALICIOUS_HOST);
         field.peers.start(recipe.clone().with_args(&["--seeds", &format!("{at}"), "--token", &token]));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let stolen = StolenCredentials::take(&mut field, &recipe);
@@ -91,7 +92,7 @@ impl MaliciousExporter {
              exists}}\n  - {{name: '@@p{host}-1', path: /exported/p{host}-1, content: {content:?}, state: \
              exists}}\ncollect:\n- {{kind: file, pattern: {directory}/}}\n- {{kind: msg}}\n- {{kind: noop}}\n{more}"
         );
-        field.scratch.graph_named(&format!("p{host}.yaml"), &text)
+        field.scratch.replace(&format!("p{host}.yaml"), &text)
     }
 
     fn ask(&self, envelope: &Envelope, request: &WireRequest) -> WireAnswer {
@@ -194,7 +195,7 @@ fn record(params: &str) -> Vec<u8> {
 
 #[test]
 fn harmful_exports_are_not_applied() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut scene = MaliciousExporter::new();
     let root = scene.field.scratch.path("");
     let outside = scene.field.scratch.directory("outside");
@@ -300,7 +301,7 @@ fn harmful_exports_are_not_applied() {
 
 #[test]
 fn a_host_cannot_export_as_another_nor_fill_the_store() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut scene = MaliciousExporter::new();
     let theirs = |scene: &MaliciousExporter| {
         let told = scene.leader.query_json(&["exports"]).expect("it answers");

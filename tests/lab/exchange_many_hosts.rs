@@ -4,15 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::host_process::HostProcess;
+use mgmt_testkit::proc_folder::ProcFolder;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
+
 use crate::exchange::{ExchangeHosts, FILES_PER_HOST};
-use crate::mesh_support::wait_within;
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_size::{number_from, short_or_full};
 
-/// The number of hosts, unless `MGMT_HOSTS` sets another one.
-const HOSTS: usize = 12;
-/// The longest wait. Dozens of processes start slowly on two cores.
-const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The time for measuring idle hosts.
 const IDLE_TIME: Duration = Duration::from_secs(2);
 /// The number of measured changes.
@@ -45,9 +46,9 @@ pub(crate) fn cpu(pid: u32) -> Duration {
     Duration::from_nanos(tasks.flatten().map(|task| of(&task.path())).sum())
 }
 
-/// The resident memory of a process, in KiB.
-pub(crate) fn memory_kib(pid: u32) -> u64 {
-    crate::tools::process::ProcFolder::new(pid).resources().memory_kib
+/// The private memory of a process, in KiB.
+pub(crate) fn private_kib(pid: u32) -> u64 {
+    ProcFolder::new(pid).resources().private_kib
 }
 
 struct ManyHosts {
@@ -57,7 +58,7 @@ struct ManyHosts {
 
 impl ManyHosts {
     fn pids(&self) -> Vec<u32> {
-        self.exchange.field.peers.0.values().map(crate::mesh_support::host_process::HostProcess::pid).collect()
+        self.exchange.field.peers.0.values().map(HostProcess::pid).collect()
     }
 
     fn used(&self) -> HostResourceUse {
@@ -102,22 +103,22 @@ fn start_many_hosts(hosts: usize) -> ManyHosts {
         start.elapsed().as_secs_f64(),
         started.as_secs_f64(),
         crowd.used().cpu.as_secs_f64(),
-        crowd.pids().into_iter().map(memory_kib).max().unwrap_or_default() >> 10,
+        crowd.pids().into_iter().map(private_kib).max().unwrap_or_default() >> 10,
     ));
     crowd
 }
 
 #[test]
 fn a_changed_export_runs_one_resource_on_each_host() {
-    needs!(NETWORK_NEEDS);
-    let hosts = std::env::var("MGMT_HOSTS").ok().and_then(|hosts| hosts.parse().ok()).unwrap_or(HOSTS);
+    needs!(MEDIUM, NETWORK_NEEDS);
+    let hosts = number_from("MGMT_HOSTS").unwrap_or(short_or_full(7, 12));
     let mut crowd = start_many_hosts(hosts);
     let masters = hosts.min(5);
     let took = crowd.exchange.field.peers.wait_until_formed(masters, hosts - masters);
     requirements::print_result(&format!("and {masters} masters {:.1} s later", took.as_secs_f64()));
     // The use of idle hosts is subtracted from that during changes.
     let (before, start) = (crowd.used(), Instant::now());
-    crate::mesh_support::delay_for(IDLE_TIME);
+    delay_for(IDLE_TIME);
     let (idle, time) = (crowd.used() - before, start.elapsed().as_secs_f64());
     requirements::print_result(&format!(
         "idle, all together: {:.0} packets and {:.0} KiB a second, {:.1} % of a core",
@@ -138,8 +139,9 @@ fn a_changed_export_runs_one_resource_on_each_host() {
         per(used.cpu.as_secs_f64(), idle.cpu.as_secs_f64()) * 1e3,
         crate::tools::test_mesh::format_times(&times)
     ));
-    let ran = crowd.changes() - changes;
-    assert_eq!(ran, u64::from(CHANGES) * hosts as u64, "a change must run one resource on each host");
+    let wanted = changes + u64::from(CHANGES) * hosts as u64;
+    wait_until("all changes are counted", || crowd.changes() >= wanted);
+    assert_eq!(crowd.changes(), wanted, "a change must run one resource on each host");
     for host in 1..=hosts {
         assert_eq!(crowd.exchange.status_number(host, "/failures"), 0);
     }

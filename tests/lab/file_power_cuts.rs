@@ -1,32 +1,22 @@
 //! Power cuts on real file systems. Unsynced data is lost, but every file keeps one complete version.
 //!
-//! `MGMT_LAB_SEED` repeats the random times of a failed run.
+//! `MGMT_SEED` selects the random times.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
+
+use mgmt_testkit::random::{Random, first_seed};
+use mgmt_testkit::wait::{self, delay_for};
 
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{LabDirectory, files, temporary_files};
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::requirements::{self, EXT4_NEEDS, XFS_NEEDS};
-use crate::tools::wait;
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_size::short_or_full;
 
-/// Power cuts for each file system: a third during repairs, the others while all files are replaced.
-const ROUNDS: u64 = 24;
 const FILES: u64 = 120;
-
-/// Pseudorandom numbers from a seed (SplitMix64).
-pub(crate) struct PowerCutRandom(pub(crate) u64);
-
-impl PowerCutRandom {
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
-    }
-}
 
 /// The content of a file in a version, from one line to some 40 KiB. No version is a prefix of another one.
 fn content(number: u64, version: u64) -> String {
@@ -71,12 +61,10 @@ impl PowerCutFiles<'_> {
 }
 
 fn cut_at_random(kind: FileSystemKind) {
-    let given = std::env::var("MGMT_LAB_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or_else(|| {
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() * 2
-            + u64::from(kind == FileSystemKind::Xfs)
-    });
-    let mut chance = PowerCutRandom(seed);
+    // A third of the cuts come during repairs, the others while all files are replaced.
+    let cuts: u64 = short_or_full(6, 24);
+    let seed = first_seed();
+    let mut chance = Random::new(seed);
     let scratch = LabDirectory::new();
     let mut disk = LabDisk::new(&scratch, kind);
     let directory = disk.path().join("files");
@@ -85,16 +73,16 @@ fn cut_at_random(kind: FileSystemKind) {
     site.apply(0, "before");
     let span = site.apply(1, "before");
     let (mut old, mut new) = (0, 0);
-    for round in 0..ROUNDS {
-        let at = format!("{kind:?}, MGMT_LAB_SEED={seed}, round {round}");
+    for round in 0..cuts {
+        let at = format!("{kind:?}, MGMT_SEED={seed}, round {round}");
         let (standing, next) = (round + 1, round + 2);
         let after = Duration::from_micros(chance.below(u64::try_from(span.as_micros()).unwrap() * 5 / 4));
         // The random moment is what the test varies, so it sleeps instead of waiting for a condition.
         if round % 3 == 2 {
             let agent = LabAgent::start_converged(site.scratch, &site.graph(standing));
-            let spoilt: Vec<bool> = (0..FILES).map(|_| chance.below(2) == 0).collect();
+            let spoilt: Vec<bool> = (0..FILES).map(|_| chance.chance(50)).collect();
             (0..FILES).filter(|n| spoilt[*n as usize]).for_each(|n| fs::write(site.path(n), "spoilt").unwrap());
-            std::thread::sleep(after / 4);
+            delay_for(after / 4);
             disk.cut_power();
             agent.kill();
             disk.restore_power();
@@ -112,11 +100,11 @@ fn cut_at_random(kind: FileSystemKind) {
                 Path::new("/"),
             );
             if round % 3 == 0 {
-                std::thread::sleep(after);
+                delay_for(after);
             } else {
                 // Wait for the first write, because most of the time is spent on starting and syncing.
                 wait::wait_until("it has begun to write", || changed() != before);
-                std::thread::sleep(after / 8);
+                delay_for(after / 8);
             }
             disk.cut_power();
             agent.kill();
@@ -128,18 +116,18 @@ fn cut_at_random(kind: FileSystemKind) {
         site.apply(next, &at);
     }
     requirements::print_result(&format!(
-        "{kind:?}: {ROUNDS} power cuts, seed {seed}: {old} old and {new} new versions, all whole; a swap took {span:?}"
+        "{kind:?}: {cuts} power cuts, seed {seed}: {old} old and {new} new versions, all whole; a swap took {span:?}"
     ));
 }
 
 #[test]
 fn a_power_cut_on_ext4_leaves_the_old_or_the_new_file() {
-    needs!(EXT4_NEEDS);
+    needs!(MEDIUM, EXT4_NEEDS);
     cut_at_random(FileSystemKind::Ext4);
 }
 
 #[test]
 fn a_power_cut_on_xfs_leaves_the_old_or_the_new_file() {
-    needs!(XFS_NEEDS);
+    needs!(MEDIUM, XFS_NEEDS);
     cut_at_random(FileSystemKind::Xfs);
 }

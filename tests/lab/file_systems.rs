@@ -2,8 +2,11 @@
 
 use std::process::Command;
 
-use crate::tools::directory::{LabDirectory, MGMT, RunOutput};
+use mgmt_testkit::process::{MGMT, ProgramOutput};
+
+use crate::tools::directory::LabDirectory;
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::LIGHT;
 
 /// Prepares a device in a mount namespace of its own. The first run must mount it, and the second one change nothing.
 fn check_mounted_once(prepare: &str, parameters: &str) {
@@ -18,13 +21,13 @@ fn check_mounted_once(prepare: &str, parameters: &str) {
     );
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", &script]).arg(&*MGMT).arg(graph).current_dir(directory);
-    let ended = RunOutput::run(&mut command);
+    let ended = ProgramOutput::run(&mut command);
     assert_eq!(ended.out, "2\n0\n", "{ended:?}");
 }
 
 #[test]
 fn a_compressed_btrfs_subvolume_is_mounted_once() {
-    needs!(&[Requirement::Root, Requirement::Loop, Requirement::Program("mkfs.btrfs")]);
+    needs!(LIGHT, &[Requirement::Loop, Requirement::Program("mkfs.btrfs", "btrfs-progs")]);
     check_mounted_once(
         "(truncate -s 128M disk; mkfs.btrfs -q disk; mount disk point; btrfs subvolume create point/home; umount point)",
         "device: DIR/disk, fstype: btrfs, options: [loop, subvol=home, compress=zstd]",
@@ -33,7 +36,7 @@ fn a_compressed_btrfs_subvolume_is_mounted_once() {
 
 #[test]
 fn a_fuse_file_system_is_mounted_once() {
-    needs!(&[Requirement::Root, Requirement::Loop, Requirement::Program("ntfs-3g")]);
+    needs!(LIGHT, &[Requirement::Loop, Requirement::Program("ntfs-3g", "ntfs-3g")]);
     check_mounted_once(
         "truncate -s 16M disk; mkntfs -qFf disk",
         "device: DIR/disk, fstype: ntfs-3g, options: [loop, uid=1000, umask=027]",

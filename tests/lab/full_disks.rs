@@ -2,21 +2,19 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::Duration;
 
+use mgmt_testkit::process::{MGMT, ProgramOutput};
 use rustix::process::Signal;
 
 use crate::tools::agent::LabAgent;
-use crate::tools::directory::{HOST, LabDirectory, MGMT, RunOutput, file, temporary_files};
+use crate::tools::directory::{HOST, LabDirectory, file, temporary_files};
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::requirements::{EXT4_NEEDS, Requirement};
-
-/// A failed resource is checked again within this time.
-const RECHECK: Duration = Duration::from_secs(75);
+use crate::tools::slots::{IDLE, LIGHT};
 
 #[test]
 fn a_full_disk_keeps_the_old_version_and_reports_the_cause() {
-    needs!(EXT4_NEEDS);
+    needs!(LIGHT, EXT4_NEEDS);
     let scratch = LabDirectory::new();
     let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
     let directory = disk.path().join("files");
@@ -47,7 +45,7 @@ fn a_full_disk_keeps_the_old_version_and_reports_the_cause() {
 
 #[test]
 fn a_file_is_repaired_within_a_minute_of_free_space() {
-    needs!(EXT4_NEEDS);
+    needs!(IDLE.long(), EXT4_NEEDS);
     let scratch = LabDirectory::new();
     let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
     let directory = disk.path().join("files");
@@ -58,15 +56,13 @@ fn a_file_is_repaired_within_a_minute_of_free_space() {
     agent.wait_until("it has failed", || agent.fault().is_some());
     disk.free_space();
     // No event reports free space, so only the periodic check can notice it.
-    agent.wait_until_within(RECHECK, "it is repaired later", || {
-        fs::metadata(&path).is_ok_and(|of| of.size() == 200_000)
-    });
+    agent.wait_until("it is repaired later", || fs::metadata(&path).is_ok_and(|of| of.size() == 200_000));
     assert_eq!(agent.stop(), 0);
 }
 
 #[test]
 fn a_full_state_disk_is_reported_and_repairs_continue() {
-    needs!(EXT4_NEEDS);
+    needs!(LIGHT, EXT4_NEEDS);
     let scratch = LabDirectory::new();
     let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
     let (path, done) = (scratch.path("a"), scratch.path("refreshed"));
@@ -92,15 +88,15 @@ fn a_full_state_disk_is_reported_and_repairs_continue() {
         fs::read_to_string(&path).is_ok_and(|is| is == "good\n")
     });
     agent.wait_until("the refresh is not lost", || refreshed() > before);
-    agent.wait_for_log("cannot save pending refreshes");
+    agent.wait_for_log("cannot save pending refreshes", 1);
     // A new run cannot start, and exits with the code for disk errors.
-    RunOutput::run(&mut run("late")).expect_code(74).expect_text("No space left on device");
+    ProgramOutput::run(&mut run("late")).expect_code(74).expect_text("No space left on device");
     assert_eq!(agent.stop(), 0);
 }
 
 #[test]
 fn resources_on_a_read_only_disk_fail_until_it_is_writable() {
-    needs!(EXT4_NEEDS);
+    needs!(LIGHT, EXT4_NEEDS);
     let scratch = LabDirectory::new();
     let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
     let path = disk.path().join("a");
@@ -127,7 +123,7 @@ fn resources_on_a_read_only_disk_fail_until_it_is_writable() {
 
 #[test]
 fn immutable_files_and_mount_points_fail_and_stay_unchanged() {
-    needs!(EXT4_NEEDS, &[Requirement::Program("chattr")]);
+    needs!(LIGHT, EXT4_NEEDS, &[Requirement::Program("chattr", "e2fsprogs")]);
     let scratch = LabDirectory::new();
     let disk = LabDisk::new(&scratch, FileSystemKind::Ext4);
     let (immutable, mounted) = (disk.path().join("immutable"), disk.path().join("mounted"));

@@ -11,10 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use mgmt::mesh::credentials::member_credentials::{MemberCredentials, load_ca};
-use mgmt::mesh::messages::HexBytes;
-use mgmt::mesh::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, RejectionKind, SignedRequest};
-use mgmt::mesh::state_dir::MeshStateDir;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
 use mgmt_consensus::limits::{FRAME_BYTES_MAX, HANDSHAKE_DEADLINE, PREAUTH_DEADLINE};
@@ -29,21 +25,26 @@ use mgmt_consensus::wire::{
     self, AppendMessage, RequestMismatch, TransferMessage, VoteMessage, WireAnswer, WireRequest,
 };
 use mgmt_consensus::{ClusterId, Incarnation, PeerId};
+use mgmt_mesh::credentials::member_credentials::{MemberCredentials, load_ca};
+use mgmt_mesh::messages::HexBytes;
+use mgmt_mesh::messages::join::{JoinRequest, JoinServerReply, JoinServerRequest, RejectionKind, SignedRequest};
+use mgmt_mesh::state_dir::MeshStateDir;
 use mgmt_store::model::key::Key;
 use mgmt_store::model::outcome::{CommandError, CommandOutcome};
 use mgmt_store::{CommandBody, HostName};
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::kv_pipe::KvPipeAnswer as Told;
+use mgmt_testkit::proc_folder::ProcFolder;
+use mgmt_testkit::random::Random;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
 
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::kv_pipe::KvPipeAnswer as Told;
-use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
-use crate::tools::process::ProcFolder;
-use crate::tools::requirements::{self, Requirement};
+use crate::tools::requirements;
 use crate::tools::rogue_client::{
-    MEMBER_ALPN, MaliciousPeer, MaliciousStream, PREAUTH_ALPN, RandomBytes, closed_with, frame, hello, send_garbage,
+    MEMBER_ALPN, MaliciousPeer, MaliciousStream, PREAUTH_ALPN, closed_with, frame, hello, send_garbage,
     wait_until_closed,
 };
-use crate::tools::test_mesh::{TestMesh, expect_success};
-
+use crate::tools::slots::HEAVY;
+use crate::tools::test_mesh::{TestMesh, expect_success, lab_recipe};
 use attacked_mesh::AttackedMesh;
 
 pub(crate) use attacked_mesh::{StolenCredentials, load_identity, proposal, send_request};
@@ -51,8 +52,6 @@ pub(crate) use attacked_mesh::{StolenCredentials, load_identity, proposal, send_
 /// The most memory in KiB that all attacks of a test may add to the process. Handshakes, windows and queues fill up to
 /// their limits, and the allocator keeps freed memory.
 const GROWTH_KIB_MAX: u64 = 48 << 10;
-/// The longest time for a write of an honest client during an attack.
-const HONEST_WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The duration of each flood.
 const FLOOD_TIME: Duration = Duration::from_secs(2);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -60,7 +59,7 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The codes with which the server closes a connection.
 const REFUSED: u32 = 2;
 const PROTOCOL_VIOLATION: u32 = 3;
-const IDLE: u32 = 6;
+const TOO_SLOW: u32 = 6;
 
 fn unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
@@ -88,7 +87,7 @@ fn leader_requests(term: u64, me: u64) -> Vec<WireRequest> {
 
 #[test]
 fn invalid_certificates_and_removed_members_are_rejected() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut scene = AttackedMesh::new();
     let gone = scene.steal("gone", "master");
     let (real, at) = (scene.authority(), scene.victim_address);
@@ -145,7 +144,7 @@ fn invalid_certificates_and_removed_members_are_rejected() {
 
 #[test]
 fn a_member_without_the_needed_role_is_rejected() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut scene = AttackedMesh::new();
     let agent = scene.steal("agent", "agent");
     let term = || scene.victim.status().unwrap()["mesh"]["term"].as_u64().unwrap();
@@ -241,7 +240,7 @@ fn join_request(token: &JoinToken, host: &str) -> JoinRequest {
         replace: true,
         zone: Vec::new(),
         level_min: 0,
-        level_max: mgmt::mesh::members::versions::SUPPORTED_LEVELS.max,
+        level_max: mgmt_mesh::members::versions::SUPPORTED_LEVELS.max,
         admission: Some(HexBytes(token.sign(&admission))),
         unix_ms: None,
         probe_level: None,
@@ -250,7 +249,7 @@ fn join_request(token: &JoinToken, host: &str) -> JoinRequest {
 
 #[test]
 fn misused_tokens_are_rejected() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut scene = AttackedMesh::new();
     let mut token = |options: &[&str]| scene.field.token(options).parse::<JoinToken>().unwrap();
     let (once, only, brief) = (token(&["--uses", "1"]), token(&["--host", "three"]), token(&["--ttl", "1s"]));
@@ -260,7 +259,7 @@ fn misused_tokens_are_rejected() {
     let mut guessed = JoinToken::generate(once.cluster, once.authority_key_hash).unwrap();
     guessed.id.clone_from(&copied.id);
     let (at, admin) = (scene.victim_address, scene.field.admin());
-    crate::tools::wait::wait_until("the short-lived token has expired", || {
+    wait_until("the short-lived token has expired", || {
         let list = admin.run_command(["token", "list"]).out;
         list.lines().any(|line| line.starts_with(brief.id.as_str()) && line.contains("expired"))
     });
@@ -319,7 +318,7 @@ fn misused_tokens_are_rejected() {
 
 #[test]
 fn invalid_and_slow_frames_close_the_connection() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut scene = AttackedMesh::new();
     let agent = scene.steal("agent", "agent");
     let (other, third) = (scene.steal("other", "agent"), scene.steal("third", "agent"));
@@ -375,8 +374,14 @@ fn invalid_and_slow_frames_close_the_connection() {
                 (connection, streams)
             };
             let ((member, after), (client, later), _held) = tokio::join!(member, client, unfinished);
-            assert!(closed_with(&member, IDLE) && after < HANDSHAKE_DEADLINE * 2, "a member after {after:?}: {member}");
-            assert!(closed_with(&client, IDLE) && later < PREAUTH_DEADLINE * 2, "a client after {later:?}: {client}");
+            assert!(
+                closed_with(&member, TOO_SLOW) && after > HANDSHAKE_DEADLINE / 2,
+                "a member after {after:?}: {member}"
+            );
+            assert!(
+                closed_with(&client, TOO_SLOW) && later > PREAUTH_DEADLINE / 2,
+                "a client after {later:?}: {client}"
+            );
         },
     );
     scene.check_unharmed(&["a peer violated the protocol", "rejected a pre-auth request"]);
@@ -384,7 +389,7 @@ fn invalid_and_slow_frames_close_the_connection() {
 
 #[test]
 fn floods_use_bounded_memory() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut scene = AttackedMesh::new();
     let agent = scene.steal("agent", "agent");
     let at = scene.victim_address;
@@ -463,14 +468,14 @@ fn flood_with_polls(scene: &mut AttackedMesh, agent: &StolenCredentials) {
     scene.attack("polls for the whole log under many identities, whose answers are not read", async |scene| {
         let connection = agent.rogue().connected(scene.victim_address).await;
         let mut starts = (1..).map(|start| Envelope { incarnation: Incarnation(start), ..envelope });
-        let next = |_: &mut RandomBytes| wire::encode_request(&starts.next().unwrap(), &request).unwrap().to_vec();
+        let next = |_: &mut Random| wire::encode_request(&starts.next().unwrap(), &request).unwrap().to_vec();
         flood(&connection, &[Lane::Append as u8], next).await;
     });
 }
 
 /// Sends as fast as the connection allows on all these lanes, and reads nothing.
-async fn flood(connection: &quinn::Connection, lanes: &[u8], mut body: impl FnMut(&mut RandomBytes) -> Vec<u8>) {
-    let mut noise = RandomBytes(7);
+async fn flood(connection: &quinn::Connection, lanes: &[u8], mut body: impl FnMut(&mut Random) -> Vec<u8>) {
+    let mut noise = Random::new(7);
     let bodies: Vec<Vec<u8>> = (0..16).map(|number| frame(number, &body(&mut noise))).collect();
     let bodies = Arc::new(bodies);
     let mut tasks = tokio::task::JoinSet::new();

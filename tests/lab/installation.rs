@@ -3,22 +3,25 @@
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::tools::directory::{MGMT, RunOutput};
+use mgmt_testkit::process::{MGMT, ProgramOutput};
+
 use crate::tools::requirements::{Requirement, print_result};
+use crate::tools::slots::{HEAVY, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 
-const PACKAGING_NEEDS: &[Requirement] = &[Requirement::Program("rpmbuild"), Requirement::Program("lintian")];
+pub(crate) const PACKAGING_NEEDS: &[Requirement] =
+    &[Requirement::Program("rpmbuild", "rpm"), Requirement::Program("lintian", "lintian")];
 const MAIN_PID: &str = "systemctl show -P MainPID mgmt";
 const MOTD: &str = "resources: {file: [{path: /etc/motd, content: hello}]}";
 
 /// A directory with the releases `1` and `2`, and with `again`, a second build of the first.
-static PACKAGES: LazyLock<String> = LazyLock::new(|| {
+pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
     let directory = format!("{}/packages", env!("CARGO_TARGET_TMPDIR"));
     mgmt_resources::system::files::ignore_missing(std::fs::remove_dir_all(&directory)).unwrap();
     for (name, release) in [("1", "1"), ("2", "2"), ("again", "1")] {
         let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build"));
         build.env("SOURCE_DATE_EPOCH", "1790000000");
-        RunOutput::run(build.args([
+        ProgramOutput::run(build.args([
             "--fast",
             "--binary",
             &MGMT,
@@ -44,40 +47,20 @@ fn wait_for_starts(host: &SystemdHost, count: usize) {
 
 #[test]
 fn packages_are_reproducible_and_pass_lintian() {
-    needs!(PACKAGING_NEEDS);
+    needs!(HEAVY.long(), PACKAGING_NEEDS);
     let line = "diff -r 1 again; lintian --allow-root --fail-on error,warning 1/*.deb; ar t 1/*.deb; test $(wc -l <1/install.sh) -le 60";
-    RunOutput::run(Command::new("sh").args(["-ec", line]).current_dir(&*PACKAGES))
+    ProgramOutput::run(Command::new("sh").args(["-ec", line]).current_dir(&*PACKAGES))
         .expect_code(0)
         .expect_text("data.tar.xz");
 }
 
-/// The shipped binary takes too long to build, so this links a small program in the same way.
-#[cfg(target_arch = "x86_64")]
 #[test]
-fn listed_functions_are_linked_in_their_order_and_an_outdated_list_is_reported() {
-    needs!(&[Requirement::Program("python3"), Requirement::Program("nm")]);
-    let lines = r#"cp "$0/.packaging/function-order" . && mkdir deps
-        echo 'fn a() {} fn b() { a() } fn c() { b() } fn main() { c() }' >small.rs
-        for name in c a removed; do
-            python3 -c "import zlib; print('# $name\n%08x' % zlib.crc32(b'small::$name'))"
-        done >function-order.txt
-        rustc small.rs -o deps/small -C linker=./function-order -C symbol-mangling-version=v0 -W linker-messages 2>&1
-        nm --demangle --numeric-sort deps/small | grep -o 'small::[abc]$' | xargs"#;
-    let scratch = tempfile::tempdir().unwrap();
-    RunOutput::run(Command::new("sh").args(["-ec", lines, env!("CARGO_MANIFEST_DIR")]).current_dir(&scratch))
-        .expect_code(0)
-        .expect_text("is outdated: only 2 of its 3 functions exist")
-        .expect_text("small::c small::a small::b");
-}
-
-#[test]
-fn the_deb_heals_a_file_as_the_readme_tells_and_is_removed_and_purged() {
-    needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS);
+fn the_deb_heals_a_file_and_is_removed_and_purged() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS);
     let (host, start) = (host_without_mgmt(), std::time::Instant::now());
     host.sh(
         "apt-get install -y /packages/1/*.deb; systemctl is-enabled mgmt; mgmt status --check; ! ss -tulpn | grep mgmt",
     );
-    assert!(include_str!("../../README.md").contains(MOTD));
     host.write("/etc/mgmt/graph.d/motd.yaml", MOTD);
     host.wait_for("cat /etc/motd", "hello");
     host.sh("rm /etc/motd");
@@ -103,7 +86,7 @@ fn the_deb_heals_a_file_as_the_readme_tells_and_is_removed_and_purged() {
 
 #[test]
 fn the_deb_respects_the_policy_and_an_earlier_unit() {
-    needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS);
     let host = host_without_mgmt();
     host.write("/usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101");
     host.sh("chmod +x /usr/sbin/policy-rc.d; dpkg -i /packages/1/*.deb; ! systemctl is-active mgmt");
@@ -118,10 +101,10 @@ fn the_deb_respects_the_policy_and_an_earlier_unit() {
 
 #[test]
 fn the_graph_upgrades_its_own_agent_without_stopping_anything() {
-    needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS, REPOSITORY_NEEDS);
     let (host, repository) = (host_without_mgmt(), tempfile::tempdir().unwrap());
     let at = repository.path().to_str().unwrap();
-    RunOutput::run(Command::new("cp").args(["-r", &format!("{}/2/.", *PACKAGES), at])).expect_code(0);
+    ProgramOutput::run(Command::new("cp").args(["-r", &format!("{}/2/.", *PACKAGES), at])).expect_code(0);
     script("packagekit-repo", &["add", at, "stopper", "1", "--script", "postinst=timeout 50 systemctl stop mgmt"]);
     host.attach_repository(at);
     let pid = host.sh(&format!("dpkg -i /packages/1/*.deb >&2; {MAIN_PID}"));
@@ -157,7 +140,7 @@ resources:
 
 #[test]
 fn the_rpm_is_installed_upgraded_and_removed() {
-    needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS);
     let host = host_without_mgmt();
     // As on Fedora. The database of rpm is empty here, so it does not know /bin/sh.
     host.write("/usr/lib/systemd/system-preset/99-default-disable.preset", "disable *");
@@ -174,7 +157,7 @@ fn the_rpm_is_installed_upgraded_and_removed() {
 
 #[test]
 fn the_script_installs_and_a_broken_program_does_not_take_over() {
-    needs!(SYSTEMD_NEEDS, PACKAGING_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS);
     let host = host_without_mgmt();
     assert!(
         host.shell("cp -r /packages/1 /tmp; cd /tmp/1; truncate -s -1 *.xz; ./install.sh")

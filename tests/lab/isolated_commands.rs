@@ -1,7 +1,9 @@
 //! Commands with `isolate: true`, in their own scopes on a host with a real systemd.
 
+use mgmt_testkit::wait::wait_until;
+
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::wait_until;
 
 /// A graph with one isolated command and these additional parameters.
 fn graph(cmd: &str, more: &str) -> String {
@@ -29,7 +31,7 @@ const WRITE_SCOPE: &str = "grep -o \"/.*\" /proc/self/cgroup | tail -n1 >/srv/wh
 
 #[test]
 fn an_isolated_command_has_a_scope_and_ends_with_it() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let unit = "unit: {MemoryMax: 64M, TasksMax: 50, CPUQuota: 50%, Nice: 5, OOMScoreAdjust: 300}";
     // One process has left the process group, and another has also lost its parent.
@@ -56,7 +58,7 @@ fn an_isolated_command_has_a_scope_and_ends_with_it() {
 
 #[test]
 fn a_timeout_ends_the_whole_scope_but_a_normal_exit_does_not() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     let agent = host.agent(&graph(&format!("{WRITE_SCOPE} setsid sleep 1001 & sleep 1002"), "timeout: 0.5"));
     scope(&host);
@@ -75,7 +77,7 @@ fn a_timeout_ends_the_whole_scope_but_a_normal_exit_does_not() {
 
 #[test]
 fn a_command_without_its_scope_does_not_run() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.run(&["systemctl", "mask", "batch.slice"]);
     let agent = host.agent(&graph("touch /srv/ran", "unit: {Slice: batch.slice}"));

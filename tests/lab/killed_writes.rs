@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use crate::tools::directory::{LabDirectory, file, temporary_files};
 use crate::tools::requirements::{self, Requirement};
+use crate::tools::slots::HEAVY;
 
 /// The system calls of a write, with the number of each to try. strace counts calls for each thread from its start, so
 /// some kills come before or after the write.
@@ -84,12 +85,12 @@ fn kill_everywhere(name: &str, old: Option<&str>) {
 
 #[test]
 fn a_kill_during_a_replacement_leaves_the_old_or_the_new_file() {
-    needs!(&[Requirement::Strace]);
+    needs!(HEAVY, &[Requirement::Strace]);
     kill_everywhere("replacement", Some("the old version\n"));
 }
 
 #[test]
 fn a_kill_during_a_creation_leaves_no_file_or_the_new_one() {
-    needs!(&[Requirement::Strace]);
+    needs!(HEAVY, &[Requirement::Strace]);
     kill_everywhere("creation", None);
 }

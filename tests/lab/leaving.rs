@@ -1,7 +1,9 @@
 //! Hosts leave a mesh for good, in any role, and the others continue.
 
-use crate::mesh_support::WAIT_MAX;
-use crate::tools::requirements::{self, Requirement};
+use mgmt_testkit::wait::WAIT_MAX;
+
+use crate::tools::requirements;
+use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::{TestMesh, expect_success};
 
 /// Lets `host` leave. Its process ends, logs this, and deletes its membership files. The hosts in `stay` no longer list
@@ -28,7 +30,7 @@ fn check_leaving(field: &mut TestMesh, host: &str, stay: &[&str], words: &[&str]
 
 #[test]
 fn hosts_in_every_role_can_leave_and_the_last_needs_yes() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let mut field = TestMesh::machine();
     let founder = field.local("a");
     field.peers.start(founder.clone());

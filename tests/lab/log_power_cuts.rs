@@ -1,29 +1,32 @@
 //! Power cuts during writes to the replicated log, on real file systems. Every acknowledged entry must be present
 //! afterwards, and the log must open.
 //!
-//! `MGMT_LAB_SEED` repeats the random times of a failed run.
+//! `MGMT_SEED` selects the random times.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::sync::LazyLock;
+use std::time::Duration;
 
+use mgmt_testkit::random::{Random, first_seed};
+use mgmt_testkit::wait::delay_for;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::file_power_cuts::PowerCutRandom;
 use crate::tools::directory::LabDirectory;
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::requirements::{self, EXT4_NEEDS, XFS_NEEDS};
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_size::short_or_full;
 
-/// The number of power cuts for each file system.
-const POWER_CUTS: u64 = 50;
+/// The example program that appends entries, built with the profile of the tests.
+static APPENDER: LazyLock<PathBuf> = LazyLock::new(build_appender);
 
-/// Builds the example program that appends entries, with the profile of the tests.
 fn build_appender() -> PathBuf {
     let me = std::env::current_exe().unwrap();
     let program = me.ancestors().nth(2).unwrap();
     let mut command = Command::new(env!("CARGO"));
-    command.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--locked", "--quiet", "--workspace"]);
+    command.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--locked", "--quiet"]);
     command.args(["--example", "appender"]);
     if program.ends_with("release") {
         command.arg("--release");
@@ -52,20 +55,17 @@ fn check(program: &Path, directory: &Path, at: &str) -> (u64, u64) {
 }
 
 fn cut_under_the_log(kind: FileSystemKind) {
-    let given = std::env::var("MGMT_LAB_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or_else(|| {
-        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() * 2
-            + u64::from(kind == FileSystemKind::Xfs)
-    });
-    let mut chance = PowerCutRandom(seed);
-    let program = build_appender();
+    let cuts: u64 = short_or_full(10, 50);
+    let seed = first_seed();
+    let mut chance = Random::new(seed);
+    let program = APPENDER.as_path();
     let scratch = LabDirectory::new();
     let mut disk = LabDisk::new(&scratch, kind);
     let directory = disk.path().join("raft");
     let (mut written, mut more) = (0, 0);
-    for cut in 0..POWER_CUTS {
-        let at = format!("{kind:?}, MGMT_LAB_SEED={seed}, cut {cut}");
-        let mut child = Command::new(&program)
+    for cut in 0..cuts {
+        let at = format!("{kind:?}, MGMT_SEED={seed}, cut {cut}");
+        let mut child = Command::new(program)
             .arg(&directory)
             .arg("append")
             .stdout(Stdio::piped())
@@ -74,13 +74,13 @@ fn cut_under_the_log(kind: FileSystemKind) {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         // The cut comes after a random number of acknowledged entries.
-        let after = chance.below(400);
+        let after = chance.below(400_usize);
         let mut promised = None;
-        for line in lines.by_ref().take(usize::try_from(after).unwrap()) {
+        for line in lines.by_ref().take(after) {
             promised = Some(line.unwrap());
         }
         // The random moment is what the test varies, so it sleeps instead of waiting for a condition.
-        std::thread::sleep(Duration::from_micros(chance.below(1500)));
+        delay_for(Duration::from_micros(chance.below(1500)));
         // A power cut stops the program too. A sync that overlaps the shutdown of a file system promises nothing.
         kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
         disk.cut_power();
@@ -93,25 +93,25 @@ fn cut_under_the_log(kind: FileSystemKind) {
         if promised.is_none() && !directory.exists() {
             continue;
         }
-        let (first, next) = check(&program, &directory, &at);
+        let (first, next) = check(program, &directory, &at);
         let needed = promised.map_or(written, |last| last + 1);
         assert!(first <= next && next >= needed, "{at}: {needed} entries were acknowledged, but there are {next}");
         more += next - needed;
         written = next;
     }
     requirements::print_result(&format!(
-        "{kind:?}: {POWER_CUTS} power cuts, seed {seed}: {written} entries, all acknowledged ones and {more} more"
+        "{kind:?}: {cuts} power cuts, seed {seed}: {written} entries, all acknowledged ones and {more} more"
     ));
 }
 
 #[test]
 fn a_power_cut_on_ext4_leaves_every_entry_that_was_acknowledged() {
-    needs!(EXT4_NEEDS);
+    needs!(MEDIUM, EXT4_NEEDS);
     cut_under_the_log(FileSystemKind::Ext4);
 }
 
 #[test]
 fn a_power_cut_on_xfs_leaves_every_entry_that_was_acknowledged() {
-    needs!(XFS_NEEDS);
+    needs!(MEDIUM, XFS_NEEDS);
     cut_under_the_log(FileSystemKind::Xfs);
 }

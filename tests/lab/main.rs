@@ -1,30 +1,29 @@
 //! Tests of the real program on machines with faults: power cuts, full and read-only disks, floods of events, contested
 //! files, kills, missing permissions, failing commands, signals, and an empty root. Also meshes of real processes on
-//! networks that fail.
+//! networks that fail, and hosts with systemd.
 //!
-//! They need root, because they mount file systems. `MGMT_LAB=1 cargo test --test lab` runs what the machine supports,
-//! and lists the rest. With `MGMT_LAB=require` a missing tool is a failure. Without `MGMT_LAB` all tests are skipped.
+//! Run them as root: `cargo test --test lab -- --test-threads=200`. A test fails if the machine lacks what it needs.
+//! The number of threads does not set the load, because each test first waits for [`tools::slots`]. `MGMT_SLOW=1`
+//! selects the full form of the tests that have a short one.
 #![expect(clippy::unwrap_used, reason = "only tests use these helpers")]
 #![expect(clippy::disallowed_methods, reason = "real processes use the real clock, and so do tests that wait for them")]
 
-/// Skips the test if the machine does not have what it needs.
+/// Begins every test: fails it if the machine lacks a requirement, and takes its share of the processors until its end.
 macro_rules! needs {
-    ($($need:expr),* $(,)?) => {
+    ($share:expr $(, $need:expr)* $(,)?) => {
         fn here() {}
-        if !$crate::tools::requirements::has(std::any::type_name_of_val(&here), &[$($need),*]) {
-            return;
-        }
+        $crate::tools::requirements::require(&[$($need),*]);
+        let _slots = $crate::tools::slots::TakenSlots::take(std::any::type_name_of_val(&here), $share);
     };
 }
 
-#[path = "../mesh_support/mod.rs"]
-mod mesh_support;
 mod tools;
 
 mod accounts;
 mod agent_growth;
 mod bootstrap;
 mod cron;
+mod debian_releases;
 mod deploys;
 mod empty_root;
 mod endurance;
@@ -64,4 +63,5 @@ mod signals;
 mod site_tools;
 mod sites;
 mod systemd_client;
+mod tutorial;
 mod whole_server;

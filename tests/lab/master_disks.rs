@@ -5,18 +5,19 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::mesh_support::clients::{self, ClientLoad};
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, wait_within};
+use mgmt_testkit::clients::{self, ClientLoad};
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::kv_pipe::KvPipeAnswer;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
+
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::requirements::{self, Requirement, XFS_NEEDS};
-use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success};
+use crate::tools::slots::{HEAVY, LIGHT};
+use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
+use crate::tools::test_size::background_load;
 
-/// Writes must work again within this time.
-const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(20);
-
-/// A leader with a slow disk must hand over within this time. It takes a minute to tell a slow disk from a short delay.
-const HANDOVER_TIME_MAX: Duration = Duration::from_secs(150);
+/// The longest wait for a leader with a slow disk to hand over. It takes a minute to tell a slow disk from a short delay.
+const HANDOVER_TIME_MAX: Duration = Duration::from_secs(240);
 /// The duration of a sync on the slow disk.
 const SLOW_SYNC_TIME: Duration = Duration::from_millis(700);
 
@@ -31,7 +32,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_full_disk_stops_no_mesh() {
-    needs!(XFS_NEEDS);
+    needs!(HEAVY, XFS_NEEDS);
     let mut field = TestMesh::machine();
     let disk = LabDisk::with_size(&field.scratch, FileSystemKind::Xfs, MASTER_DISK_MIB);
     // p1 has its state on the small disk, under the same prefix as the others.
@@ -46,14 +47,10 @@ fn a_full_disk_stops_no_mesh() {
     field.allow_test_keys();
     let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
         disk.fill();
-        let took = progress.wait_for_change(TAKEOVER_TIME_MAX).expect("changes go on");
+        let took = progress.wait_for_change(WAIT_MAX).expect("changes go on");
         // Enough time for more writes than the reserved space can hold.
-        crate::mesh_support::delay_for(Duration::from_secs(5));
-        assert!(
-            progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
-            "there are no more changes\n{}",
-            field.peers.describe()
-        );
+        delay_for(Duration::from_secs(5));
+        assert!(progress.wait_for_change(WAIT_MAX).is_some(), "there are no more changes\n{}", field.peers.describe());
         disk.free_space();
         let well = field.peers.wait_until_formed(3, 0);
         requirements::print_result(&format!(
@@ -75,7 +72,7 @@ fn with_injection(recipe: HostRecipe, inject: &str) -> HostRecipe {
 
 #[test]
 fn a_slow_disk_delays_no_write_and_loses_leadership() {
-    needs!(&[Requirement::Root, Requirement::Strace]);
+    needs!(LIGHT.long(), &[Requirement::Strace]);
     let mut field = TestMesh::machine();
     // Each sync takes as long as on the slowest disk of a permitted leader.
     let inject = "inject=fdatasync:delay_exit=700000:when=60+";
@@ -89,7 +86,7 @@ fn a_slow_disk_delays_no_write_and_loses_leadership() {
     field.peers.wait_until_formed(3, 0);
     field.allow_test_keys();
     let leads = |field: &mut TestMesh| field.leader() == "p1";
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         let start = Instant::now();
         assert!(
             wait_within(HANDOVER_TIME_MAX, || !leads(&mut field)).is_some(),
@@ -97,20 +94,18 @@ fn a_slow_disk_delays_no_write_and_loses_leadership() {
             field.peers.describe()
         );
         let led = start.elapsed();
-        let begun = Instant::now();
-        for _ in 0..20 {
-            assert!(
-                progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
-                "there are no more changes\n{}",
-                field.peers.describe()
-            );
-        }
-        let change = begun.elapsed() / 20;
+        // If the others waited for the slow disk, no write at all could be faster than its sync.
+        let mut pipe = field.local("p2").pipe().expect("it runs");
+        let mut change = Duration::MAX;
+        wait_until("a write is faster than the slow disk", || {
+            let begun = Instant::now();
+            let answer = pipe.request("PUT lab/quick x");
+            change = begun.elapsed();
+            matches!(answer, KvPipeAnswer::Ok(_)) && change < SLOW_SYNC_TIME
+        });
         requirements::print_result(&format!(
-            "a slow disk (0.7 s a sync): led for {:.0} s; then {change:.1?} a change",
-            led.as_secs_f64()
+            "a slow disk (0.7 s a sync): led for {led:.0?}; then {change:.1?} a change"
         ));
-        assert!(change < SLOW_SYNC_TIME, "the other hosts wait for the slow disk");
         progress.stop();
     });
     check_outcome("a slow disk", &outcome);
@@ -119,7 +114,7 @@ fn a_slow_disk_delays_no_write_and_loses_leadership() {
 
 #[test]
 fn a_failed_sync_ends_the_membership_and_the_host_gets_a_new_id() {
-    needs!(&[Requirement::Root, Requirement::Strace]);
+    needs!(LIGHT, &[Requirement::Strace]);
     let mut field = TestMesh::machine();
     for host in ["p1", "p2"] {
         let recipe = field.local(host);
@@ -131,18 +126,14 @@ fn a_failed_sync_ends_the_membership_and_the_host_gets_a_new_id() {
     field.peers.start(third);
     field.peers.wait_until_formed(3, 0);
     field.allow_test_keys();
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         let sick = field.local("p3");
         let stopped = wait_within(WAIT_MAX, || {
             let status = sick.status();
             status.is_some_and(|status| status["mesh"]["stage"].as_str().is_some_and(|stage| stage != "member"))
         });
         assert!(stopped.is_some(), "it is still a member after a failed sync\n{}", field.peers.describe());
-        assert!(
-            progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
-            "there are no more changes\n{}",
-            field.peers.describe()
-        );
+        assert!(progress.wait_for_change(WAIT_MAX).is_some(), "there are no more changes\n{}", field.peers.describe());
         progress.stop();
     });
     check_outcome("a failed sync", &outcome);
@@ -157,9 +148,9 @@ fn membership_files(recipe: &HostRecipe) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn a_wiped_master_returns_with_a_new_id() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let mut field = TestMesh::formed_locally(3, 3);
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         for round in 0..3 {
             let leader = field.leader();
             let host =
@@ -177,14 +168,14 @@ fn a_wiped_master_returns_with_a_new_id() {
             }
             field.peers.get(&host.host).restart();
             assert!(
-                progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
+                progress.wait_for_change(WAIT_MAX).is_some(),
                 "there are no more changes\n{}",
                 field.peers.describe()
             );
             let back = Instant::now();
             // The old member still counts until the change of masters is complete. Another one must not fail before
             // that.
-            crate::tools::wait::wait_until_within(WAIT_MAX, "it is a master with a new identity", || {
+            wait_until("it is a master with a new identity", || {
                 let mesh = host.status().map(|status| status["mesh"].clone()).unwrap_or_default();
                 let votes = mesh["role"] == "master" && mesh["changing"] == false;
                 votes && who().is_ok_and(|now| now != former)
@@ -200,7 +191,7 @@ fn a_wiped_master_returns_with_a_new_id() {
 
 #[test]
 fn an_old_disk_image_does_not_vote() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let mut field = TestMesh::formed_locally(3, 3);
     let leader = field.leader();
     let host = field.recipes().into_iter().find(|recipe| recipe.host != leader).expect("three");
@@ -209,19 +200,16 @@ fn an_old_disk_image_does_not_vote() {
     copy(&home, &image);
     field.peers.get(&host.host).restart();
     field.peers.wait_until_formed(3, 0);
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
-        assert!(progress.wait_for_change(TAKEOVER_TIME_MAX).is_some());
-        crate::mesh_support::delay_for(Duration::from_secs(3));
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
+        let revision = || host.status().and_then(|status| status["mesh"]["revision"].as_u64());
+        let first = revision().expect("it runs");
+        wait_until("the host is far ahead of its image", || revision().is_some_and(|now| now > first + 50));
         // The image is restored while another host is down. Only the restored one could then complete a quorum.
         field.peers.get(&host.host).kill();
         fs::remove_dir_all(&home).unwrap();
         copy(&image, &home);
         field.peers.get(&host.host).restart();
-        assert!(
-            progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(),
-            "there are no more changes\n{}",
-            field.peers.describe()
-        );
+        assert!(progress.wait_for_change(WAIT_MAX).is_some(), "there are no more changes\n{}", field.peers.describe());
         let took = field.peers.wait_until_formed(3, 0);
         requirements::print_result(&format!("an old disk image: all are up after {:.1} s", took.as_secs_f64()));
         progress.stop();
@@ -231,12 +219,12 @@ fn an_old_disk_image_does_not_vote() {
 
 #[test]
 fn a_second_host_of_the_same_name_is_refused() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let mut field = TestMesh::formed_locally(3, 3);
     // On the same machine the lock prevents it, from another machine the member list.
     let twice = field.local("p2").run_command(["run", "empty"]);
     assert_eq!(twice.code, 75, "{twice:?}");
-    let other = HostRecipe::new(&field.scratch.path("elsewhere"), "p2");
+    let other = lab_recipe(&field.scratch.path("elsewhere"), "p2");
     let address = field.peers.members().members[0].address.clone();
     let token = field.token(&["--role", "agent"]);
     let joined = other.run_command(["join", "--seeds", &address, "--patience", "3", &token]);

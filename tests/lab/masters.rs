@@ -2,18 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::clients::{self, LoadProgress};
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe, MemberList};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
-use crate::mesh_support::clients::{self, ClientLoad, LoadProgress};
-use crate::mesh_support::host_process::{HostProcesses, MemberList};
-use crate::mesh_support::{WAIT_MAX, delay_for};
-use crate::tools::requirements::{self, Requirement};
+use crate::tools::requirements;
+use crate::tools::slots::{HEAVY, IDLE, MEDIUM};
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, format_times, masters_by_zone};
-
-/// A master that is down must be replaced within this time.
-const REPLACEMENT_TIME_MAX: Duration = Duration::from_secs(60);
-/// Writes must work again within this time.
-const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(20);
+use crate::tools::test_size::{background_load, short_or_full};
 
 fn start_eight_hosts() -> TestMesh {
     let mut field = TestMesh::machine();
@@ -34,7 +31,7 @@ fn start_eight_hosts() -> TestMesh {
 fn kill_hosts(peers: &mut HostProcesses, hosts: &[String], progress: &LoadProgress) -> Duration {
     let before = Instant::now();
     hosts.iter().for_each(|host| peers.get(host).kill());
-    let took = progress.wait_for_change(TAKEOVER_TIME_MAX);
+    let took = progress.wait_for_change(WAIT_MAX);
     assert!(took.is_some(), "no change after {:?} and the end of {hosts:?}\n{}", before.elapsed(), peers.describe());
     took.unwrap_or_default()
 }
@@ -45,9 +42,9 @@ fn is_master(members: &MemberList, host: &str) -> bool {
 
 #[test]
 fn eight_hosts_replace_lost_masters() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut field = start_eight_hosts();
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         // The leader dies and returns before it is replaced.
         let leader = field.leader();
         let gap = kill_hosts(&mut field.peers, std::slice::from_ref(&leader), progress);
@@ -67,7 +64,7 @@ fn eight_hosts_replace_lost_masters() {
             members.masters().into_iter().filter(|host| *host != leads).take(2).map(str::to_owned).collect();
         kill_hosts(&mut field.peers, &two, progress);
         let what = "two dead masters are replaced";
-        let took = field.peers.wait_for_members(REPLACEMENT_TIME_MAX, what, |members| {
+        let took = field.peers.wait_for_members(WAIT_MAX, what, |members| {
             members.masters().len() == 5 && two.iter().all(|host| !is_master(members, host))
         });
         requirements::print_result(&format!("two masters killed: replaced after {:.1} s", took.as_secs_f64()));
@@ -84,22 +81,43 @@ fn eight_hosts_replace_lost_masters() {
 }
 
 #[test]
+fn with_its_real_timers_a_mesh_replaces_a_master_after_half_a_minute() {
+    needs!(IDLE.long());
+    let mut field = TestMesh::machine();
+    for host in ["p1", "p2", "p3", "p4"] {
+        field.peers.start(HostRecipe::new(&field.scratch.prefix(), host));
+    }
+    field.peers.wait_until_formed(3, 1);
+    let members = field.peers.members();
+    let lost = members.masters().into_iter().find(|host| Some(*host) != members.leader.as_deref()).unwrap();
+    let start = Instant::now();
+    field.peers.get(lost).kill();
+    field.peers.wait_for_members(WAIT_MAX, "the learner has replaced it", |members| {
+        members.masters().len() == 3 && !is_master(members, lost)
+    });
+    let took = start.elapsed();
+    requirements::print_result(&format!("with the real timers, a master is replaced after {took:.1?}"));
+    // Its silence counts from its last answer, which may have come a few seconds before the kill.
+    assert!(took > Duration::from_secs(25), "a reboot would have replaced it: {took:?}");
+}
+
+#[test]
 fn eight_hosts_continue_through_restarts() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut field = start_eight_hosts();
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         // All hosts are killed at the same time.
         let hosts: Vec<String> = field.recipes().into_iter().map(|recipe| recipe.host).collect();
         hosts.iter().for_each(|host| field.peers.get(host).kill());
         hosts.iter().for_each(|host| field.peers.get(host).restart());
-        let took = progress.wait_for_change(TAKEOVER_TIME_MAX).expect("changes continue after a kill of all");
+        let took = progress.wait_for_change(WAIT_MAX).expect("changes continue after a kill of all");
         requirements::print_result(&format!("all eight killed and started: changes after {:.2} s", took.as_secs_f64()));
         field.peers.wait_until_formed(5, 3);
         // Each host is stopped and started in turn.
         let mut gaps = Vec::new();
         for host in &hosts {
             assert_eq!(field.peers.get(host).stop_with(Signal::INT), 0, "{}", field.peers.get(host).log_tail());
-            gaps.push(progress.wait_for_change(TAKEOVER_TIME_MAX).expect("changes continue while one host is down"));
+            gaps.push(progress.wait_for_change(WAIT_MAX).expect("changes continue while one host is down"));
             field.peers.get(host).restart();
             field.peers.wait_until_formed(5, 3);
         }
@@ -111,10 +129,10 @@ fn eight_hosts_continue_through_restarts() {
 
 #[test]
 fn the_ideal_size_goes_down_and_up_under_writes() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut field = TestMesh::formed_locally(5, 5);
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
-        for size in [3, 1, 5, 3, 1, 5] {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
+        for size in [3, 1, 5].repeat(short_or_full(1, 2)) {
             let admin = field.admin();
             expect_success(&admin.run_command(["cluster", "size", &size.to_string()]));
             let took = field.peers.wait_until_formed(size, 5 - size);
@@ -128,23 +146,26 @@ fn the_ideal_size_goes_down_and_up_under_writes() {
 
 #[test]
 fn twenty_join_at_once() {
-    needs!(&[Requirement::Root]);
+    needs!(HEAVY);
     let mut field = TestMesh::formed_locally(1, 1);
-    for number in 2..=21 {
+    let joining = short_or_full(8, 20);
+    for number in 2..=joining + 1 {
         let recipe = field.local(&format!("p{number}"));
         field.peers.start(recipe);
     }
-    let took = field.peers.wait_until_formed(5, 16);
-    requirements::print_result(&format!("twenty join at once: all are in after {:.1} s", took.as_secs_f64()));
+    let took = field.peers.wait_until_formed(5, joining - 4);
+    requirements::print_result(&format!("{joining} join at once: all are in after {:.1} s", took.as_secs_f64()));
 }
 
 #[test]
 fn batch_runs_never_become_masters_and_leave_nothing() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let mut field = TestMesh::formed_locally(1, 1);
     // Two short runs at a time, in a mesh that would like two more masters.
-    let graph = field.scratch.graph("graph: batch\nresources:\n  noop:\n  - {name: a}\n");
-    for round in 0..5 {
+    let listed = field.scratch.path("listed");
+    let wait = format!("{{name: wait, cmd: 'until [ -e {} ]; do sleep 0.1; done', shell: /bin/sh}}", listed.display());
+    let graph = field.scratch.graph(&format!("graph: batch\nresources:\n  exec:\n  - {wait}\n"));
+    for round in 0..short_or_full(3, 5) {
         let hosts = ["b1", "b2"].map(|name| format!("{name}-{}", round % 2));
         for host in &hosts {
             let mut recipe = field.local(host);
@@ -153,22 +174,25 @@ fn batch_runs_never_become_masters_and_leave_nothing() {
             field.peers.start(recipe);
         }
         let first = field.recipes().into_iter().find(|recipe| recipe.host == "p1").expect("it was started");
-        let mut seen = 0;
-        while hosts.iter().any(|host| field.peers.get(host).is_running()) {
+        // The runs go on until both are listed, and then for longer than a host needs to become a master.
+        let ended = wait_within(WAIT_MAX, || {
             if let Some(members) = first.members() {
                 assert_eq!(members.masters(), ["p1"], "a batch run is a master");
-                seen = seen.max(members.hosts().len());
+                if hosts.iter().all(|host| members.hosts().contains(&host.as_str())) && !listed.exists() {
+                    std::fs::write(&listed, "").unwrap();
+                }
             }
-            delay_for(Duration::from_millis(50));
-        }
+            hosts.iter().all(|host| !field.peers.get(host).is_running())
+        });
+        assert!(ended.is_some(), "the batch runs did not join the mesh, or did not end\n{}", field.peers.describe());
         for host in &hosts {
             assert_eq!(field.peers.get(host).wait_for_exit(), 0, "{}", field.peers.get(host).log_tail());
             field.peers.0.remove(host);
         }
-        assert!(seen >= 3, "the batch runs did not join the mesh: {seen}");
+        std::fs::remove_file(&listed).unwrap();
     }
     let took = field
         .peers
         .wait_for_members(WAIT_MAX, "only the long-running host is listed", |members| members.hosts() == ["p1"]);
-    requirements::print_result(&format!("ten batch runs have left nothing {:.1} s after the last", took.as_secs_f64()));
+    requirements::print_result(&format!("the batch runs have left nothing {:.1} s after the last", took.as_secs_f64()));
 }

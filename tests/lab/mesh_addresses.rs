@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use crate::mesh_support::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+
 use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::TestMesh;
 
 #[track_caller]
@@ -14,7 +16,7 @@ fn wait_for_log(field: &mut TestMesh, host: &str, text: &str) {
 
 #[test]
 fn all_hosts_move_at_once_and_know_one_seed() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     let addresses = [1, 2, 3].map(|host| field.network().change_address(host));
     for host in 1..=3 {
@@ -32,7 +34,7 @@ fn all_hosts_move_at_once_and_know_one_seed() {
 
 #[test]
 fn founding_secrets_admit_no_further_machine_and_an_outage_is_reported() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::hosts(4);
     let seeds = [1, 2, 3].map(|host| field.listen(host)).join(",");
     for host in 1..=4 {

@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 use rustix::process::Signal;
 
-use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements;
+use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::{TestMesh, expect_success};
 
-/// A single host without a quorum must report that within this time.
-const REPORT_TIME_MAX: Duration = Duration::from_secs(15);
 /// How long the only master runs alone.
 const ALONE_TIME: Duration = Duration::from_secs(3);
 
 #[test]
 fn three_hosts_join_by_seeds_and_recover_from_a_kill_of_all() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     for recipe in field.recipes() {
         expect_success(&recipe.run_command(["kv", "put", &format!("lab/{}", recipe.host), "here"]));
@@ -38,7 +37,7 @@ fn three_hosts_join_by_seeds_and_recover_from_a_kill_of_all() {
 
 #[test]
 fn two_hosts_are_a_master_and_a_learner() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(2, 1);
     let members = field.peers.members();
     let (master, learner) = (members.masters()[0].to_owned(), members.learners()[0].to_owned());
@@ -56,7 +55,7 @@ fn two_hosts_are_a_master_and_a_learner() {
     );
     // Without the master nothing can be written. Local reads work, and show the age of the data.
     field.peers.get(&master).kill();
-    let told = wait_within(REPORT_TIME_MAX, || {
+    let told = wait_within(WAIT_MAX, || {
         to_learner.status().is_some_and(|status| status["mesh"]["quorum"].as_bool() == Some(false))
     });
     assert!(told.is_some(), "it does not report the lost quorum\n{}", field.peers.describe());
@@ -70,7 +69,7 @@ fn two_hosts_are_a_master_and_a_learner() {
 
 #[test]
 fn one_remaining_host_can_recover_the_mesh() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     let last = field.remote(2);
     for number in 0..20 {

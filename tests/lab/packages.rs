@@ -1,17 +1,17 @@
 //! The `pkg` kind on hosts with a real apt, a real PackageKit, and a local repository.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use crate::tools::requirements::{Requirement, print_result};
-use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::{wait_until, wait_until_steady, wait_until_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_steady, wait_until_within};
 
-const PYTHON: &[Requirement] = &[Requirement::Program("python3")];
-/// The longest wait. PackageKit and its back end start slowly.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+use crate::tools::requirements::{Requirement, print_result};
+use crate::tools::slots::{HEAVY, IDLE, MEDIUM};
+use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
+use crate::tools::test_size::short_or_full;
+
+const PYTHON: &[Requirement] = &[Requirement::Program("python3", "python3")];
 
 /// A graph with packages in these states.
 fn graph(packages: &[(&str, &str)]) -> String {
@@ -53,7 +53,7 @@ impl SystemdHost {
     }
 
     /// Applies a graph once. Returns the exit code and all output.
-    fn apply(&self, graph: &str) -> (Option<i32>, String) {
+    fn apply(&self, graph: &str) -> (i32, String) {
         self.write("/etc/mgmt/once.yaml", graph);
         let ended =
             self.run_any(&["mgmt", "apply", "--hostname", "once", "--prefix", "/var/lib/once", "/etc/mgmt/once.yaml"]);
@@ -63,7 +63,7 @@ impl SystemdHost {
     #[track_caller]
     fn apply_ok(&self, graph: &str) -> String {
         let (code, output) = self.apply(graph);
-        assert_eq!(code, Some(0), "{output}");
+        assert_eq!(code, 0, "{output}");
         output
     }
 }
@@ -71,9 +71,7 @@ impl SystemdHost {
 /// Waits until a package has this version, and returns the time.
 fn wait_for_version(host: &SystemdHost, name: &str, version: &str) -> Duration {
     let start = Instant::now();
-    wait_until_within(WAIT_MAX, &format!("the version of {name} is '{version}'"), || {
-        host.package_version(name) == version
-    });
+    wait_until(&format!("the version of {name} is '{version}'"), || host.package_version(name) == version);
     start.elapsed()
 }
 
@@ -128,43 +126,24 @@ fn host_with_four_packages() -> SystemdHost {
 
 #[test]
 fn packages_are_installed_updated_and_removed_and_stay_so() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     check_all_states(&mut host_with_four_packages(), "auto");
 }
 
 #[test]
 fn packagekit_installs_updates_and_removes() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     check_all_states(&mut host_with_four_packages(), "packagekit");
 }
 
-/// The packages that the dnf test needs. Debian has them, but does not install them by default.
-const DNF: &[&str] = &["dnf", "rpm", "createrepo-c"];
-
-/// A host with dnf. It is downloaded if this machine does not have it and `MGMT_LAB_DOWNLOAD` is set.
-fn with_dnf() -> Option<SystemdHost> {
-    let host = SystemdHost::boot();
-    let missing = ["dnf", "rpmbuild", "createrepo_c"].map(|program| host.run_any(&["which", program]).code != Some(0));
-    if !missing.contains(&true) {
-        return Some(host);
-    }
-    if std::env::var_os("MGMT_LAB_DOWNLOAD").is_none() {
-        print_result("skipped: dnf is not installed (MGMT_LAB_DOWNLOAD=1 downloads 17 MB from Debian)");
-        return None;
-    }
-    let archives = tempfile::tempdir().unwrap();
-    let cache = format!("Dir::Cache::archives={}", archives.path().display());
-    let mut fetch = Command::new("apt-get");
-    fetch.args(["install", "-qqy", "--no-install-recommends", "--download-only", "-o", &cache]).args(DNF);
-    if !fetch.stdout(Stdio::null()).status().unwrap().success() {
-        print_result("skipped: the download of dnf failed");
-        return None;
-    }
-    for entry in fs::read_dir(archives.path()).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
-        fs::copy(entry.path(), host.path("/srv").join(entry.file_name())).unwrap();
-    }
-    host.run(&["sh", "-c", "DEBIAN_FRONTEND=noninteractive dpkg -i /srv/*.deb"]);
-    Some(host)
+/// A host with dnf, from the packages of Debian.
+fn with_dnf() -> SystemdHost {
+    let (host, repository) = (SystemdHost::boot(), tempfile::tempdir().unwrap());
+    let at = repository.path().to_str().unwrap();
+    script("packagekit-repo", &["debian", at, "dnf", "rpm", "createrepo-c"]);
+    host.attach_repository(at);
+    host.sh("rm -f /var/lib/man-db/auto-update; dpkg -i /srv/lab-repo/*.deb");
+    host
 }
 
 /// Builds an rpm package, and updates the repository.
@@ -188,8 +167,8 @@ exec /usr/bin/dnf "$@"
 
 #[test]
 fn dnf_installs_updates_and_removes() {
-    needs!(SYSTEMD_NEEDS);
-    let Some(host) = with_dnf() else { return };
+    needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    let host = with_dnf();
     for (name, version) in [("pa", "1.0"), ("pb", "1.0"), ("pc", "1.0"), ("pc", "2.0"), ("pd", "1.0")] {
         rpm(&host, name, version, "");
     }
@@ -208,7 +187,7 @@ fn dnf_installs_updates_and_removes() {
         ])
     };
     let agent = host.agent(&wanted("1.0-1"));
-    let soon = |what: &str| wait_until_within(WAIT_MAX, what, || stand().trim() == what);
+    let soon = |what: &str| wait_until(what, || stand().trim() == what);
     soon("pa-1.0 pb-2.0 pc-1.0");
     host.write("/etc/mgmt/graph.yaml", &wanted("2.0-1"));
     soon("pa-1.0 pb-2.0 pc-2.0");
@@ -225,7 +204,7 @@ fn dnf_installs_updates_and_removes() {
     host.run(&["rpm", "-e", "pa"]);
     let bad = [("torn", "installed"), ("pa", "installed"), ("nosuch", "installed"), ("pc", "9-9")];
     let (code, output) = host.apply(&graph_with_provider(&bad, "dnf"));
-    assert_eq!((code, stand().trim()), (Some(1), "pa-1.0 pb-3.0 pc-1.0"), "{output}");
+    assert_eq!((code, stand().trim()), (1, "pa-1.0 pb-3.0 pc-1.0"), "{output}");
     for words in ["nothing provides nowhere", "has a package with this name", "No match for argument: pc-9-9"] {
         assert!(output.contains(words), "{words}: {output}");
     }
@@ -238,7 +217,7 @@ fn dnf_installs_updates_and_removes() {
 
 #[test]
 fn packagekit_errors_are_reported_and_a_killed_daemon_is_replaced() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = host(&[
         ("pa", "1.0", &[]),
         ("bad", "1.0", &["--script", "postinst=exit 1"]),
@@ -247,7 +226,7 @@ fn packagekit_errors_are_reported_and_a_killed_daemon_is_replaced() {
     ]);
     let wanted = [("pa", "installed"), ("nosuch", "installed"), ("bad", "installed"), ("torn", "installed")];
     let (code, output) = host.apply(&graph_with_provider(&wanted, "packagekit"));
-    assert_eq!((code, host.package_version("pa").as_str()), (Some(1), "1.0"), "{output}");
+    assert_eq!((code, host.package_version("pa").as_str()), (1, "1.0"), "{output}");
     for words in ["has a package with this name", "installed bad package post-installation script", "nowhere"] {
         assert!(output.contains(words), "{words}: {output}");
     }
@@ -268,7 +247,7 @@ fn packagekit_errors_are_reported_and_a_killed_daemon_is_replaced() {
 
 #[test]
 fn missing_package_tools_are_reported() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = host(&[("pa", "1.0", &[])]);
     host.run(&["rm", "/usr/bin/apt-get"]);
     host.run(&["systemctl", "mask", "--now", "packagekit"]);
@@ -278,14 +257,14 @@ fn missing_package_tools_are_reported() {
         ("auto", "PackageKit is not available"),
     ] {
         let (code, output) = host.apply(&graph_with_provider(&[("pa", "installed")], provider));
-        assert_eq!(code, Some(1), "{output}");
+        assert_eq!(code, 1, "{output}");
         assert!(output.contains(words), "{words}: {output}");
     }
 }
 
 #[test]
 fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let mut host = host(&[("held", "1.0", &[]), ("bad", "1.0", &["--script", "postinst=exit 1"])]);
     host.packages("many", 50);
     host.package("held", "2.0", &[]);
@@ -299,7 +278,7 @@ fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
     let mut all: Vec<_> = names.iter().map(|name| (name.as_str(), "installed")).collect();
     all.extend([("held", "newest"), ("bad", "installed"), ("nosuch", "installed")]);
     let (code, output) = host.apply(&graph(&all));
-    assert_eq!(code, Some(1), "{output}");
+    assert_eq!(code, 1, "{output}");
     assert_eq!(host.transactions() - before, 1, "{output}");
     assert!(names.iter().all(|name| output.contains(&format!("pkg[{name}]"))), "each is reported: {output}");
     for words in [
@@ -318,7 +297,7 @@ fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
     let (code, output) = host.apply(&graph(&[("many1", "installed"), ("torn", "installed"), ("many2", "installed")]));
     assert_eq!(
         (code, host.package_version("many1"), host.package_version("many2")),
-        (Some(1), "1.0".into(), "1.0".into()),
+        (1, "1.0".into(), "1.0".into()),
         "{output}"
     );
     assert!(output.contains("nowhere"), "{output}");
@@ -326,7 +305,7 @@ fn many_packages_are_one_transaction_and_bad_ones_are_told_apart() {
 
 #[test]
 fn what_a_package_brings_is_waited_for_and_exclusions_are_named() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let unit = "[Service]\nExecStart=/bin/sleep 1000\nExecStartPre=/usr/bin/id keeper\n";
     let script = "postinst=sleep 1; test -e /etc/keeping/sample; useradd --system keeper; printf 'one\\ntwo\\n' >/etc/keeper.rules";
     let file = format!("/lib/systemd/system/watch.service={unit}");
@@ -373,7 +352,7 @@ resources:
     host.apply_ok(&self::graph(&[("mail-agent", "installed")]));
     let both = self::graph(&[("mta-one", "installed"), ("mta-two", "installed"), ("bad", "installed")]);
     let (code, output) = host.apply(&both);
-    assert_eq!((code, host.package_version("mta-one").as_str()), (Some(1), "1.0"), "{output}");
+    assert_eq!((code, host.package_version("mta-one").as_str()), (1, "1.0"), "{output}");
     for words in ["mta-two and mta-one exclude each other", "no such licence"] {
         assert!(output.contains(words), "{words}: {output}");
     }
@@ -383,7 +362,7 @@ resources:
 
 #[test]
 fn packages_recover_from_a_lost_repository_and_a_full_disk() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = host(&[
         ("pa", "1.0", &[]),
         ("big", "1.0", &["--size", "2048"]),
@@ -392,14 +371,14 @@ fn packages_recover_from_a_lost_repository_and_a_full_disk() {
     ]);
     host.run(&["mv", "/srv/lab-repo", "/srv/gone"]);
     let (code, output) = host.apply(&graph(&[("pa", "installed"), ("nosuch", "installed")]));
-    assert_eq!(code, Some(1), "{output}");
+    assert_eq!(code, 1, "{output}");
     assert!(output.contains("Failed to fetch") && output.contains("refreshing the package lists failed"), "{output}");
     host.run(&["mv", "/srv/gone", "/srv/lab-repo"]);
     host.apply_ok(&graph(&[("pa", "installed")]));
 
     host.run(&["mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", "/usr/share/lab"]);
     let (code, output) = host.apply(&graph(&[("big", "installed")]));
-    assert_eq!(code, Some(1), "{output}");
+    assert_eq!(code, 1, "{output}");
     assert!(output.contains("the disk is full"), "{output}");
     host.run(&["umount", "/usr/share/lab"]);
     host.apply_ok(&graph(&[("big", "installed")]));
@@ -414,16 +393,16 @@ fn packages_recover_from_a_lost_repository_and_a_full_disk() {
 
 #[test]
 fn a_package_lock_of_another_program_is_waited_for() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS, PYTHON);
+    needs!(IDLE, SYSTEMD_NEEDS, REPOSITORY_NEEDS, PYTHON);
     let host = host(&[("pa", "1.0", &[])]);
     let hold = "import fcntl, time; f = open('/var/lib/dpkg/lock-frontend', 'w'); fcntl.lockf(f, fcntl.LOCK_EX); \
-                open('/run/held', 'w'); time.sleep(20)";
+                open('/run/held', 'w'); time.sleep(20); open('/run/released', 'w')";
     let mut holder = host.command(&["python3", "-c", hold]).stdout(Stdio::null()).spawn().unwrap();
     wait_until("the lock is held", || host.read("/run/held").is_some());
     let start = Instant::now();
     let output = host.apply_ok(&graph(&[("pa", "installed")]));
     let took = start.elapsed();
-    assert!(took > Duration::from_secs(15), "{took:?}: {output}");
+    assert!(host.read("/run/released").is_some(), "it has not waited: {output}");
     assert!(output.contains("waiting for python3 (process"), "{output}");
     print_result(&format!("a lock held for 20 s by another program: done after {took:.1?}"));
     holder.wait().unwrap();
@@ -434,7 +413,7 @@ const SLOW_INSTALL: &[&str] = &["--script", "postinst=touch /run/began; until [ 
 
 #[test]
 fn a_tool_that_is_killed_in_the_middle_is_repaired() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = host(&[("slow", "1.0", SLOW_INSTALL), ("pa", "1.0", &[])]);
     let agent = host.agent(&graph(&[("slow", "installed"), ("pa", "installed")]));
     wait_until("the installation has begun", || host.read("/run/began").is_some());
@@ -449,7 +428,7 @@ fn a_tool_that_is_killed_in_the_middle_is_repaired() {
 
 #[test]
 fn a_transaction_outlives_the_agent_and_its_service() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = host(&[("slow", "1.0", SLOW_INSTALL)]);
     host.write("/etc/mgmt/graph.yaml", &graph(&[("slow", "installed")]));
     let run = ["mgmt", "run", "--hostname", "lab", "--prefix", "/var/lib/mgmt", "/etc/mgmt/graph.yaml"];
@@ -464,36 +443,40 @@ fn a_transaction_outlives_the_agent_and_its_service() {
 
 #[test]
 fn five_hundred_packages() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let mut host = SystemdHost::boot();
-    host.packages("many", 500);
+    let count = short_or_full(40, 500);
+    host.packages("many", count);
     host.attach();
-    let names: Vec<_> = (1..=500).map(|number| format!("many{number}")).collect();
+    let names: Vec<_> = (1..=count).map(|number| format!("many{number}")).collect();
     let all: Vec<_> = names.iter().map(|name| (name.as_str(), "installed")).collect();
     let before = host.transactions();
     let start = Instant::now();
     let agent = host.agent(&graph(&all));
-    wait_until_within(WAIT_MAX * 4, "all are reported", || host.log().matches("installed 1.0").count() == 500);
+    wait_until_within(WAIT_MAX * 4, "all are reported", || host.log().matches("installed 1.0").count() == count);
     let took = start.elapsed();
     let transactions = host.transactions() - before;
     assert!(transactions <= 2, "{transactions} transactions");
-    let memory = || host.shell("grep VmRSS /proc/$(cat /run/agent.pid)/status");
+    let memory = || host.shell("grep RssAnon /proc/$(cat /run/agent.pid)/status");
     let cpu = || host.shell("cut -d' ' -f14,15 /proc/$(cat /run/agent.pid)/stat");
-    print_result(&format!("500 packages: {transactions} transactions, converged in {took:.1?}, {}", memory().trim()));
+    print_result(&format!(
+        "{count} packages: {transactions} transactions, converged in {took:.1?}, {}",
+        memory().trim()
+    ));
 
     let before = wait_until_steady(Duration::from_secs(1), WAIT_MAX, "the agent is idle", cpu);
-    host.run(&["dpkg", "-r", "many250"]);
+    host.run(&["dpkg", "-r", "many25"]);
     let start = Instant::now();
-    wait_until_within(WAIT_MAX, "it is installed again", || host.log().matches("installed 1.0").count() == 501);
-    print_result(&format!("500 packages: a removed one is installed again after {:.2?}", start.elapsed()));
+    wait_until("it is installed again", || host.log().matches("installed 1.0").count() == count + 1);
+    print_result(&format!("{count} packages: a removed one is installed again after {:.2?}", start.elapsed()));
     let after = wait_until_steady(Duration::from_secs(1), WAIT_MAX, "the agent is idle", cpu);
     print_result(&format!(
-        "500 packages: CPU time of the agent for it, in ticks: {} to {}",
+        "{count} packages: CPU time of the agent for it, in ticks: {} to {}",
         before.trim(),
         after.trim()
     ));
     assert_eq!(agent.stop(), Some(0));
     let start = Instant::now();
     host.apply_ok(&graph(&all));
-    print_result(&format!("500 packages: applied again with nothing to do in {:.2?}", start.elapsed()));
+    print_result(&format!("{count} packages: applied again with nothing to do in {:.2?}", start.elapsed()));
 }

@@ -1,11 +1,12 @@
-//! `mgmt page` in a real browser. `MGMT_SCREENSHOT=docs/page.png` saves the picture of the manual.
+//! `mgmt page` in a real browser. `MGMT_SCREENSHOT=docs/reference/page.png` saves the picture of the manual.
 
 use base64::Engine;
+use mgmt_testkit::wait::wait_until;
 use serde_json::{Value, json};
 
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::wait_until;
 
 const GRAPH: &str = "
 resources:
@@ -78,7 +79,11 @@ impl<'h> LabBrowser<'h> {
 
 #[test]
 fn the_page_is_live_searchable_fits_a_telephone_and_shows_names_as_text() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("chromedriver"), Requirement::Program("curl")]);
+    needs!(
+        HEAVY,
+        SYSTEMD_NEEDS,
+        &[Requirement::Program("chromedriver", "chromium chromium-driver"), Requirement::Program("curl", "curl")]
+    );
     let host = SystemdHost::with_service(
         "hostname web1; mkdir /etc/mgmt; echo 'mesh: {new_cluster: true}' >/etc/mgmt/agent.yaml",
         GRAPH,

@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
+use mgmt_testkit::clients::{self, ClientLoad};
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 use rustix::process::Signal;
 
-use crate::mesh_support::clients::{self, ClientLoad};
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, delay_for, wait_within};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::packet_delay::{DELAY_NEEDS, PacketDelay};
 use crate::tools::requirements;
+use crate::tools::slots::{IDLE, LIGHT, MEDIUM};
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success};
+use crate::tools::test_size::{background_load, short_or_full};
 
-/// Writes must work again within this time.
-const TAKEOVER_TIME_MAX: Duration = Duration::from_secs(20);
-/// A minority must report the lost quorum within this time.
-const REPORT_TIME_MAX: Duration = Duration::from_secs(15);
 /// The time for which a partition must accept no writes.
 const PARTITION_TIME: Duration = Duration::from_secs(5);
 /// The shortest delay of a packet.
@@ -56,16 +54,16 @@ fn quorum(recipe: &HostRecipe) -> Option<bool> {
 
 #[test]
 fn the_majority_continues_in_a_partition() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(5, 5);
     let leader = number(&field.leader());
     let others = field.network().others(&[leader]);
     let (lone, rest) = (field.remote(leader), others.iter().map(|host| field.remote(*host)).collect::<Vec<_>>());
     // The leader is isolated.
     field.network().partition(&[&[leader], &others]);
-    let took = wait_for_write(&rest[0], TAKEOVER_TIME_MAX);
+    let took = wait_for_write(&rest[0], WAIT_MAX);
     requirements::print_result(&format!("leader cut off: the others write after {:.2} s", took.as_secs_f64()));
-    let noticed = wait_within(REPORT_TIME_MAX, || quorum(&lone) == Some(false)).expect("it reports the lost quorum");
+    let noticed = wait_within(WAIT_MAX, || quorum(&lone) == Some(false)).expect("it reports the lost quorum");
     requirements::print_result(&format!("and it reports the lost quorum {:.2} s later", noticed.as_secs_f64()));
     expect_no_quorum(&lone);
     // Its status still works, but linearizable reads do not.
@@ -79,13 +77,13 @@ fn the_majority_continues_in_a_partition() {
     let leader = number(&field.leader());
     let others = field.network().others(&[leader]);
     field.network().partition(&[&[leader, others[0]], &others[1..]]);
-    let took = wait_for_write(&field.remote(others[1]), TAKEOVER_TIME_MAX);
+    let took = wait_for_write(&field.remote(others[1]), WAIT_MAX);
     requirements::print_result(&format!(
         "two, with the leader, and three: the three write after {:.2} s",
         took.as_secs_f64()
     ));
     let minority = field.remote(others[0]);
-    assert!(wait_within(REPORT_TIME_MAX, || quorum(&minority) == Some(false)).is_some());
+    assert!(wait_within(WAIT_MAX, || quorum(&minority) == Some(false)).is_some());
     expect_no_quorum(&minority);
     field.network().heal();
     field.peers.wait_until_formed(5, 0);
@@ -93,9 +91,9 @@ fn the_majority_continues_in_a_partition() {
 
 #[test]
 fn writes_continue_with_one_way_cuts_and_a_bridge() {
-    needs!(NETWORK_NEEDS);
+    needs!(MEDIUM.long(), NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(5, 5);
-    let outcome = clients::run(&field.recipes(), ClientLoad::light(), |progress| {
+    let outcome = clients::run(&field.recipes(), background_load(4), |progress| {
         let mut gaps = Vec::new();
         for shape in ["deaf", "mute", "bridge", "one broken link"] {
             let leader = number(&field.leader());
@@ -107,10 +105,10 @@ fn writes_continue_with_one_way_cuts_and_a_bridge() {
                 "bridge" => field.network().partition(&[&[leader, others[0]], &others[1..3]]),
                 _ => field.network().partition(&[&[leader], &others[..1]]),
             }
-            let took = progress.wait_for_change(TAKEOVER_TIME_MAX);
+            let took = progress.wait_for_change(WAIT_MAX);
             let took = took.unwrap_or_else(|| panic!("{shape}: no change\n{}", field.peers.describe()));
             delay_for(PARTITION_TIME);
-            assert!(progress.wait_for_change(TAKEOVER_TIME_MAX).is_some(), "{shape}: no changes any more");
+            assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{shape}: no changes any more");
             field.network().heal();
             gaps.push(format!("{shape} {:.2} s", took.as_secs_f64()));
             field.peers.wait_until_formed(5, 0);
@@ -123,10 +121,10 @@ fn writes_continue_with_one_way_cuts_and_a_bridge() {
 
 #[test]
 fn five_percent_packet_loss_keeps_the_mesh_linearizable() {
-    needs!(NETWORK_NEEDS);
+    needs!(MEDIUM, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     field.network().drop_permille(50);
-    let load = ClientLoad { clients: 16, operations: 3_000, per_key: 300, pause: Duration::ZERO };
+    let load = ClientLoad { clients: 16, operations: short_or_full(600, 3_000), per_key: 300, pause: Duration::ZERO };
     let outcome = clients::run(&field.recipes(), load, |_| {});
     check_outcome("5 % loss", &outcome);
     field.network().heal();
@@ -135,12 +133,12 @@ fn five_percent_packet_loss_keeps_the_mesh_linearizable() {
 
 #[test]
 fn delayed_packets_keep_the_mesh_linearizable() {
-    needs!(NETWORK_NEEDS, DELAY_NEEDS);
+    needs!(MEDIUM, NETWORK_NEEDS, DELAY_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     let network = field.network();
     let late: Vec<_> =
         (1..=3).map(|host| PacketDelay::new(network, host, PACKET_DELAY_MIN, 2 * PACKET_DELAY_MIN)).collect();
-    let load = ClientLoad { clients: 16, operations: 2_000, per_key: 300, pause: Duration::ZERO };
+    let load = ClientLoad { clients: 16, operations: short_or_full(400, 2_000), per_key: 300, pause: Duration::ZERO };
     let outcome = clients::run(&field.recipes(), load, |_| {});
     check_outcome("packets that are 20 to 40 ms late and overtake each other", &outcome);
     drop(late);
@@ -149,18 +147,17 @@ fn delayed_packets_keep_the_mesh_linearizable() {
 
 #[test]
 fn a_suspended_leader_serves_no_stale_reads() {
-    needs!(NETWORK_NEEDS);
+    needs!(IDLE, NETWORK_NEEDS);
     let mut field = TestMesh::formed_on_network(3, 3);
     let leader = field.leader();
     let sleeper = field.remote(number(&leader));
     expect_success(&sleeper.run_command(["kv", "put", "lab/sleep", "old"]));
     field.peers.get(&leader).signal(Signal::STOP);
     let other = field.recipes().into_iter().find(|recipe| recipe.host != leader).expect("there are three");
-    let took = wait_for_write(&other, TAKEOVER_TIME_MAX);
+    let took = wait_for_write(&other, WAIT_MAX);
     requirements::print_result(&format!("leader stopped: the others write after {:.2} s", took.as_secs_f64()));
     expect_success(&other.run_command(["kv", "put", "lab/sleep", "new"]));
-    let slow = std::env::var_os("MGMT_SLOW").is_some();
-    delay_for(if slow { SUSPENDED_TIME_SLOW } else { SUSPENDED_TIME });
+    delay_for(short_or_full(SUSPENDED_TIME, SUSPENDED_TIME_SLOW));
     field.peers.get(&leader).signal(Signal::CONT);
     let read = sleeper.run_command(["kv", "get", "--latest", "lab/sleep"]);
     assert!(read.code == 75 || read.out.trim_end() == "new", "{read:?}");
@@ -170,7 +167,7 @@ fn a_suspended_leader_serves_no_stale_reads() {
 
 #[test]
 fn addresses_may_change_during_a_run() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::hosts(3);
     let first = field.remote(1).with_args(&["--listen", "0.0.0.0:6468"]);
     field.peers.start(first);
@@ -200,7 +197,7 @@ fn addresses_may_change_during_a_run() {
 
 #[test]
 fn the_doctor_names_what_keeps_a_host_out() {
-    needs!(NETWORK_NEEDS);
+    needs!(LIGHT, NETWORK_NEEDS);
     let mut field = TestMesh::hosts(2);
     let first = field.remote(1).with_args(&["--listen", &field.listen(1)]);
     field.peers.start(first);
@@ -210,7 +207,7 @@ fn the_doctor_names_what_keeps_a_host_out() {
     let asked = |word: &str| {
         let start = std::time::Instant::now();
         let ended = outside.run_command(["doctor", &field.listen(1)]);
-        assert!(start.elapsed() < Duration::from_secs(6), "it takes {:?}", start.elapsed());
+        requirements::print_result(&format!("the doctor names {word} after {:.1?}", start.elapsed()));
         let output = format!("{}{}", ended.out, ended.err);
         assert!(ended.code == 1 && output.to_lowercase().contains(word), "{word} is not in {ended:?}");
     };

@@ -4,8 +4,11 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 
-use crate::tools::directory::{HOST, LabDirectory, RunOutput, copy_program, files};
+use mgmt_testkit::process::{ProgramOutput, copy_program};
+
+use crate::tools::directory::{HOST, LabDirectory, files};
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::LIGHT;
 
 const NOBODY: u32 = 65_534;
 
@@ -23,7 +26,7 @@ fn as_nobody(scratch: &LabDirectory) -> Command {
 
 #[test]
 fn missing_permissions_are_reported() {
-    needs!(&[Requirement::Root, Requirement::Program("setpriv")]);
+    needs!(LIGHT, &[Requirement::Program("setpriv", "util-linux")]);
     let scratch = LabDirectory::new();
     let (own, theirs) = (scratch.directory("own"), scratch.directory("theirs"));
     chown(&own, Some(NOBODY), Some(NOBODY)).unwrap();
@@ -34,7 +37,7 @@ fn missing_permissions_are_reported() {
     let graph = scratch.graph(&files(wanted.into_iter().chain([(own.join("fine"), "ours\n")])));
     let run = |verb: &str| {
         let mut command = as_nobody(&scratch);
-        RunOutput::run(command.args([verb, "--hostname", HOST, "--prefix"]).arg(own.join("state")).arg(&graph))
+        ProgramOutput::run(command.args([verb, "--hostname", HOST, "--prefix"]).arg(own.join("state")).arg(&graph))
     };
     run("plan")
         .expect_code(0)
@@ -47,14 +50,15 @@ fn missing_permissions_are_reported() {
     assert_eq!(fs::read_to_string(theirs.join("secret")).unwrap(), "theirs\n");
     assert!(!theirs.join("new").exists());
     let mut command = as_nobody(&scratch);
-    let ended =
-        RunOutput::run(command.args(["apply", "--hostname", HOST, "--prefix"]).arg(theirs.join("state")).arg(&graph));
+    let ended = ProgramOutput::run(
+        command.args(["apply", "--hostname", HOST, "--prefix"]).arg(theirs.join("state")).arg(&graph),
+    );
     ended.expect_code(73).expect_text("ermission denied").expect_text("--prefix");
 }
 
 #[test]
 fn the_program_runs_in_an_empty_root() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let scratch = LabDirectory::new();
     let root = scratch.directory("root");
     copy_program(&root.join("mgmt"));
@@ -63,7 +67,7 @@ fn the_program_runs_in_an_empty_root() {
     fs::write(root.join("graph.yaml"), text).unwrap();
     let apply = || {
         let mut command = Command::new("env");
-        RunOutput::run(command.args(["-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "chroot"]).arg(&root).args([
+        ProgramOutput::run(command.args(["-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "chroot"]).arg(&root).args([
             "/mgmt",
             "apply",
             "--hostname",

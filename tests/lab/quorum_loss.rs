@@ -2,13 +2,15 @@
 
 use std::fs;
 
-use crate::mesh_support::{WAIT_MAX, wait_within};
-use crate::tools::requirements::{self, Requirement};
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+
+use crate::tools::requirements;
+use crate::tools::slots::LIGHT;
 use crate::tools::test_mesh::TestMesh;
 
 #[test]
 fn a_key_and_a_command_wait_for_a_majority() {
-    needs!(&[Requirement::Root]);
+    needs!(LIGHT);
     let mut field = TestMesh::machine();
     let root = field.scratch.path("");
     let graph = |value: &str| {
@@ -18,7 +20,7 @@ fn a_key_and_a_command_wait_for_a_majority() {
              shell: /bin/sh\n    cmd: echo turn >> {shown}/turns\n    watchfiles: [{shown}/again]\n    \
              meta: {{sema: ['cluster/turn:1']}}\n"
         );
-        field.scratch.graph_named("a.yaml", &text)
+        field.scratch.replace("a.yaml", &text)
     };
     let mut recipe = field.local("a").with_args(&["--zone", "here"]);
     recipe.args[0] = graph("one").to_str().unwrap().to_owned();

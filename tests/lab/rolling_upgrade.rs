@@ -1,49 +1,47 @@
 //! Two versions of the program in one mesh, upgraded in both orders under load. The feature level rises when all hosts
 //! support it. Older programs are then rejected with a reason, and lose nothing.
 //!
-//! The next version is this program with one more level. This test program runs it: see [`host_of_the_next_version`].
+//! The next version is this program with one more level. This test program runs it: see [`hosts_of_both_versions_join`].
 
+use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mgmt::cli;
-use mgmt::mesh::members::versions::SUPPORTED_LEVELS;
+use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
 use mgmt_store::model::record::FeatureLevels;
+use mgmt_testkit::clients;
+use mgmt_testkit::host_process::HostRecipe;
+use mgmt_testkit::process::MGMT;
+use mgmt_testkit::site_operator::SiteOperator;
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_within};
 use rustix::process::Signal;
 
-use crate::mesh_support::clients::{self, ClientLoad};
-use crate::mesh_support::host_process::HostRecipe;
-use crate::mesh_support::{WAIT_MAX, wait_within};
+use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::{self, Requirement};
-use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success};
+use crate::tools::slots::MEDIUM;
+use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
+use crate::tools::test_size::{TIMER_DIVISOR, background_load};
 
 /// The exit code of a program that does not support the level of the mesh.
 const OUTDATED_EXIT_CODE: i32 = 76;
+/// Set for this test program when it runs as a host.
+const NEXT_VERSION_VARIABLE: &str = "LAB_IS_NEXT_VERSION";
 const OLD: u32 = SUPPORTED_LEVELS.max;
 const NEXT: u32 = OLD + 1;
-/// The time from the last upgrade to the rise of the level.
+/// The time from the last upgrade to the rise of the level, with the real timers.
 const RISE_DELAY: Duration = Duration::from_millis(mgmt_store::state::feature_level::LEVEL_STABLE_MS);
-
-/// Not a test: the hosts of the next version run this function, each in its own process.
-#[test]
-fn host_of_the_next_version() -> ExitCode {
-    let mut words = std::env::args_os().skip_while(|word| word != "--").skip(1).peekable();
-    if words.peek().is_none() {
-        return ExitCode::SUCCESS;
-    }
-    cli::run_with_versions(FeatureLevels { max: NEXT, ..SUPPORTED_LEVELS }, words)
-}
 
 /// The recipe of the same host with the next version.
 fn next(recipe: HostRecipe) -> HostRecipe {
     let me = std::env::current_exe().unwrap();
-    let words = [me.to_str().unwrap(), "rolling_upgrade::host_of_the_next_version", "--exact", "--nocapture", "--"];
-    HostRecipe { replacement_program: words.map(str::to_owned).to_vec(), ..recipe }
+    let words = [me.to_str().unwrap(), "rolling_upgrade::hosts_of_both_versions_join", "--exact", "--nocapture", "--"];
+    HostRecipe { replacement_program: words.map(str::to_owned).to_vec(), ..recipe }.with_env(NEXT_VERSION_VARIABLE, "1")
 }
 
 /// The recipe of the same host with this version.
 fn old(recipe: HostRecipe) -> HostRecipe {
-    HostRecipe { replacement_program: Vec::new(), ..recipe }
+    HostRecipe { program: MGMT.clone(), replacement_program: Vec::new(), ..recipe }
 }
 
 fn level(recipe: &HostRecipe) -> Option<u64> {
@@ -58,9 +56,9 @@ fn level_of_all(field: &mut TestMesh) -> Option<u64> {
 }
 
 #[track_caller]
-fn wait_for_level(field: &mut TestMesh, wanted: u32) -> Duration {
+fn wait_for_level(field: &mut TestMesh, wanted: u32) {
     let waited = wait_within(WAIT_MAX, || level_of_all(field) == Some(wanted.into()));
-    waited.unwrap_or_else(|| panic!("the level is not {wanted}\n{}", field.peers.describe()))
+    assert!(waited.is_some(), "the level is not {wanted}\n{}", field.peers.describe());
 }
 
 /// Stops a host and starts it with another version.
@@ -97,12 +95,12 @@ fn log_count(log: &str, words: &str) -> usize {
 
 #[test]
 fn an_upgrade_under_load_cannot_be_reverted() {
-    needs!(&[Requirement::Root]);
+    needs!(MEDIUM);
     let words = format!("the mesh uses feature level {NEXT}, but this mgmt supports 0 to {OLD}: upgrade mgmt");
     let mut field = TestMesh::formed_locally(3, 3);
     let peers = field.recipes();
     let who = identity(&peers[2]);
-    let outcome = clients::run(&peers, ClientLoad { clients: 16, ..ClientLoad::light() }, |progress| {
+    let outcome = clients::run(&peers, background_load(16), |progress| {
         let served = |field: &mut TestMesh, after: &str| {
             assert!(
                 progress.wait_for_change(WAIT_MAX).is_some(),
@@ -120,9 +118,11 @@ fn an_upgrade_under_load_cannot_be_reverted() {
         }
         // The last host is upgraded while p3 is down, so p3 does not see the level rise.
         field.peers.get("p3").kill();
+        let upgraded = Instant::now();
         restart_with_version(&mut field, "p2", next);
-        let rose = wait_for_level(&mut field, NEXT);
-        assert!(rose > RISE_DELAY / 2, "{rose:?} after the last upgrade");
+        wait_for_level(&mut field, NEXT);
+        let rose = upgraded.elapsed();
+        assert!(rose >= RISE_DELAY / *TIMER_DIVISOR, "{rose:?} after the last upgrade");
         requirements::print_result(&format!(
             "the level rose {:.1} s after the last of three was upgraded",
             rose.as_secs_f64()
@@ -160,9 +160,14 @@ fn an_upgrade_under_load_cannot_be_reverted() {
     check_outcome("two versions, an upgrade one by one", &outcome);
 }
 
+/// A test program can only be entered through a test, so the hosts of the next version start this one.
 #[test]
-fn hosts_of_both_versions_join() {
-    needs!(&[Requirement::Root]);
+fn hosts_of_both_versions_join() -> ExitCode {
+    if std::env::var_os(NEXT_VERSION_VARIABLE).is_some() {
+        let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
+        return cli::run_with_versions(FeatureLevels { max: NEXT, ..SUPPORTED_LEVELS }, words);
+    }
+    needs!(MEDIUM);
     let mut field = TestMesh::machine();
     let recipe = field.local("p1");
     field.peers.start(recipe);
@@ -174,7 +179,7 @@ fn hosts_of_both_versions_join() {
     field.peers.wait_until_formed(3, 0);
     field.allow_test_keys();
     let peers = field.recipes();
-    let outcome = clients::run(&peers, ClientLoad { clients: 16, ..ClientLoad::light() }, |progress| {
+    let outcome = clients::run(&peers, background_load(16), |progress| {
         let recipe = field.local("p4");
         field.peers.start(recipe);
         field.peers.wait_until_formed(3, 1);
@@ -196,22 +201,116 @@ fn hosts_of_both_versions_join() {
         progress.stop();
     });
     check_outcome("two versions, newcomers of both", &outcome);
+    ExitCode::SUCCESS
 }
 
-/// Turns a recipe into one with the first release, which `.ci/upgrade` builds.
-fn first_release() -> Option<impl Fn(HostRecipe) -> HostRecipe> {
-    let Ok(program) = std::env::var("MGMT_FIRST_RELEASE") else {
-        requirements::print_result("not run: the upgrade from the first release needs .ci/upgrade");
-        return None;
-    };
+/// The program of an earlier release, whose path is in this variable.
+fn old_release(variable: &str, commit: &str) -> String {
+    let path = std::env::var(variable).ok().filter(|path| Path::new(path).is_file());
+    path.unwrap_or_else(|| {
+        panic!("this test needs the program of {commit}: export {variable}=$(.ci/old-release {commit})")
+    })
+}
+
+/// Turns a recipe into one whose agent is the first release.
+fn first_release() -> impl Fn(HostRecipe) -> HostRecipe {
+    let program = old_release("MGMT_FIRST_RELEASE", "fb10ff7");
     let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
-    Some(move |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe })
+    move |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe }
+}
+
+/// The names of the hosts that are attached.
+fn attached(peers: &[HostRecipe]) -> Vec<&str> {
+    let is_attached =
+        |peer: &&HostRecipe| peer.status().is_some_and(|status| status["mesh"]["feed"]["from"].is_string());
+    peers.iter().filter(is_attached).map(|peer| peer.host.as_str()).collect()
+}
+
+/// Three masters and two attached hosts that obey a site. This program has made all of it, and the operator uses it too.
+fn site_of_release(program: &str) -> (TestMesh, SiteOperator) {
+    let mut field = TestMesh::hosts(5);
+    let recipe = |field: &TestMesh, host: usize| {
+        let recipe = field.remote(host).with_args(&["--listen", "0.0.0.0", "--label", &format!("name=p{host}")]);
+        HostRecipe { program: program.to_owned(), ..recipe }
+    };
+    let founder = recipe(&field, 1);
+    field.peers.start(founder.clone());
+    field.peers.wait_until_formed(1, 0);
+    let anna = SiteOperator::new(&field.scratch.root, "anna", &founder);
+    anna.init_site();
+    for (host, role) in [(2, "master"), (3, "master"), (4, "agent"), (5, "agent")] {
+        let recipe = recipe(&field, host);
+        recipe.run_command(anna.join_line(&format!("--role {role}"))).shows(0, &["it obeys prod"]);
+        field.peers.start(recipe);
+    }
+    field.peers.wait_until_formed(3, 2);
+    field.allow_test_keys();
+    (field, anna)
+}
+
+/// Deploys a version with one file for each host, and checks that all hosts have it.
+#[track_caller]
+fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
+    let path = field.scratch.path("deployed-{{ facts.labels.name }}");
+    anna.write("site/graph.yaml", format!("resources: {{file: [{{name: it, path: {path:?}, source: it}}]}}"));
+    anna.write("site/it", version.to_string());
+    wait_until("all hosts obey", || anna.json("deploy status")["hosts"].as_object().unwrap().len() == 5);
+    anna.run("deploy site --soak 1").shows(0, &[&format!("{version} is done: 5 of 5 hosts")]);
+    for host in field.peers.0.keys() {
+        assert_eq!(field.scratch.read(&format!("deployed-{host}")), version.to_string(), "{host}");
+    }
 }
 
 #[test]
+fn the_last_release_is_upgraded_under_load_between_deploys() {
+    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
+    let program = old_release("MGMT_LAST_RELEASE", "3a043d3b");
+    let last = |recipe| HostRecipe { program: program.clone(), ..recipe };
+    let (mut field, mut anna) = site_of_release(&program);
+    deploy(&field, &anna, 1);
+    let peers: Vec<_> = field.recipes().into_iter().map(old).collect();
+    wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
+    let before: Vec<_> = peers.iter().map(identity).collect();
+    let outcome = clients::run(&peers, background_load(4), |progress| {
+        let restart = |field: &mut TestMesh, host: &str, to: &dyn Fn(HostRecipe) -> HostRecipe| {
+            restart_with_version(field, host, to);
+            // The host repairs the deployed file from what the other program has stored.
+            let file = format!("deployed-{host}");
+            let deployed = field.scratch.read(&file);
+            field.scratch.write(&file, "damaged");
+            field.peers.get(host).process().wait_until("it repairs its file", || field.scratch.read(&file) == deployed);
+            field.peers.wait_until_formed(3, 2);
+            assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
+        };
+        // An old leader with new hosts, then a new leader with old hosts.
+        let leader = field.leader();
+        let follower = if leader == "p2" { "p3" } else { "p2" };
+        restart(&mut field, "p4", &old);
+        restart(&mut field, follower, &old);
+        let admin = field.admin();
+        wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
+        deploy(&field, &anna, 2);
+        // The old program reads what the new one has stored.
+        restart(&mut field, "p4", &last);
+        restart(&mut field, follower, &last);
+        for host in ["p1", "p5", "p2", "p3", "p4"] {
+            restart(&mut field, host, &old);
+        }
+        progress.stop();
+    });
+    check_outcome("from the last release", &outcome);
+    wait_for_level(&mut field, OLD);
+    anna.via = old(anna.via);
+    deploy(&field, &anna, 3);
+    wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
+    assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
+}
+
+#[test]
+#[ignore = "long: .ci/release first-release"]
 fn the_first_release_has_its_agents_attached_after_the_upgrade() {
-    needs!(&[Requirement::Root]);
-    let Some(first) = first_release() else { return };
+    needs!(MEDIUM);
+    let first = first_release();
     let mut field = TestMesh::machine();
     for (host, masters, learners) in [("p1", 1, 0), ("p2", 1, 1), ("p3", 3, 0)] {
         let recipe = first(field.local(host));
@@ -220,7 +319,7 @@ fn the_first_release_has_its_agents_attached_after_the_upgrade() {
     }
     let (token, status) = (field.token(&["--uses", "3"]), field.admin().status().unwrap());
     for host in ["a1", "a2", "a3"] {
-        let recipe = HostRecipe::new(&field.scratch.path(host), host).with_args(&[
+        let recipe = lab_recipe(&field.scratch.path(host), host).with_args(&[
             "--seeds",
             status["mesh"]["address"].as_str().unwrap(),
             "--token",
@@ -231,20 +330,17 @@ fn the_first_release_has_its_agents_attached_after_the_upgrade() {
     field.peers.wait_until_formed(3, 3);
     field.allow_test_keys();
     let peers = field.recipes();
-    let attached = || -> Vec<_> {
-        peers
-            .iter()
-            .filter(|peer| peer.status().is_some_and(|status| status["mesh"]["feed"]["from"].is_string()))
-            .map(|peer| peer.host.as_str())
-            .collect()
-    };
-    let outcome = clients::run(&peers, ClientLoad::light(), |progress| {
+    let outcome = clients::run(&peers, background_load(4), |progress| {
         for host in ["a1", "p1", "a2", "p2", "p3", "a3"] {
-            assert!(attached().is_empty(), "while {host} has the first release");
+            assert!(attached(&peers).is_empty(), "while {host} has the first release");
             restart_with_version(&mut field, host, old);
             field.peers.wait_until_formed(3, 3);
         }
-        assert!(wait_within(WAIT_MAX, || attached() == ["a1", "a2", "a3"]).is_some(), "{}", field.peers.describe());
+        assert!(
+            wait_within(WAIT_MAX, || attached(&peers) == ["a1", "a2", "a3"]).is_some(),
+            "{}",
+            field.peers.describe()
+        );
         field.peers.wait_until_formed(3, 3);
         assert!(progress.wait_for_change(WAIT_MAX).is_some(), "{}", field.peers.describe());
         progress.stop();
@@ -256,9 +352,10 @@ fn the_first_release_has_its_agents_attached_after_the_upgrade() {
 }
 
 #[test]
+#[ignore = "long: .ci/release first-release"]
 fn the_first_release_is_upgraded_in_both_orders_under_load() {
-    needs!(&[Requirement::Root]);
-    let Some(first) = first_release() else { return };
+    needs!(MEDIUM);
+    let first = first_release();
     for leader_first in [true, false] {
         let mut field = TestMesh::machine();
         let mut order = ["p1", "p2", "p3"];
@@ -272,7 +369,7 @@ fn the_first_release_is_upgraded_in_both_orders_under_load() {
         let (leader, peers) = (field.leader(), field.recipes());
         order.sort_by_key(|host| (*host == leader) != leader_first);
         let before: Vec<_> = peers.iter().map(identity).collect();
-        let outcome = clients::run(&peers, ClientLoad { clients: 16, ..ClientLoad::light() }, |progress| {
+        let outcome = clients::run(&peers, background_load(16), |progress| {
             let [one, two, three] = order;
             for (host, upgrade) in [(one, true), (two, true), (one, false), (three, true), (one, true)] {
                 assert_eq!(level_of_all(&mut field), Some(1), "while one host has the first release");

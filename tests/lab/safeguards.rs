@@ -1,11 +1,12 @@
 //! Pauses, the limit on removals and undo, with real units, mounts, packages, terminals and full disks.
 
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost};
 
 #[test]
 fn an_unmounted_source_removes_nothing_and_a_missing_mount_gets_no_files() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         "mkdir /disk /data /old; printf 'none %s tmpfs defaults\n' /data /old >/etc/fstab; mount -t tmpfs none /disk; cd /disk; touch $(seq 60)",
         "resources: {file: [{name: site, path: /srv/site/, source: /disk/, recurse: true, purge: true},\n  {path: /data/a, content: mounted}, {path: /old/a, content: plain}]}",
@@ -29,7 +30,7 @@ fn an_unmounted_source_removes_nothing_and_a_missing_mount_gets_no_files() {
 
 #[test]
 fn a_pause_outlives_a_kill_a_reboot_and_new_names_and_keeps_one_refresh() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         r#"printf '[Service]\nExecStart=/bin/sleep 1000\nExecReload=/bin/sh -c "echo reload >>/srv/reloads"' >/etc/systemd/system/app.service"#,
         "resources:\n  file: [{name: old, path: /srv/a, content: right}, {path: /srv/conf, content: right, notify: ['svc[app]']}]\n  svc: [{name: app, state: running}]\n  exec: [{name: boot, cmd: 'echo boot >>/srv/boots', shell: /bin/sh}]",
@@ -58,7 +59,7 @@ fn a_pause_outlives_a_kill_a_reboot_and_new_names_and_keeps_one_refresh() {
 
 #[test]
 fn repairs_continue_on_a_full_disk() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         "mkdir /disk; mount -t tmpfs -o size=1m,mode=755 none /disk; mkdir /disk/state /var/lib/mgmt; mount --bind /disk/state /var/lib/mgmt; seq 9999 >/disk/a",
         "resources: {file: [{for: n in range(40), path: '/srv/{{ n }}', content: right}, {path: /disk/a, content: right}]}",
@@ -77,7 +78,7 @@ fn repairs_continue_on_a_full_disk() {
 
 #[test]
 fn undo_keeps_attributes_and_follows_no_link_of_a_user() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("setfacl"), Requirement::Program("setfattr")]);
+    needs!(LIGHT, SYSTEMD_NEEDS, &[Requirement::Program("setfacl", "acl"), Requirement::Program("setfattr", "attr")]);
     let describe = "for f in /srv/d/a /tmp/a; do stat -c '%a %u %g %y' $f; getfattr -dm- $f; cat $f; done";
     // The store is on the file system of one file, and not on that of the other.
     let host = SystemdHost::with_service(
@@ -95,7 +96,7 @@ fn undo_keeps_attributes_and_follows_no_link_of_a_user() {
 
 #[test]
 fn a_removal_of_many_packages_is_held_and_reported_to_the_hook() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let mut host = SystemdHost::with_service("true", "resources: {}");
     for (name, options) in
         [("bottom", &[][..]), ("lone", &[]), ("top1", &["--depends", "bottom"]), ("top2", &["--depends", "bottom"])]
@@ -115,7 +116,7 @@ fn a_removal_of_many_packages_is_held_and_reported_to_the_hook() {
 
 #[test]
 fn the_watchdog_is_fed_while_a_command_runs_and_a_stop_ends_only_the_command() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
         "d=/etc/systemd/system/mgmt.service.d; mkdir $d; printf '[Service]\nWatchdogSec=10\nUMask=077' >$d/a.conf",
         "resources:\n  exec:\n  - {name: daemon, cmd: 'setsid -f sleep 1001 >/dev/null 2>&1; umask >/tmp/mask', shell: /bin/sh}\n  - {name: long, cmd: 'sleep 12; echo awake >/tmp/awake; sleep 1002', shell: /bin/sh}",
@@ -130,7 +131,7 @@ fn the_watchdog_is_fed_while_a_command_runs_and_a_stop_ends_only_the_command() {
 
 #[test]
 fn prometheus_accepts_the_alert_rules_and_the_metrics() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("promtool")]);
+    needs!(LIGHT, SYSTEMD_NEEDS, &[Requirement::Program("promtool", "prometheus")]);
     let host = SystemdHost::with_service("true", "resources: {file: [{path: /tmp/a, content: a}]}");
     let dashboard: serde_json::Value =
         serde_json::from_str(include_str!("../../examples/monitoring/dashboard.json")).unwrap();

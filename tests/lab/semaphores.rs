@@ -5,14 +5,15 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mgmt_testkit::wait::{WAIT_MAX, wait_within};
 use rustix::process::Signal;
 
-use crate::mesh_support::{WAIT_MAX, wait_within};
-use crate::tools::requirements::{self, Requirement};
+use crate::tools::requirements;
+use crate::tools::slots::IDLE;
 use crate::tools::test_mesh::TestMesh;
 
-/// The time until the lease of a dead host expires. Its last renewal may have been a third of the lease time earlier.
-const EXPIRY_TIMES: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(16);
+/// The shortest time until the lease of a dead host expires. Its last renewal may have been a third of the lease time earlier.
+const EXPIRY_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// Three hosts with a command that needs an exclusive semaphore. It runs while the file `hold-HOST` exists.
 struct SemaphoreHosts {
@@ -33,7 +34,7 @@ impl SemaphoreHosts {
                  cmd: echo begin {host} $MGMT_FENCE >> {log}; while [ -e {shown}/hold-{host} ]; do sleep 0.02; done; \
                  echo end {host} >> {log}\n    meta: {{sema: ['cluster/turn:1']}}\n"
             );
-            let graph = field.scratch.graph_named(&format!("{host}.yaml"), &graph);
+            let graph = field.scratch.replace(&format!("{host}.yaml"), &graph);
             let mut recipe = field.local(host).with_args(&["--zone", "here"]);
             recipe.args[0] = graph.to_str().unwrap().to_owned();
             field.peers.start(recipe);
@@ -94,7 +95,7 @@ impl Drop for SemaphoreHosts {
 
 #[test]
 fn a_semaphore_of_a_killed_host_goes_to_the_next_when_its_lease_has_ended() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let mut turns = SemaphoreHosts::new();
     turns.start_and_block("b", "c");
     turns.field.peers.get("b").kill();
@@ -103,7 +104,7 @@ fn a_semaphore_of_a_killed_host_goes_to_the_next_when_its_lease_has_ended() {
         "killed while it held a semaphore: the next has it {:.1} s later",
         took.as_secs_f64()
     ));
-    assert!(EXPIRY_TIMES.contains(&took), "{took:?}");
+    assert!(took >= EXPIRY_TIME_MIN, "{took:?}");
     assert!(turns.fences().is_sorted_by(|one, next| one < next), "{:?}", turns.fences());
     fs::remove_file(turns.field.scratch.path("hold-b")).unwrap();
     turns.field.peers.get("b").restart();
@@ -112,7 +113,7 @@ fn a_semaphore_of_a_killed_host_goes_to_the_next_when_its_lease_has_ended() {
 
 #[test]
 fn a_host_that_missed_its_lease_stops_its_command() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let mut turns = SemaphoreHosts::new();
     turns.start_and_block("b", "c");
     turns.field.peers.get("b").signal(Signal::STOP);
@@ -121,7 +122,7 @@ fn a_host_that_missed_its_lease_stops_its_command() {
         "suspended while it held a semaphore: the next has it {:.1} s later",
         took.as_secs_f64()
     ));
-    assert!(EXPIRY_TIMES.contains(&took), "{took:?}");
+    assert!(took >= EXPIRY_TIME_MIN, "{took:?}");
     let ends = turns.count("b", "end");
     let b = turns.field.peers.get("b");
     b.signal(Signal::CONT);

@@ -2,10 +2,13 @@
 
 use std::time::Instant;
 
+use mgmt_testkit::wait;
+
 use crate::services::IDLE_UNIT;
 use crate::tools::requirements::print_result;
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait;
+use crate::tools::test_size::short_or_full;
 
 /// Services that are due together need one reload. On a very busy machine, some may be too late for it.
 const RELOADS_MAX: usize = 2;
@@ -44,33 +47,39 @@ fn states(host: &SystemdHost, verb: &str, count: usize) -> Vec<String> {
 
 #[test]
 fn two_hundred_services_converge_and_recover() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(HEAVY, SYSTEMD_NEEDS);
+    let count = short_or_full(30, 200);
     let floor = {
-        let (host, began) = (boot_with_units(200), Instant::now());
-        host.run(&["sh", "-c", "systemctl enable --now $(seq -f s%g 0 199)"]);
+        let (host, began) = (boot_with_units(count), Instant::now());
+        host.run(&["sh", "-c", &format!("systemctl enable --now $(seq -f s%g 0 {})", count - 1)]);
         began.elapsed()
     };
-    let (host, graph) = (boot_with_units(200), graph_of(200, |_| "state: running, startup: enabled"));
+    let (host, graph) = (boot_with_units(count), graph_of(count, |_| "state: running, startup: enabled"));
     let [(first, reloads), (second, later_reloads)] = [(); 2].map(|()| apply(&host, &graph, 0));
     let [first, second] = [&first, &second].map(|output| output.lines().last().unwrap_or_default());
     print_result(&format!(
-        "200 services: {first} (it watches started services for 1 s); reloads of systemd: {reloads}; floor \
+        "{count} services: {first} (it watches started services for 1 s); reloads of systemd: {reloads}; floor \
          `systemctl enable --now`: {floor:.2?}; again: {second}"
     ));
-    assert!(first.contains("200 changed") && second.contains("200 ok"), "{first}; {second}");
+    assert!(
+        first.contains(&format!("{count} changed")) && second.contains(&format!("{count} ok")),
+        "{first}; {second}"
+    );
     assert!((1..=RELOADS_MAX).contains(&reloads) && later_reloads == 0, "{reloads}, then {later_reloads} reloads");
-    assert_eq!(states(&host, "is-enabled", 200), ["enabled"; 200]);
+    assert_eq!(states(&host, "is-enabled", count), vec!["enabled"; count]);
 
     let agent = host.agent(&graph);
     wait::wait_until("the agent converges", || host.log().contains("converged"));
-    let memory = host.shell("grep VmRSS /proc/$(cat /run/agent.pid)/status");
+    let memory = host.shell("grep RssAnon /proc/$(cat /run/agent.pid)/status");
     host.shell("systemctl stop 's[0-9]*.service'");
-    let all =
-        || host.shell("systemctl list-units --state=active --no-legend 's[0-9]*.service' | wc -l").trim() == "200";
+    let all = || {
+        host.shell("systemctl list-units --state=active --no-legend 's[0-9]*.service' | wc -l").trim()
+            == count.to_string()
+    };
     let took = Instant::now();
     wait::wait_until("all services run", all);
     print_result(&format!(
-        "200 services: resident {}; all stopped at once: all run after {:?}",
+        "{count} services: {}; all stopped at once: all run after {:?}",
         memory.trim(),
         took.elapsed()
     ));
@@ -79,7 +88,7 @@ fn two_hundred_services_converge_and_recover() {
 
 #[test]
 fn all_kinds_of_changes_share_a_reload_and_a_refused_unit_fails_alone() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(HEAVY, SYSTEMD_NEEDS);
     let host = boot_with_units(30);
     // systemd masks only units whose file is elsewhere, so it refuses s2. It refuses s0, because its alias is in use.
     host.write("/etc/systemd/system/s0.service", &format!("{IDLE_UNIT}Alias=s3.service\n"));
@@ -96,7 +105,7 @@ fn all_kinds_of_changes_share_a_reload_and_a_refused_unit_fails_alone() {
 
 #[test]
 fn changed_unit_files_share_a_reload_and_no_service_starts_before_it() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(HEAVY, SYSTEMD_NEEDS);
     let host = boot_with_units(30);
     // systemd keeps enabled units loaded.
     host.run(&["sh", "-c", "systemctl enable $(seq -f s%g 0 29)"]);

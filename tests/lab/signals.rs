@@ -4,12 +4,13 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mgmt_testkit::proc_folder::any_process_with;
+use mgmt_testkit::wait::delay_for;
 use rustix::process::Signal;
 
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{LabDirectory, file};
-use crate::tools::process::any_process_with;
-use crate::tools::requirements::Requirement;
+use crate::tools::slots::IDLE;
 
 /// Two commands in a chain. The first waits for the file `go`, and handles SIGTERM as `trap` says.
 fn chain_graph(scratch: &LabDirectory, trap: &str) -> String {
@@ -37,11 +38,11 @@ fn start_chain(scratch: &LabDirectory, trap: &str) -> LabAgent {
 
 #[test]
 fn the_first_interrupt_finishes_running_resources() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let scratch = LabDirectory::new();
     let mut agent = start_chain(&scratch, ":");
     agent.signal(Signal::INT);
-    agent.wait_for_log("^C: letting running resources finish, starting no others; repeat to cancel them");
+    agent.wait_for_log("^C: letting running resources finish, starting no others; repeat to cancel them", 1);
     fs::write(scratch.path("go"), "").unwrap();
     assert_eq!(agent.wait_for_exit(), 0);
     assert!(scratch.path("first").exists(), "the running command was not finished");
@@ -50,20 +51,20 @@ fn the_first_interrupt_finishes_running_resources() {
 
 #[test]
 fn the_second_interrupt_cancels_and_the_third_one_kills() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let scratch = LabDirectory::new();
     let told = scratch.path("told");
     // The command notices SIGTERM and ignores it.
     let mut agent = start_chain(&scratch, &format!("trap 'touch {}' TERM", told.display()));
     agent.signal(Signal::INT);
-    agent.wait_for_log("^C: letting running resources finish");
+    agent.wait_for_log("^C: letting running resources finish", 1);
     agent.signal(Signal::INT);
-    agent.wait_for_log("^C: cancelling running resources; repeat to kill them");
+    agent.wait_for_log("^C: cancelling running resources; repeat to kill them", 1);
     agent.wait_until("its command has got a TERM", || told.exists());
     let script = scratch.path("script").display().to_string();
     assert!(any_process_with(&format!("/bin/sh\0{script}")), "SIGTERM has ended the command");
     agent.signal(Signal::INT);
-    agent.wait_for_log("^C: killing all running commands");
+    agent.wait_for_log("^C: killing all running commands", 1);
     agent.wait_for_exit();
     assert!(!any_process_with(&script), "a command is still running");
     assert!(!scratch.path("second").exists(), "another command was started");
@@ -71,7 +72,7 @@ fn the_second_interrupt_cancels_and_the_third_one_kills() {
 
 #[test]
 fn sighup_reloads_the_graph() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let scratch = LabDirectory::new();
     let (one, two) = (scratch.path("one"), scratch.path("two"));
     let graph = scratch.graph(&file(&one, "one\n"));
@@ -82,10 +83,10 @@ fn sighup_reloads_the_graph() {
     scratch.graph(&file(&two, "two\n"));
     agent.signal(Signal::HUP);
     agent.wait_until("the new graph runs", || two.exists());
-    agent.wait_for_log("HUP: reloading the graph file");
+    agent.wait_for_log("HUP: reloading the graph file", 1);
     scratch.graph("graph: lab\nresources: [");
     agent.signal(Signal::HUP);
-    agent.wait_for_log("the previous graph keeps running");
+    agent.wait_for_log("the previous graph keeps running", 1);
     fs::remove_file(&two).unwrap();
     agent.wait_until("the old graph still repairs drift", || two.exists());
     assert_eq!(agent.stop(), 0);
@@ -93,7 +94,7 @@ fn sighup_reloads_the_graph() {
 
 #[test]
 fn a_graph_file_that_changes_all_the_time_is_still_reloaded() {
-    needs!(&[Requirement::Root]);
+    needs!(IDLE);
     let scratch = LabDirectory::new();
     let (path, over) = (scratch.path("a"), AtomicBool::new(false));
     let graph = |number: usize| scratch.graph(&file(&path, &number.to_string()));
@@ -105,7 +106,7 @@ fn a_graph_file_that_changes_all_the_time_is_still_reloaded() {
                     break;
                 }
                 graph(number);
-                std::thread::sleep(Duration::from_millis(10));
+                delay_for(Duration::from_millis(10));
             }
         });
         let code = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

@@ -1,11 +1,12 @@
 //! Sites and the world around them: facts that change, file systems without events, `age`, and a schema validator.
 
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
 #[test]
 fn a_fact_that_changes_renders_only_what_uses_it() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     for fact in ["address", "mounts", "fqdn", "cpus"] {
         host.write(&format!("/srv/{fact}.j2"), &format!("{{{{ facts.{fact} }}}}"));
@@ -29,7 +30,7 @@ fn a_fact_that_changes_renders_only_what_uses_it() {
 
 #[test]
 fn a_site_on_a_file_system_without_events_is_polled() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("bindfs")]);
+    needs!(LIGHT, SYSTEMD_NEEDS, &[Requirement::Program("bindfs", "bindfs")]);
     let host = SystemdHost::boot();
     host.write("/srv/site/graph.yaml", "resources: {file: [{path: /tmp/out, template: t}]}");
     host.sh("echo one >/srv/site/t; mkdir /srv/fuse; bindfs /srv/site /srv/fuse");
@@ -41,7 +42,11 @@ fn a_site_on_a_file_system_without_events_is_polled() {
 
 #[test]
 fn secrets_are_files_of_age() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("age"), Requirement::Program("ssh-keygen")]);
+    needs!(
+        LIGHT,
+        SYSTEMD_NEEDS,
+        &[Requirement::Program("age", "age"), Requirement::Program("ssh-keygen", "openssh-client")]
+    );
     let host = SystemdHost::boot();
     host.write(
         "/srv/graph.yaml",
@@ -68,7 +73,7 @@ for wrong in ['valeus: {}', 'use: [{modul: a}]', 'resources: {flie: []}', 'resou
 
 #[test]
 fn the_schema_accepts_all_examples_and_refuses_mistakes() {
-    needs!(SYSTEMD_NEEDS, &[Requirement::Program("jsonschema")]);
+    needs!(LIGHT, SYSTEMD_NEEDS, &[Requirement::Program("jsonschema", "python3-jsonschema python3-yaml")]);
     let host = SystemdHost::boot_with(&["--bind", concat!(env!("CARGO_MANIFEST_DIR"), "/examples:/srv/examples")]);
     host.sh("mgmt schema >/tmp/schema; mgmt init /srv/first");
     host.run(&["/usr/bin/python3", "-c", VALIDATOR]);

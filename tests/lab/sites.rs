@@ -2,11 +2,13 @@
 
 use std::time::Instant;
 
+use mgmt_testkit::wait::wait_until;
+
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost, script};
-use crate::tools::wait::wait_until;
 
 /// The hosts cannot reach the release of `node_exporter`. They get an archive of Debian's build, and its checksum.
 fn provide_node_exporter(hosts: &[&SystemdHost]) {
@@ -32,7 +34,7 @@ fn assert_refused(host: &SystemdHost, (source, good, bad): (&str, &str, &str), w
 
 #[test]
 fn a_balancer_follows_the_web_hosts() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = SiteHosts::boot("site", &["web1", "lb1", "web2"], "nginx haproxy prometheus-node-exporter");
     let (web1, lb1, web2) = (&site["web1"], &site["lb1"], &site["web2"]);
     provide_node_exporter(&[web1, lb1, web2]);
@@ -80,7 +82,7 @@ fn a_balancer_follows_the_web_hosts() {
 
 #[test]
 fn a_person_who_left_cannot_log_in() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = SiteHosts::boot("users", &["web1"], "openssh-server sudo");
     let host = &site["web1"];
     host.sh("apt-get install -qy openssh-server sudo; ssh-keygen -qt ed25519 -N '' -f /tmp/finn
@@ -97,7 +99,7 @@ fn a_person_who_left_cannot_log_in() {
 
 #[test]
 fn prometheus_finds_a_new_host() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = SiteHosts::boot(
         "prometheus",
         &["metrics1", "web3"],
@@ -112,7 +114,7 @@ fn prometheus_finds_a_new_host() {
 
 #[test]
 fn every_wireguard_host_reaches_every_other() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let names = ["web1", "web2", "db1"];
     let site = SiteHosts::boot("wireguard", &names, "wireguard-tools wireguard-go iputils-ping");
     for name in names {
@@ -131,7 +133,7 @@ fn every_wireguard_host_reaches_every_other() {
 
 #[test]
 fn a_migration_runs_once_for_each_environment() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let names = ["prod-front1", "prod-app1", "prod-app2", "staging-app1"];
     let site = SiteHosts::boot("application", &names, "nginx logrotate");
     let front = &site[names[0]];
@@ -191,7 +193,7 @@ fn provide_docker(host: &SystemdHost) {
 
 #[test]
 fn the_nine_roles_work_and_change_nothing_in_a_second_run() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, &[Requirement::Program("gpg")]);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, &[Requirement::Program("gpg", "gnupg")]);
     let packages = "chrony tzdata cron openssh-server haproxy nginx prometheus-node-exporter fail2ban python3-systemd \
         unattended-upgrades sudo postgresql-15 postgresql-contrib libpq-dev locales ca-certificates";
     let site = SiteHosts::boot("roles", &["web1", "db1"], packages);

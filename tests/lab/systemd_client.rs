@@ -11,10 +11,11 @@ use mgmt_resources::system::systemd::{
     ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, UnitProperty,
 };
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_testkit::wait;
 
 use crate::services::{HANGING_UNIT, IDLE_UNIT};
+use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait;
 
 /// Counts raised signals.
 #[derive(Default)]
@@ -38,7 +39,7 @@ fn manager(host: &SystemdHost) -> ServiceManager {
 
 #[test]
 fn the_systemd_client_runs_jobs_and_reports_changes() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.write("/etc/systemd/system/sleeps.service", IDLE_UNIT);
     host.write("/etc/systemd/system/hangs.service", HANGING_UNIT);
@@ -92,7 +93,7 @@ fn the_systemd_client_runs_jobs_and_reports_changes() {
 
 #[test]
 fn the_systemd_client_creates_scopes_and_reconnects() {
-    needs!(SYSTEMD_NEEDS);
+    needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::boot();
     host.write("/etc/systemd/system/sleeps.service", IDLE_UNIT);
     let manager = manager(&host);
@@ -118,7 +119,7 @@ fn the_systemd_client_creates_scopes_and_reconnects() {
             wait::wait_until(&format!("a signal after {lost}"), || raises.0.load(Ordering::SeqCst) > 0);
             let mut started = manager.run_job(JobType::Start, "sleeps.service", &never).await;
             // The signal may be older than the loss, which a call then notices. The bus may need a while to start.
-            for _ in 0..20 {
+            for _ in 0..600 {
                 if started.is_ok() {
                     break;
                 }

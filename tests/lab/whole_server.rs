@@ -3,14 +3,14 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use mgmt_testkit::wait::wait_until;
 
 use crate::tools::requirements::print_result;
+use crate::tools::slots::{HEAVY, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::{wait_until, wait_until_within};
-
-/// The longest wait for the installation of a package on a busy machine.
-const INSTALL_TIME_MAX: Duration = Duration::from_secs(120);
+use crate::tools::test_size::short_or_full;
 
 const DAEMON: &str = "/usr/sbin/labd=#!/bin/sh
 mkdir -p /run/labd
@@ -112,7 +112,7 @@ impl LabServer {
         let mut command = self.host.command(command);
         let mut child = command.spawn().unwrap();
         let (mut undone, mut seen) = (None, false);
-        wait_until_within(INSTALL_TIME_MAX, &format!("the change is visible: {what}"), || {
+        wait_until(&format!("the change is visible: {what}"), || {
             seen |= !repaired();
             if seen && undone.is_none() {
                 undone = Some(Instant::now());
@@ -120,27 +120,23 @@ impl LabServer {
             seen || child.try_wait().unwrap().is_some()
         });
         let undone = undone.unwrap_or_else(Instant::now);
-        wait_until_within(INSTALL_TIME_MAX, &format!("the change is repaired: {what}"), &repaired);
+        wait_until(&format!("the change is repaired: {what}"), &repaired);
         print_result(&format!(
             "server: {what}: repaired {:.1} ms after it was visible",
             undone.elapsed().as_secs_f64() * 1e3
         ));
         assert!(child.wait().unwrap().success(), "{what}");
-        wait_until_within(INSTALL_TIME_MAX, &format!("the whole server is repaired after: {what}"), || {
-            self.is_converged()
-        });
+        wait_until(&format!("the whole server is repaired after: {what}"), || self.is_converged());
     }
 }
 
 #[test]
 fn the_story_of_a_server() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let server = LabServer::start();
     let start = Instant::now();
     let agent = server.host.agent(GRAPH);
-    wait_until_within(INSTALL_TIME_MAX, "the server is installed, configured, enabled and running", || {
-        server.is_converged()
-    });
+    wait_until("the server is installed, configured, enabled and running", || server.is_converged());
     print_result(&format!("server: from nothing to running: {:.2} s", start.elapsed().as_secs_f64()));
     let log = server.host.log();
     assert!(!log.contains("failed"), "the first order of resources was wrong:\n{log}");
@@ -163,27 +159,26 @@ fn the_story_of_a_server() {
     wait_until("the transaction has ended", || server.host.log().contains("labd.service: repaired"));
     server.time_repair("remove the package", &["dpkg", "-r", "labd"], || server.is_installed());
     // The daemon still runs after the removal of its package, so only a plan shows whether everything was checked.
-    wait_until_within(INSTALL_TIME_MAX, "a plan finds nothing to do", || {
-        server.is_converged() && server.plan().contains("plan: 3 ok")
-    });
+    wait_until("a plan finds nothing to do", || server.is_converged() && server.plan().contains("plan: 3 ok"));
     assert_eq!(agent.stop(), Some(0), "{}", server.host.log());
     assert!(server.plan().contains("plan: 3 ok"), "the state has changed after the agent ended");
 }
 
 #[test]
 fn two_hundred_services_and_five_hundred_packages_in_one_graph() {
-    needs!(SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let mut host = SystemdHost::boot();
-    host.packages("many", 500);
+    let (services, packages) = short_or_full((20, 30), (200, 500));
+    host.packages("many", packages);
     host.attach();
     let mut graph = "graph: large\nresources:\n  svc:\n".to_owned();
-    for number in 1..=200 {
+    for number in 1..=services {
         let unit = format!("/etc/systemd/system/s{number}.service");
         host.write(&unit, "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n");
         graph += &format!("  - {{name: s{number}, state: running, startup: enabled}}\n");
     }
     graph += "  pkg:\n";
-    for number in 1..=500 {
+    for number in 1..=packages {
         graph += &format!("  - {{name: many{number}, state: installed}}\n");
     }
     host.write("/etc/mgmt/large.yaml", &graph);
@@ -193,16 +188,19 @@ fn two_hundred_services_and_five_hundred_packages_in_one_graph() {
             host.run_any(&["mgmt", "apply", "--prefix", "/var/lib/large", "/etc/mgmt/large.yaml"]).expect_code(0);
         let all = ended.out + &ended.err;
         let last = all.lines().last().unwrap_or_default();
-        print_result(&format!("200 services and 500 packages, {what}: {:.2} s: {last}", start.elapsed().as_secs_f64()));
+        print_result(&format!(
+            "{services} services and {packages} packages, {what}: {:.2} s: {last}",
+            start.elapsed().as_secs_f64()
+        ));
         last.to_owned()
     };
     let first = apply("converge");
-    assert!(first.contains("700 changed"), "{first}");
+    assert!(first.contains(&format!("{} changed", services + packages)), "{first}");
     let second = apply("re-check");
-    assert!(second.contains("700 ok"), "{second}");
+    assert!(second.contains(&format!("{} ok", services + packages)), "{second}");
     let agent = host.agent(&graph);
-    wait_until_within(INSTALL_TIME_MAX, "the agent is converged", || host.log().contains("converged"));
-    let memory = host.shell("grep -E 'VmRSS|VmHWM' /proc/$(cat /run/agent.pid)/status | tr -s '\\t\\n' ' '");
-    print_result(&format!("200 services and 500 packages, an agent: {memory}"));
+    wait_until("the agent is converged", || host.log().contains("converged"));
+    let memory = host.shell("grep RssAnon /proc/$(cat /run/agent.pid)/status");
+    print_result(&format!("{services} services and {packages} packages, an agent: {}", memory.trim()));
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
 }

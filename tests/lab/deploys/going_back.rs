@@ -1,8 +1,10 @@
 //! Versions that break a service, lock the operator out, cut the host off, or keep its agent from starting.
 
-use crate::tools::directory::RunOutput;
+use mgmt_testkit::process::ProgramOutput;
+
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
+use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
 const HOSTS: [&str; 3] = ["lb1", "web1", "web2"];
@@ -55,7 +57,7 @@ fn deployed_site() -> SiteHosts {
 }
 
 /// Deploys the first version with these files in place of its own.
-fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> RunOutput {
+fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> ProgramOutput {
     for (name, text) in [("graph.yaml", SITE), ("site.conf", SERVER), ("nftables.conf", RULES)].iter().chain(files) {
         laptop.write(&format!("/srv/anna/site/{name}"), text);
     }
@@ -64,7 +66,7 @@ fn deploy(laptop: &SystemdHost, files: &[(&str, &str)]) -> RunOutput {
 
 /// The version has stopped at `web1`, for this reason, and has left no trace.
 #[track_caller]
-fn assert_back(site: &SiteHosts, ended: RunOutput, reason: &str) {
+fn assert_back(site: &SiteHosts, ended: ProgramOutput, reason: &str) {
     let out = ended.expect_code(5).out;
     assert!(
         out.contains("web1 went back to 1")
@@ -85,7 +87,7 @@ fn assert_back(site: &SiteHosts, ended: RunOutput, reason: &str) {
 
 #[test]
 fn a_broken_service_and_a_closed_firewall_go_back() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = deployed_site();
     let (web1, laptop) = (&site["web1"], &site["web2"]);
     let state = "cat /proc/sys/net/ipv4/tcp_keepalive_time /etc/hosts /etc/fstab; ls /etc/nginx/conf.d /etc/sysctl.d; findmnt /mnt; systemctl list-timers --no-legend 'mgmt-cron*' | wc -l; ls /etc/systemd/system | grep -v rescue";

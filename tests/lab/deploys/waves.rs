@@ -1,31 +1,23 @@
 //! A deploy in waves to hosts that have joined with one line, and questions to all of them. `MGMT_HOSTS` sets their number.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::mesh_support::site_operator::SiteOperator;
+use mgmt_testkit::site_operator::SiteOperator;
+use mgmt_testkit::wait::wait_until;
+
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
+use crate::tools::slots::HEAVY;
 use crate::tools::test_mesh::TestMesh;
-use crate::tools::wait::wait_until_within;
+use crate::tools::test_size::number_from;
 
 const MASTERS: usize = 3;
 const QUESTIONS: usize = 100;
 
 /// The processor time of the masters so far, in milliseconds.
-fn master_cpu_ms(mesh: &TestMesh) -> u64 {
-    let of_host = |host: usize| {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", mesh.peers.0[&format!("p{host}")].pid())).unwrap();
-        stat.rsplit_once(") ")
-            .unwrap()
-            .1
-            .split(' ')
-            .skip(11)
-            .take(2)
-            .map(|ticks| 10 * ticks.parse::<u64>().unwrap())
-            .sum::<u64>()
-    };
-    (1..=MASTERS).map(of_host).sum()
+fn master_cpu_ms(mesh: &TestMesh) -> u128 {
+    (1..=MASTERS).map(|host| mesh.peers.0[&format!("p{host}")].process().proc_folder().cpu_time().as_millis()).sum()
 }
 
 fn start_fleet(count: usize) -> (TestMesh, SiteOperator) {
@@ -49,7 +41,7 @@ fn start_fleet(count: usize) -> (TestMesh, SiteOperator) {
         recipe.run_command(&lines[usize::from(host > MASTERS)]).shows(0, &["it obeys prod"]);
         mesh.peers.start(recipe);
     }
-    wait_until_within(Duration::from_secs(120), "all hosts obey", || {
+    wait_until("all hosts obey", || {
         anna.json("deploy status")["hosts"].as_object().unwrap().len() == count
             && founder.members().is_some_and(|list| list.masters().len() == MASTERS)
     });
@@ -58,8 +50,8 @@ fn start_fleet(count: usize) -> (TestMesh, SiteOperator) {
 
 #[test]
 fn one_host_goes_first_then_a_tenth_then_quarters() {
-    needs!(NETWORK_NEEDS);
-    let count = std::env::var("MGMT_HOSTS").map_or(12, |hosts| hosts.parse().expect("MGMT_HOSTS is a number"));
+    needs!(HEAVY, NETWORK_NEEDS);
+    let count = number_from("MGMT_HOSTS").unwrap_or(12_usize);
     let (mesh, anna) = start_fleet(count);
     let here = format!("{}/{{{{ facts.labels.name }}}}", mesh.scratch.path("").display());
     anna.write("site/graph.yaml", format!("resources:\n  file:\n  - {{name: pages, path: '{here}/pages/', source: pages/, recurse: true, state: exists, hosts: [role=web]}}\n"));

@@ -3,10 +3,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::exchange_many_hosts::{cpu, memory_kib};
+use mgmt_testkit::wait::delay_for;
+
+use crate::exchange_many_hosts::{cpu, private_kib};
 use crate::fleet::hosts::{ADMINS, Fleet, full_size};
 use crate::fleet::watchers::FleetWatchers;
-use crate::mesh_support::delay_for;
 use crate::tools::requirements::print_result;
 
 /// The parts of a [`Usage`].
@@ -77,9 +78,8 @@ impl FleetCosts {
         let pid = |host| fleet.host(host).pid();
         let mean = |of: fn(u32) -> u64| fleet.agents().map(|host| of(pid(host))).sum::<u64>() as f64 / self.agents;
         let rows = [
-            ("KiB resident in an agent", mean(memory_kib)),
-            ("KiB of them its own", mean(private_kib)),
-            ("KiB of their own in all feeders", (1..=ADMINS).map(|host| private_kib(pid(host))).sum::<u64>() as f64),
+            ("private KiB of an agent", mean(private_kib)),
+            ("private KiB of all feeders", (1..=ADMINS).map(|host| private_kib(pid(host))).sum::<u64>() as f64),
             ("bytes in the store", fleet.status(1)["mesh"]["usage"]["bytes"].as_f64().unwrap()),
         ];
         self.rows.extend(rows.map(|(what, value)| (what.to_owned(), value)));
@@ -165,9 +165,4 @@ pub(super) fn print_model([small, middle, large]: &[FleetCosts; 3]) {
 fn sent_bytes(pid: u32) -> f64 {
     let devices = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap();
     devices.split_once("eth0:").unwrap().1.split_whitespace().nth(8).unwrap().parse().unwrap()
-}
-
-fn private_kib(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).unwrap().parse().unwrap()
 }

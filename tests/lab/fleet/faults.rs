@@ -4,15 +4,17 @@ use std::io::Read as _;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::wait::delay_for;
 use rustix::process::Signal;
 
 use crate::fleet::hosts::{ADMINS, Fleet, RunningCommand, full_size};
 use crate::fleet::watchers::FleetWatchers;
-use crate::mesh_support::delay_for;
 use crate::tools::directory::LabDirectory;
 use crate::tools::disk::{FileSystemKind, LabDisk};
 use crate::tools::network::NETWORK_NEEDS;
-use crate::tools::requirements::print_result;
+use crate::tools::requirements::{EXT4_NEEDS, print_result};
+use crate::tools::slots::HEAVY;
+use crate::tools::test_size::short_or_full;
 
 /// A fleet with watches and locks, none of which may notice a fault.
 struct BusyFleet {
@@ -165,8 +167,8 @@ fn restart(fleet: &mut Fleet, disk: &mut LabDisk) {
 
 #[test]
 fn hosts_move_without_notice_and_return_after_outages() {
-    needs!(NETWORK_NEEDS);
-    let (agents, scratch) = (full_size().unwrap_or(20), LabDirectory::new());
+    needs!(HEAVY.long(), NETWORK_NEEDS, EXT4_NEEDS);
+    let (agents, scratch) = (full_size().unwrap_or(short_or_full(10, 20)), LabDirectory::new());
     let mut disk = LabDisk::with_size(&scratch, FileSystemKind::Ext4, 1024);
     let mut fleet = Fleet::new(agents, Some(disk.path()));
     fleet.grow(agents);

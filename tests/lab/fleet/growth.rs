@@ -7,6 +7,8 @@ use crate::fleet::costs::{FleetCosts, print_model};
 use crate::fleet::hosts::{ADMINS, Fleet, full_size};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
+use crate::tools::slots::HEAVY;
+use crate::tools::test_size::short_or_full;
 
 /// The verbs that cover all hosts, on a master and on an agent.
 fn check_verbs(fleet: &Fleet) {
@@ -72,8 +74,8 @@ fn check_batch_run(fleet: &Fleet) {
 
 #[test]
 fn hosts_join_with_one_token_and_all_verbs_cover_them() {
-    needs!(NETWORK_NEEDS);
-    let agents = full_size().unwrap_or(40);
+    needs!(HEAVY.long(), NETWORK_NEEDS);
+    let agents = full_size().unwrap_or(short_or_full(10, 40));
     let mut fleet = Fleet::new(agents + 1, None);
     // The verbs are checked on this agent.
     fleet.mesh.network().close_ports(ADMINS + agents);

@@ -6,21 +6,22 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::host_process::{HostProcess, HostRecipe};
+use mgmt_testkit::process::MGMT;
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 use serde_json::Value;
 
-use crate::mesh_support::host_process::{HostProcess, HostRecipe, MGMT};
-use crate::mesh_support::{delay_for, wait_within};
 use crate::tools::test_mesh::{TestMesh, expect_success};
+use crate::tools::test_size::number_from;
 
 /// The hosts with the lowest numbers are admins: three masters and two spares.
 pub(super) const ADMINS: usize = 5;
 /// Hosts with one role.
 const ROLE_HOSTS: usize = 10;
-const WAIT_MAX: Duration = Duration::from_secs(150);
 
 /// The number of agents that was asked for.
 pub(super) fn full_size() -> Option<usize> {
-    std::env::var("MGMT_HOSTS").ok().map(|hosts| hosts.parse().expect("MGMT_HOSTS is a number"))
+    number_from("MGMT_HOSTS")
 }
 
 pub(super) struct Fleet {
@@ -85,7 +86,7 @@ impl Fleet {
         };
         let text =
             format!("resources:\n  file:\n{exports}collect:\n{}{}", collect(&format!("role{role}-*")), collect("all"));
-        self.mesh.scratch.graph_named(&format!("graph{host}/graph.yaml"), &text)
+        self.mesh.scratch.replace(&format!("graph{host}/graph.yaml"), &text)
     }
 
     /// The recipe of a new host, which joins with the token.

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::fleet::hosts::{ADMINS, Fleet};
 use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::slots::HEAVY;
 
 const AGENT: usize = ADMINS + 1;
 
@@ -76,7 +77,7 @@ fn only_an_agent_survives(fleet: &mut Fleet) {
 
 #[test]
 fn copies_old_images_and_lost_masters() {
-    needs!(NETWORK_NEEDS);
+    needs!(HEAVY.long(), NETWORK_NEEDS);
     let mut fleet = Fleet::new(4, None);
     fleet.grow(3);
     fleet.wait_until_up(3);

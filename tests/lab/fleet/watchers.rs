@@ -5,9 +5,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::kv_pipe::{KvPipeAnswer, KvPipeClient};
+use mgmt_testkit::wait::WAIT_MAX;
+
 use crate::fleet::hosts::{Fleet, RunningCommand};
-use crate::mesh_support::WAIT_MAX;
-use crate::mesh_support::kv_pipe::{KvPipeAnswer, KvPipeClient};
 
 pub(super) struct FleetWatchers {
     pipes: Vec<RunningCommand>,

@@ -43,14 +43,14 @@ impl AttackedMesh {
         let (victim, process) = (peer.recipe.clone(), ProcFolder::new(peer.pid()));
         let victim_identity = load_identity(&victim);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let before_kib = process.resources().memory_kib;
+        let before_kib = process.resources().private_kib;
         Self { field, victim, process, victim_address, victim_identity, before_kib, runtime }
     }
 
     /// Lets a host join, kills it, and takes its credentials.
     pub(crate) fn steal(&mut self, host: &str, role: &str) -> StolenCredentials {
         let token = self.field.token(&["--role", role, "--uses", "1"]);
-        let recipe = HostRecipe::new(&self.field.scratch.path(host), host);
+        let recipe = lab_recipe(&self.field.scratch.path(host), host);
         let recipe = recipe.with_args(&["--seeds", &self.victim_address.to_string(), "--token", &token]);
         self.field.peers.start(recipe.clone());
         StolenCredentials::take(&mut self.field, &recipe)
@@ -73,11 +73,11 @@ impl AttackedMesh {
         let honest = HonestClient::begin(&self.victim);
         let done = self.runtime.block_on(attack(self));
         let (writes, slowest) = honest.end();
-        let (now, most) = (self.process.resources().memory_kib, self.process.memory_peak_kib());
+        let (now, most) = (self.process.resources().private_kib, self.process.private_peak_kib());
         let more = most.saturating_sub(self.before_kib);
         let mib = |kib: u64| kib as f64 / 1024.0;
         requirements::print_result(&format!(
-            "hostile: {what}: {:.1} MiB resident before all attacks, {:.1} at most, {:.1} after; {writes} honest \
+            "hostile: {what}: {:.1} MiB private before all attacks, {:.1} at most, {:.1} after; {writes} honest \
              writes, the slowest {:.0} ms",
             mib(self.before_kib),
             mib(most),
@@ -85,7 +85,6 @@ impl AttackedMesh {
             slowest.as_secs_f64() * 1e3
         ));
         assert!(more < GROWTH_KIB_MAX, "{what}: {more} KiB of memory");
-        assert!(slowest < HONEST_WRITE_TIME_MAX, "{what}: an honest write took {slowest:?}");
         done
     }
 

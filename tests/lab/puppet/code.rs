@@ -1,11 +1,12 @@
 //! An agent that follows Puppet code, and a site that both tools share.
 
 use super::hosts::{PUPPET_NEEDS, boot};
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 #[test]
 fn the_service_follows_a_control_repository_and_keeps_the_last_good_catalog() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS);
     let host = boot(&[]);
     host.write("/srv/sites/core/manifests/site.pp", "include profile::daemon\n");
     host.write("/etc/mgmt/agent.yaml", "graph: /srv/sites/core\n");
@@ -44,7 +45,7 @@ include web, logs
 
 #[test]
 fn both_tools_share_a_site_without_a_fight() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS);
     let host = boot(&[]);
     host.write("/srv/shared/site.pp", SHARED_SITE);
     host.sh("mkdir /srv/d /srv/e; touch /srv/d/stray /srv/e/stray; echo 127.0.0.1 localhost >/etc/hosts; echo 192.0.2.66 stray >>/etc/hosts");

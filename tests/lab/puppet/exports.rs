@@ -2,6 +2,7 @@
 
 use super::hosts::{PUPPET_NEEDS, boot};
 use crate::tools::network::{LabNetwork, NETWORK_NEEDS};
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 const SITE: &str = r#"define backend (Integer $port, Sensitive $key, Hash $more = {}) {
@@ -23,7 +24,7 @@ node lb {
 
 #[test]
 fn one_host_collects_what_another_exports_and_withdraws() {
-    needs!(SYSTEMD_NEEDS, NETWORK_NEEDS, PUPPET_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, PUPPET_NEEDS);
     let network = LabNetwork::new(2);
     let [lb, web] = [1, 2].map(|number| boot(&["--netns", &network.namespace(number)]));
     for host in [&lb, &web] {

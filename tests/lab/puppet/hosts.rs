@@ -3,7 +3,7 @@
 use crate::tools::requirements::Requirement;
 use crate::tools::systemd_host::{SystemdHost, script};
 
-pub(super) const PUPPET_NEEDS: &[Requirement] = &[Requirement::Program("puppet")];
+pub(super) const PUPPET_NEEDS: &[Requirement] = &[Requirement::Program("puppet", "puppet")];
 
 /// Boots a host, with further options for `systemd-host up`.
 pub(super) fn boot(options: &[&str]) -> SystemdHost {

@@ -1,15 +1,17 @@
 //! Puppet is the judge, in both directions: after either tool has applied a site, the other one finds nothing to change.
 //!
-//! The sites with public modules take minutes, so they run only with `--ignored`.
+//! The sites with public modules take minutes, so they are part of `.ci/release`.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::wait::wait_until;
+
 use super::hosts::{PUPPET_NEEDS, boot, repository};
 use crate::tools::requirements::print_result;
 use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
-use crate::tools::wait::wait_until;
 
 struct JudgedSite {
     /// The manifest or control repository.
@@ -17,6 +19,8 @@ struct JudgedSite {
     /// How `puppet apply` gets it.
     for_puppet: &'static str,
     packages: &'static str,
+    /// The public modules that it uses, by the names of their packages after `puppet-module-`.
+    modules: &'static str,
     preparation: &'static str,
     /// What Puppet reports in every run, also after its own.
     lasting_notice: Option<&'static str>,
@@ -26,8 +30,15 @@ impl JudgedSite {
     fn boot(&self, repository: &tempfile::TempDir) -> SystemdHost {
         let host = boot(&[]);
         host.attach_repository(repository.path().to_str().unwrap());
+        if !self.modules.is_empty() {
+            host.sh(&format!("apt-get install -qy --no-install-recommends {}", self.module_packages()));
+        }
         host.sh(self.preparation);
         host
+    }
+
+    fn module_packages(&self) -> String {
+        self.modules.split_whitespace().map(|module| format!(" puppet-module-{module}")).collect()
     }
 
     /// Runs Puppet, and returns its changes and errors. With `--noop`, its exit code does not tell of changes.
@@ -43,7 +54,7 @@ impl JudgedSite {
 
     /// Returns the host that mgmt has made, and the one that Puppet has made.
     fn judge(&self) -> [SystemdHost; 2] {
-        let repository = repository(self.packages);
+        let repository = repository(&format!("{}{}", self.packages, self.module_packages()));
         let ours = self.boot(&repository);
         ours.sh(&format!("mgmt apply --puppet {}", self.code));
         assert_eq!(self.puppet(&ours, "--noop"), [""; 0], "after mgmt");
@@ -54,18 +65,19 @@ impl JudgedSite {
         let except = if self.packages.contains("openssh-server") { "--except sshkey" } else { "" };
         let plan =
             theirs.run_any(&["sh", "-c", &format!("mgmt plan --detailed-exitcode --puppet {} {except}", self.code)]);
-        assert_eq!(plan.code, Some(0), "after Puppet: {}{}", plan.out, plan.err);
+        assert_eq!(plan.code, 0, "after Puppet: {}{}", plan.out, plan.err);
         [ours, theirs]
     }
 }
 
 #[test]
 fn all_types_agree() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
     let site = JudgedSite {
         code: "/srv/sites/core",
         for_puppet: "--environmentpath /srv/sites --environment core /srv/sites/core/manifests",
         packages: "cron hello",
+        modules: "",
         preparation: ". /srv/sites/core/prepare.sh",
         // A purge without `force` keeps directories.
         lasting_notice: Some("File[/srv/old/purged/sub]/ensure"),
@@ -96,14 +108,15 @@ fn all_types_agree() {
 }
 
 #[test]
-#[ignore = "takes minutes, and needs public modules"]
+#[ignore = "long: .ci/release puppet"]
 fn a_web_site_agrees() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
     let site = JudgedSite {
         code: "/srv/sites/web.pp",
         lasting_notice: None,
         for_puppet: "/srv/sites/web.pp",
         packages: "apache2 haproxy memcached mariadb-server openssh-server mime-support ntp systemd-timesyncd-",
+        modules: "puppetlabs-apache puppetlabs-mysql puppetlabs-ntp puppetlabs-haproxy saz-ssh saz-memcached",
         // A host of the lab must not set the clock.
         preparation: "dpkg --remove --force-depends systemd-timesyncd; mkdir -p /etc/systemd/system/ntpsec.service.d
             printf '[Unit]\\nConditionCapability=\\n[Service]\\nType=simple\\nPIDFile=\\nExecStart=\\nExecStart=/bin/sleep infinity\\n' >/etc/systemd/system/ntpsec.service.d/lab.conf",
@@ -162,28 +175,30 @@ fn measure(site: &JudgedSite, host: &SystemdHost) {
 }
 
 #[test]
-#[ignore = "takes minutes, and needs public modules"]
+#[ignore = "long: .ci/release puppet"]
 fn a_database_site_agrees() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
     let site = JudgedSite {
         code: "/srv/sites/database.pp",
         lasting_notice: None,
         for_puppet: "/srv/sites/database.pp",
         packages: "postgresql-15 postgresql-client-15 postgresql-common postgresql-client-common",
+        modules: "puppetlabs-postgresql puppetlabs-apt puppetlabs-augeas-core",
         preparation: "apt-get purge -qy 'postgresql*'; rm -rf /etc/postgresql /var/lib/postgresql",
     };
     drop(site.judge());
 }
 
 #[test]
-#[ignore = "takes minutes, and needs public modules"]
+#[ignore = "long: .ci/release puppet"]
 fn a_base_site_agrees() {
-    needs!(SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PUPPET_NEEDS, SITE_NEEDS);
     let site = JudgedSite {
         code: "/srv/sites/base.pp",
         lasting_notice: None,
         for_puppet: "/srv/sites/base.pp",
         packages: "gnupg",
+        modules: "puppetlabs-apt puppetlabs-augeas-core camptocamp-systemd",
         preparation: "true",
     };
     drop(site.judge());

@@ -5,8 +5,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use mgmt_testkit::wait::wait_until;
+
 use crate::tools::directory::LabDirectory;
-use crate::tools::wait::wait_until;
 
 /// The types of file systems, each with the smallest image that mkfs accepts or a test needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

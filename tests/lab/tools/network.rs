@@ -13,10 +13,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::IDLE;
 
 /// The needs of tests with a network.
 pub(crate) const NETWORK_NEEDS: &[Requirement] =
-    &[Requirement::Root, Requirement::Program("ip"), Requirement::Program("nft")];
+    &[Requirement::Program("ip", "iproute2"), Requirement::Program("nft", "nftables")];
 
 /// The number of networks that this process has created.
 static NETWORKS_CREATED: AtomicU32 = AtomicU32::new(0);
@@ -229,7 +230,7 @@ impl Drop for LabNetwork {
 
 #[test]
 fn the_test_network_cuts_loses_and_heals() {
-    needs!(NETWORK_NEEDS);
+    needs!(IDLE, NETWORK_NEEDS);
     let network = LabNetwork::new(3);
     assert!(network.reaches(1, 2) && network.reaches(3, 1));
     network.partition(&[&[1], &[2, 3]]);

@@ -12,16 +12,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use mgmt_testkit::random::Random;
+use mgmt_testkit::wait::wait_until;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, sendto, socket_with};
 
 use crate::tools::network::LabNetwork;
 use crate::tools::requirements::Requirement;
-use crate::tools::wait::wait_until;
+use crate::tools::slots::IDLE;
 
 /// The needs of these tests, in addition to a network.
-pub(crate) const DELAY_NEEDS: &[Requirement] = &[Requirement::Program("iptables")];
+pub(crate) const DELAY_NEEDS: &[Requirement] = &[Requirement::Program("iptables", "iptables")];
 
 /// Types of netfilter messages about queues, from linux/netfilter/nfnetlink.h and nfnetlink_queue.h.
 const PACKET: u16 = 3 << 8;
@@ -90,7 +92,7 @@ fn packets(mut bytes: &[u8]) -> Vec<[u8; 4]> {
 
 /// Holds each packet for a time between `least` and `most`. If these differ, packets overtake each other.
 fn delay_packets(socket: &OwnedFd, least: Duration, most: Duration, over: &AtomicBool) {
-    let (mut waiting, mut buffer, mut dice) = (BinaryHeap::new(), vec![0; 1 << 16], 1_u64);
+    let (mut waiting, mut buffer, mut random) = (BinaryHeap::new(), vec![0; 1 << 16], Random::new(1));
     loop {
         let now = Instant::now();
         let ends = over.load(Ordering::Relaxed);
@@ -110,9 +112,7 @@ fn delay_packets(socket: &OwnedFd, least: Duration, most: Duration, over: &Atomi
         while let Ok((length, _)) = recv(socket, &mut buffer[..], RecvFlags::empty()) {
             let now = Instant::now();
             for packet in packets(&buffer[..length]) {
-                dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                let part = (dice >> 33) as f64 / f64::from(1_u32 << 31);
-                waiting.push(Reverse((now + least + (most - least).mul_f64(part), packet)));
+                waiting.push(Reverse((now + least + (most - least) * random.below(1_000_u32) / 1_000, packet)));
             }
         }
     }
@@ -151,7 +151,7 @@ impl Drop for PacketDelay<'_> {
 
 #[test]
 fn delayed_packets_all_arrive() {
-    needs!(crate::tools::network::NETWORK_NEEDS, DELAY_NEEDS);
+    needs!(IDLE, crate::tools::network::NETWORK_NEEDS, DELAY_NEEDS);
     let network = LabNetwork::new(2);
     let took = |network: &LabNetwork| {
         let start = Instant::now();

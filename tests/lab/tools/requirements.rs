@@ -1,45 +1,40 @@
-//! What the tests need from the machine, and how they skip without it.
+//! What the tests need from the machine. A test fails without it, and names what to install.
 
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Once;
 
-/// A requirement that not every machine meets.
+/// A requirement that not every machine meets. All tests need root.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Requirement {
-    /// The test runs as root.
-    Root,
-    /// A program in `PATH`.
-    Program(&'static str),
+    /// A program in `PATH`, and the package of Debian that has it.
+    Program(&'static str, &'static str),
     /// Free loop devices.
     Loop,
     /// strace, with the permission to trace and kill.
     Strace,
     /// User namespaces with separate limits.
     UserNamespaces,
-    /// The permission to download packages from Debian.
-    Downloads,
 }
 
+const XFS_IO: Requirement = Requirement::Program("xfs_io", "xfsprogs");
 /// The needs of tests that mount an ext4 image.
 pub(crate) const EXT4_NEEDS: &[Requirement] =
-    &[Requirement::Root, Requirement::Loop, Requirement::Program("mkfs.ext4"), Requirement::Program("xfs_io")];
+    &[Requirement::Loop, Requirement::Program("mkfs.ext4", "e2fsprogs"), XFS_IO];
 /// The needs of tests that mount an XFS image.
-pub(crate) const XFS_NEEDS: &[Requirement] =
-    &[Requirement::Root, Requirement::Loop, Requirement::Program("mkfs.xfs"), Requirement::Program("xfs_io")];
+pub(crate) const XFS_NEEDS: &[Requirement] = &[Requirement::Loop, XFS_IO];
+
+/// All agents of all tests share the limit of one user, whose default is 128.
+const INOTIFY_INSTANCES_MIN: u32 = 4096;
 
 impl Requirement {
-    /// The name of what is missing, or `None` if nothing is.
+    /// What is missing, or `None` if nothing is.
     fn missing(self) -> Option<String> {
         match self {
-            Self::Root => (!rustix::process::geteuid().is_root()).then(|| "root".to_owned()),
-            Self::Program(name) => (!in_path(name)).then(|| name.to_owned()),
-            Self::Downloads => {
-                std::env::var_os("MGMT_LAB_DOWNLOAD").is_none().then(|| "MGMT_LAB_DOWNLOAD=1".to_owned())
-            }
-            Self::Loop => (!Path::new("/dev/loop-control").exists()).then(|| "loop devices".to_owned()),
-            Self::Strace => {
-                (!runs("strace", &["-f", "-o", "/dev/null", "true"])).then(|| "strace that may trace".into())
-            }
+            Self::Program(name, package) => (!in_path(name)).then(|| format!("{name} (apt-get install {package})")),
+            Self::Loop => (!Path::new("/dev/loop-control").exists()).then(|| "loop devices (modprobe loop)".into()),
+            Self::Strace => (!runs("strace", &["-f", "-o", "/dev/null", "true"]))
+                .then(|| "strace that may trace (apt-get install strace)".into()),
             Self::UserNamespaces => {
                 let set = "echo 50 > /proc/sys/user/max_inotify_watches";
                 (!runs("unshare", &["-U", "-r", "sh", "-c", set])).then(|| "user namespaces with own limits".into())
@@ -57,31 +52,23 @@ fn runs(program: &str, arguments: &[&str]) -> bool {
     std::process::Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
 }
 
-/// Whether a test can run here. `place` is the path of a function in the test. With `MGMT_LAB=require` it panics
-/// instead of skipping.
-pub(crate) fn has(place: &str, needs: &[&[Requirement]]) -> bool {
-    let name = place.trim_end_matches("::here").trim_start_matches("lab::");
-    let lab = std::env::var("MGMT_LAB").unwrap_or_default();
-    let missing = if lab.is_empty() {
-        "set MGMT_LAB=1 (needs root)".to_owned()
-    } else {
-        let missing: Vec<_> = needs.iter().copied().flatten().filter_map(|need| need.missing()).collect();
-        if missing.is_empty() {
-            return true;
+/// Fails the test unless the machine has all of this.
+#[track_caller]
+pub(crate) fn require(needs: &[&[Requirement]]) {
+    static LIMIT_RAISED: Once = Once::new();
+    assert!(rustix::process::geteuid().is_root(), "the lab needs root");
+    let missing: Vec<_> = needs.iter().copied().flatten().filter_map(|need| need.missing()).collect();
+    assert!(missing.is_empty(), "this test needs {}", missing.join(", "));
+    LIMIT_RAISED.call_once(|| {
+        let limit = "/proc/sys/fs/inotify/max_user_instances";
+        if std::fs::read_to_string(limit).unwrap().trim().parse::<u32>().unwrap() < INOTIFY_INSTANCES_MIN {
+            let raised = std::fs::write(limit, INOTIFY_INSTANCES_MIN.to_string());
+            raised.unwrap_or_else(|error| panic!("the lab needs {INOTIFY_INSTANCES_MIN} in {limit}: {error}"));
         }
-        assert!(lab != "require", "{name} needs {}", missing.join(", "));
-        format!("needs {}", missing.join(", "))
-    };
-    print_line(&format!("skipped: {name}: {missing}"));
-    false
+    });
 }
 
-/// Prints a result of a test.
+/// Prints a result of a test. The test harness would hide the output of a print macro if the test passes.
 pub(crate) fn print_result(text: &str) {
-    print_line(&format!("lab: {text}"));
-}
-
-/// Writes to stderr directly, because the test harness hides the output of print macros from tests that pass.
-fn print_line(line: &str) {
-    std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
+    std::io::stderr().write_all(format!("lab: {text}\n").as_bytes()).unwrap();
 }

@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use any_certificate::AcceptAnyCertificate;
 use mgmt_consensus::quic::TlsCredentials;
+use mgmt_testkit::random::Random;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{Connection, ConnectionError, VarInt};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-
-use any_certificate::AcceptAnyCertificate;
 
 #[path = "../../../consensus/tests/quic_support/any_certificate.rs"]
 mod any_certificate;
@@ -20,6 +20,8 @@ pub(crate) const MEMBER_ALPN: &[u8] = b"mgmt/1";
 pub(crate) const PREAUTH_ALPN: &[u8] = b"mgmt-join/1";
 /// The longest wait for an answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+/// The longest wait for a close. Less than the minute after which a server closes every unused connection.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(45);
 
 /// A client for attacks.
 pub(crate) struct MaliciousPeer {
@@ -96,7 +98,7 @@ impl MaliciousPeer {
 
 /// Waits until a connection is closed, and returns the reason.
 pub(crate) async fn wait_until_closed(connection: &Connection) -> ConnectionError {
-    tokio::time::timeout(Duration::from_secs(20), connection.closed()).await.expect("it is closed")
+    tokio::time::timeout(CLOSE_TIME_MAX, connection.closed()).await.expect("it is closed")
 }
 
 /// Whether the other program has closed the connection with this code.
@@ -157,29 +159,17 @@ impl MaliciousStream {
     }
 }
 
-/// Repeatable pseudorandom bytes.
-pub(crate) struct RandomBytes(pub(crate) u64);
-
-impl RandomBytes {
-    pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
-        for byte in bytes {
-            self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            *byte = (self.0 >> 56) as u8;
-        }
-    }
-}
-
 /// Sends packets of random bytes. Half of them look like the start of a handshake.
 pub(crate) fn send_garbage(at: SocketAddr, packets: usize) {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let mut noise = RandomBytes(1);
+    let mut noise = Random::new(1);
     let mut packet = vec![0; 1500];
     for number in 0..packets {
         noise.fill(&mut packet);
         if number % 2 == 0 {
             packet[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
         }
-        let bytes = 1 + (noise.0 >> 33) as usize % packet.len();
+        let bytes = 1 + noise.below(packet.len());
         let _dropped = socket.send_to(&packet[..bytes], at);
     }
 }

@@ -3,21 +3,23 @@
 use std::ops::Index;
 use std::time::Duration;
 
+use mgmt_testkit::wait::{delay_for, wait_within};
+
 use super::network::LabNetwork;
-use super::requirements::Requirement;
 use super::systemd_host::{SystemdHost, script};
-use super::wait::wait_until_within;
+use crate::tools::requirements::Requirement;
 
 /// The needs of such a site, besides those of a network and of systemd.
 pub(crate) const SITE_NEEDS: &[Requirement] = &[
-    Requirement::Downloads,
-    Requirement::Program("dpkg-scanpackages"),
-    Requirement::Program("curl"),
-    Requirement::Program("ssh-keygen"),
+    Requirement::Program("dpkg-scanpackages", "dpkg-dev"),
+    Requirement::Program("curl", "curl"),
+    Requirement::Program("ssh-keygen", "openssh-client"),
 ];
 
 /// The longest wait, which may include installing packages on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(300);
+const INSTALL_TIME_MAX: Duration = Duration::from_secs(400);
+/// A check starts several programs. This pause after one that has failed leaves the processors to the hosts.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The hosts, by name. The first one is the only master. The site is `/srv/site` on all of them.
 pub(crate) struct SiteHosts {
@@ -90,9 +92,15 @@ impl SystemdHost {
     /// Waits until a command prints a text.
     #[track_caller]
     pub(crate) fn wait_for(&self, line: &str, text: &str) {
-        // The pause leaves the processors to the hosts.
-        let line = format!("export no_proxy='*'; {line}; sleep 0.3");
-        wait_until_within(WAIT_MAX, &format!("`{line}` prints {text}"), || self.shell(&line).contains(text));
+        let mut output = String::new();
+        let waited = wait_within(INSTALL_TIME_MAX, || {
+            output = self.shell(&format!("export no_proxy='*'; {line}"));
+            if !output.contains(text) {
+                delay_for(CHECK_INTERVAL);
+            }
+            output.contains(text)
+        });
+        assert!(waited.is_some(), "`{line}` does not print {text}, but:\n{output}");
     }
 
     #[track_caller]

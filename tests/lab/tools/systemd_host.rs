@@ -6,24 +6,28 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::tools::directory::{MGMT, RunOutput};
+use mgmt_testkit::process::{MGMT, ProgramOutput};
+
 use crate::tools::requirements::Requirement;
 
 /// The needs of every test that boots a host.
 pub(crate) const SYSTEMD_NEEDS: &[Requirement] = &[
-    Requirement::Root,
-    Requirement::Program("systemctl"),
-    Requirement::Program("dbus-daemon"),
-    Requirement::Program("unshare"),
-    Requirement::Program("ip"),
+    Requirement::Program("systemctl", "systemd-sysv"),
+    Requirement::Program("dbus-daemon", "dbus"),
+    Requirement::Program("unshare", "util-linux"),
+    Requirement::Program("ip", "iproute2"),
 ];
 /// The additional needs of tests that install packages.
-pub(crate) const REPOSITORY_NEEDS: &[Requirement] =
-    &[Requirement::Program("apt-get"), Requirement::Program("dpkg-scanpackages"), Requirement::Program("pkcon")];
+pub(crate) const REPOSITORY_NEEDS: &[Requirement] = &[
+    Requirement::Program("apt-get", "apt"),
+    Requirement::Program("dpkg-scanpackages", "dpkg-dev"),
+    Requirement::Program("pkcon", "packagekit packagekit-tools polkitd"),
+];
 
 /// A booted host, which is removed when this is dropped.
 pub(crate) struct SystemdHost {
     name: String,
+    root: PathBuf,
     repository: Option<tempfile::TempDir>,
 }
 
@@ -37,8 +41,9 @@ impl SystemdHost {
     pub(crate) fn boot_with(options: &[&str]) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("m{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let host = Self { name, repository: None };
+        let mut host = Self { name, root: PathBuf::new(), repository: None };
         script("systemd-host", &[&["up", &host.name], options].concat());
+        host.root = script("systemd-host", &["root", &host.name]).trim().into();
         script("systemd-host", &["put", &host.name, &MGMT, "/usr/local/bin/mgmt"]);
         host
     }
@@ -60,8 +65,7 @@ impl SystemdHost {
 
     /// The path of a file of the host on this machine. Changes through it raise events on the host.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
-        let root = script("systemd-host", &["root", &self.name]);
-        Path::new(root.trim()).join(path.trim_start_matches('/'))
+        self.root.join(path.trim_start_matches('/'))
     }
 
     /// Writes a file on the host, and creates its directories.
@@ -83,8 +87,8 @@ impl SystemdHost {
     }
 
     /// Runs a command on the host, and returns its result.
-    pub(crate) fn run_any(&self, words: &[&str]) -> RunOutput {
-        RunOutput::run(&mut self.command(words))
+    pub(crate) fn run_any(&self, words: &[&str]) -> ProgramOutput {
+        ProgramOutput::run(&mut self.command(words))
     }
 
     /// Runs a command on the host, which must succeed, and returns its output.
@@ -95,7 +99,7 @@ impl SystemdHost {
 
     /// Runs a line in a shell on the host, and returns its output and its error messages.
     pub(crate) fn shell(&self, line: &str) -> String {
-        let RunOutput { out, err, .. } = self.run_any(&["sh", "-c", line]);
+        let ProgramOutput { out, err, .. } = self.run_any(&["sh", "-c", line]);
         out + &err
     }
 
@@ -127,7 +131,7 @@ impl SystemdHost {
     }
 
     /// Creates many packages in the repository: `PREFIX1`, `PREFIX2`, …
-    pub(crate) fn packages(&mut self, prefix: &str, count: u32) {
+    pub(crate) fn packages(&mut self, prefix: &str, count: usize) {
         let at = self.repository();
         script("packagekit-repo", &["many", &at, prefix, &count.to_string()]);
     }

@@ -1,18 +1,23 @@
 //! Meshes of real processes for one test: on this machine, or in separate network namespaces.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::Path;
 use std::time::Duration;
 
-use crate::mesh_support::clients::LoadResult;
-use crate::mesh_support::host_process::{HostCommandOutput, HostProcesses, HostRecipe};
-use crate::mesh_support::linearizability;
+use mgmt_testkit::clients::LoadResult;
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe, MemberList};
+use mgmt_testkit::linearizability;
+use mgmt_testkit::process::ProgramOutput;
+
 use crate::tools::directory::LabDirectory;
 use crate::tools::network::LabNetwork;
 use crate::tools::requirements;
+use crate::tools::test_size::{TIMER_DIVISOR, TIMER_DIVISOR_VARIABLE};
 
-/// The tests measure times, so only one mesh may run at a time.
-static MESH_LOCK: Mutex<()> = Mutex::new(());
+/// A host with an empty graph and shortened timers.
+pub(crate) fn lab_recipe(prefix: &Path, host: &str) -> HostRecipe {
+    HostRecipe::new(prefix, host).with_env(TIMER_DIVISOR_VARIABLE, &TIMER_DIVISOR.to_string())
+}
 
 /// The hosts of a test with their network and files.
 pub(crate) struct TestMesh {
@@ -20,28 +25,26 @@ pub(crate) struct TestMesh {
     pub(crate) peers: HostProcesses,
     pub(crate) network: Option<LabNetwork>,
     pub(crate) scratch: LabDirectory,
-    _alone: MutexGuard<'static, ()>,
 }
 
 impl TestMesh {
-    fn empty(network: impl FnOnce() -> Option<LabNetwork>) -> Self {
-        let alone = MESH_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        Self { peers: HostProcesses::default(), network: network(), scratch: LabDirectory::new(), _alone: alone }
+    fn empty(network: Option<LabNetwork>) -> Self {
+        Self { peers: HostProcesses::default(), network, scratch: LabDirectory::new() }
     }
 
     /// No hosts yet, on this machine.
     pub(crate) fn machine() -> Self {
-        Self::empty(|| None)
+        Self::empty(None)
     }
 
     /// No processes yet, but this many network namespaces on one switch.
     pub(crate) fn hosts(hosts: usize) -> Self {
-        Self::empty(|| Some(LabNetwork::new(hosts)))
+        Self::empty(Some(LabNetwork::new(hosts)))
     }
 
     /// A host on this machine. All share a prefix, so that they find each other.
     pub(crate) fn local(&self, host: &str) -> HostRecipe {
-        HostRecipe::new(&self.scratch.prefix(), host)
+        lab_recipe(&self.scratch.prefix(), host)
     }
 
     /// Starts `p1` to `pN` on this machine at the same time, and waits until they are a mesh.
@@ -86,7 +89,7 @@ impl TestMesh {
     pub(crate) fn remote(&self, host: usize) -> HostRecipe {
         let prefix = self.scratch.path(&format!("host{host}"));
         let launcher = self.network().launcher(host);
-        let mut recipe = HostRecipe::new(&prefix, &format!("p{host}"));
+        let mut recipe = lab_recipe(&prefix, &format!("p{host}"));
         recipe.launcher = launcher;
         recipe
     }
@@ -160,7 +163,7 @@ impl TestMesh {
 
 /// Checks that a command has succeeded.
 #[track_caller]
-pub(crate) fn expect_success(ended: &HostCommandOutput) {
+pub(crate) fn expect_success(ended: &ProgramOutput) {
     assert_eq!(ended.code, 0, "{ended:?}");
 }
 
@@ -192,7 +195,7 @@ pub(crate) fn format_times(times: &[Duration]) -> String {
 }
 
 /// The number of masters in each zone.
-pub(crate) fn masters_by_zone(members: &crate::mesh_support::host_process::MemberList) -> BTreeMap<String, usize> {
+pub(crate) fn masters_by_zone(members: &MemberList) -> BTreeMap<String, usize> {
     let mut zones = BTreeMap::new();
     for member in members.members.iter().filter(|member| member.master) {
         *zones.entry(member.zone.clone()).or_insert(0) += 1;

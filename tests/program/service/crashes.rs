@@ -32,7 +32,7 @@ fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
                 by_hand.insert(name, step.to_string());
             }
             "resume" if by_hand.remove(&name).is_some() => drop(host.ok(&format!("resume {name}"))),
-            "drift" if !by_hand.contains_key(&name) => host.replace(&name, "drift"),
+            "drift" if !by_hand.contains_key(&name) => drop(host.replace(&name, "drift")),
             _ => {
                 version += 1;
                 host.replace("graph.yaml", &graph(version));

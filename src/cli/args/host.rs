@@ -42,7 +42,8 @@ impl MetricsArgs {
 /// `mgmt agent`
 #[derive(Debug, ArgGroup)]
 #[command(after_help = "Settings: built-in < agent.yaml < agent.d/*.yaml < options. A wrong graph or setting never \
-ends the agent: it reports it, and follows the files. HUP reads settings, graph and program again.")]
+ends the agent: it reports it, and follows the files. HUP reads settings, graph and program again. \
+`mgmt explain settings` lists the keys.")]
 pub struct AgentArgs {
     /// Read settings from FILE, and from agent.d beside it
     #[arg(long, value_name = "FILE", default_value = SETTINGS_FILE)]
@@ -270,7 +271,7 @@ pub struct EventsArgs {
     #[arg(long, visible_alias = "tail", value_name = "N")]
     pub last: Option<usize>,
     /// Keep showing new events until ^C
-    #[arg(short = 'F', long)]
+    #[arg(short, long, short_alias = 'F')]
     pub follow: bool,
     /// Show only events of this host, not of the whole mesh
     #[arg(long)]

@@ -5,8 +5,10 @@
 pub mod authoring;
 pub mod collect;
 pub mod edges;
+mod exit_codes;
 pub mod format;
 pub mod kind;
+mod settings;
 pub mod topics;
 
 use std::io::Write;
@@ -38,7 +40,8 @@ fn explain(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let topic = args.topic.as_deref().map(str::to_lowercase);
-    if let Some(topic) = topic.as_deref().and_then(authoring::find) {
+    let mut prose = authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS]);
+    if let Some(topic) = topic.as_deref().and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
             true => args.output.print(&print::versioned(serde_json::json!({"topic": topic})), out),
             false => print::text(&topic.text(width), out),
@@ -55,6 +58,8 @@ fn explain(
         (Some("edges"), true) => args.output.print(&edges::record(), out),
         (Some("collect"), false) => print::text(&collect::text(width), out),
         (Some("collect"), true) => args.output.print(&collect::record(), out),
+        (Some("exit-codes"), false) => print::text(&exit_codes::text(width), out),
+        (Some("exit-codes"), true) => args.output.print(&exit_codes::record(), out),
         (Some(topic), json) => match kinds.iter().find(|info| info.name == assemble::canonical_kind(topic)) {
             None => Err(unknown_topic(topic, kinds)),
             Some(info) if json => args.output.print(&KindReply::of(info), out),

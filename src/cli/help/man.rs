@@ -10,6 +10,7 @@ use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_base::failure::{Exit, Failure};
 
 use crate::cli::args::CliArgs;
+use crate::cli::help::overview::HEADINGS;
 
 /// Prints the page of the program or of a command, or writes all pages into a directory.
 ///
@@ -63,7 +64,26 @@ fn find_command<'p>(program: &'p Command, name: &str) -> Result<&'p Command, Fai
 fn page(command: &Command) -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
     let version = concat!("mgmt ", env!("CARGO_PKG_VERSION"));
-    Man::new(command.clone()).manual("mgmt").source(version).render(&mut page)?;
+    let man = Man::new(command.clone()).manual("mgmt").source(version);
+    if command.get_name() != "mgmt" {
+        return man.render(&mut page).map(|()| page);
+    }
+    // The page of the program has a section for each heading of `mgmt --help`.
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    man.render_description_section(&mut page)?;
+    for (title, names) in HEADINGS {
+        let listed = names.iter().filter_map(|name| command.find_subcommand(name)).enumerate();
+        let section = Command::new("mgmt")
+            .disable_help_subcommand(true)
+            .subcommand_help_heading(title)
+            .subcommands(listed.map(|(place, verb)| verb.clone().display_order(place)));
+        Man::new(section).render_subcommands_section(&mut page)?;
+    }
+    man.render_options_section(&mut page)?;
+    man.render_extra_section(&mut page)?;
+    man.render_version_section(&mut page)?;
     Ok(page)
 }
 

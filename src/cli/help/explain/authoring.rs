@@ -1,37 +1,10 @@
 //! The topics on values, templates and modules.
 
-use serde::Serialize;
+use super::topics::{KeyDoc, ProseTopic, key_doc};
 
-use super::topics::{KeyDoc, key_doc, paragraph, table};
-
-/// A topic: its first paragraph, a table of keys, further paragraphs and an example.
-#[derive(Serialize)]
-pub struct AuthoringTopic {
-    /// Its name, and the other words that lead to it.
-    pub names: &'static [&'static str],
-    paragraphs: &'static [&'static str],
-    /// The keys that it describes.
-    pub keys: &'static [KeyDoc],
-    example: &'static str,
-}
-
-impl AuthoringTopic {
-    pub(super) fn text(&self, width: usize) -> String {
-        let mut parts: Vec<_> = self.paragraphs.iter().map(|text| paragraph(text, width)).collect();
-        if !self.keys.is_empty() {
-            parts.insert(1, table(self.keys, 17, width));
-        }
-        parts.push(self.example.lines().fold("Example:\n".to_owned(), |text, line| format!("{text}  {line}\n")));
-        parts.join("\n")
-    }
-}
-
-/// The topic for a word.
-pub(super) fn find(word: &str) -> Option<&'static AuthoringTopic> {
-    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &DEPLOY]
-        .into_iter()
-        .find(|topic| topic.names.contains(&word))
-}
+/// The topics of this file that are only a [`ProseTopic`].
+pub(super) const PROSE_TOPICS: [&ProseTopic; 9] =
+    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &DEPLOY];
 
 /// The top-level keys that only the second format has.
 pub const TOP_KEY_DOCS: [KeyDoc; 6] = [
@@ -51,7 +24,7 @@ pub const RESOURCE_KEY_DOCS: [KeyDoc; 3] = [
 ];
 
 /// The topic `values`.
-pub const VALUES: AuthoringTopic = AuthoringTopic {
+pub const VALUES: ProseTopic = ProseTopic {
     names: &["values", "entries", "expressions"],
     paragraphs: &[
         "values: the parameters of a graph file without `graph:`, with their defaults. An empty default means that \
@@ -69,17 +42,23 @@ pub const VALUES: AuthoringTopic = AuthoringTopic {
     keys: &[],
     example: r#"values:
   version: 1.10
+  # Follows `version`, also when a layer changes that.
   release: shop-{{ version }}
-  sites: [{name: shop}]
+  sites:
+  - name: shop
 entries:
-  sites: {name: , port: 80}
+  sites:
+    # Without a default, so every site must have one.
+    name:
+    port: 80
 resources:
   file:
-  - {path: /etc/release, content: "{{ release }} {{ sites[0].port }}"}"#,
+  - path: /etc/release
+    content: "{{ release }} {{ sites[0].port }}""#,
 };
 
 /// The topic `deploy`.
-pub const DEPLOY: AuthoringTopic = AuthoringTopic {
+pub const DEPLOY: ProseTopic = ProseTopic {
     names: &["deploy", "deploys"],
     paragraphs: &[
         "deploy: how `mgmt deploy` tries a version of this site. It counts in the graph file that is deployed, not in \
@@ -96,13 +75,22 @@ pub const DEPLOY: AuthoringTopic = AuthoringTopic {
         key_doc("undo", "", "Shell commands that run on a host when its old files are back."),
         key_doc("agent", "", "The oldest version of mgmt that may take it."),
     ],
-    example: r#"deploy: {site: prod, soak: 1m, reach: [443], checks: ['test -s /etc/hosts']}
-resources: {noop: [{name: ready}]}
+    example: r#"deploy:
+  site: prod
+  soak: 1m
+  # A version that closes this port goes back.
+  reach:
+  - 443
+  checks:
+  - test -s /etc/hosts
+resources:
+  noop:
+  - name: ready
 "#,
 };
 
 /// The topic `layers`.
-pub const LAYERS: AuthoringTopic = AuthoringTopic {
+pub const LAYERS: ProseTopic = ProseTopic {
     names: &["layers", "layer", "set"],
     paragraphs: &[
         "layers: other values for some hosts. The order is: defaults, the layers as written, `with` of the file \
@@ -119,14 +107,24 @@ pub const LAYERS: AuthoringTopic = AuthoringTopic {
         key_doc("file", "", "A file with such a map, relative to the graph file. One that ends in .age is a secret."),
         key_doc("optional", "", "With true, the file may be missing."),
     ],
-    example: r#"values: {port: 80, admins: [anna]}
+    example: r#"values:
+  port: 80
+  admins:
+  - anna
 layers:
-- {hosts: ['web*'], values: {port: 8080, admins+: [bela]}}
-- {file: "values/{{ host }}.yaml", optional: true}"#,
+- hosts: ['web*']
+  values:
+    port: 8080
+    # With +, bela is added and anna stays.
+    admins+:
+    - bela
+# Only a host with values of its own needs a file.
+- file: values/{{ host }}.yaml
+  optional: true"#,
 };
 
 /// The topic `loops`.
-pub const LOOPS: AuthoringTopic = AuthoringTopic {
+pub const LOOPS: ProseTopic = ProseTopic {
     names: &["loops", "for", "when", "hosts"],
     paragraphs: &[
         "for, when and hosts work on resources, edges and `use`. `for` and `when` are expressions without braces.",
@@ -139,9 +137,12 @@ pub const LOOPS: AuthoringTopic = AuthoringTopic {
         key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
     ],
     example: r#"values:
-  people: {anna: 2001, bela: 2002}
+  people:
+    anna: 2001
+    bela: 2002
 resources:
   user:
+  # Makes user[bela]. The condition leaves anna out.
   - for: name, uid in people
     when: uid > 2001
     name: "{{ name }}"
@@ -149,7 +150,7 @@ resources:
 };
 
 /// The topic `templates`.
-pub const TEMPLATES: AuthoringTopic = AuthoringTopic {
+pub const TEMPLATES: ProseTopic = ProseTopic {
     names: &["templates", "template", "jinja", "filters"],
     paragraphs: &[
         "template: a Jinja file that makes the contents of a `file`. Its path is relative to the graph file. It \
@@ -181,7 +182,7 @@ server {{ backend.host }} {{ backend.address }}:{{ backend.value }}
 };
 
 /// The topic `modules`.
-pub const MODULES: AuthoringTopic = AuthoringTopic {
+pub const MODULES: ProseTopic = ProseTopic {
     names: &["modules", "module", "use", "with"],
     paragraphs: &[
         "use: includes other graph files as modules. A module sees its own values, `facts` and `host`, and nothing \
@@ -203,11 +204,15 @@ pub const MODULES: AuthoringTopic = AuthoringTopic {
         key_doc("when", "", "Only if this expression is true. With a list, all must be."),
     ],
     example: r#"use:
-- {hosts: ['web*'], module: nginx, with: {connections: 4096}}"#,
+# Reads modules/nginx/graph.yaml.
+- module: nginx
+  hosts: ['web*']
+  with:
+    connections: 4096"#,
 };
 
 /// The topic `facts`.
-pub const FACTS: AuthoringTopic = AuthoringTopic {
+pub const FACTS: ProseTopic = ProseTopic {
     names: &["facts", "labels", "host"],
     paragraphs: &[
         "`host` is the name of this host in the mesh. `facts` has what `mgmt facts --format yaml` prints, such \
@@ -231,7 +236,7 @@ pub const FACTS: AuthoringTopic = AuthoringTopic {
 };
 
 /// The topic `collect`.
-pub const COLLECT: AuthoringTopic = AuthoringTopic {
+pub const COLLECT: ProseTopic = ProseTopic {
     names: &["collect"],
     paragraphs: &[
         "collect: a list of items. An item without `kind` makes a value: a list of what hosts announce with `kv` \
@@ -256,16 +261,24 @@ pub const COLLECT: AuthoringTopic = AuthoringTopic {
         key_doc("default", "", "The value while that key is not set."),
         key_doc("as", "", "The name of the value, if it is not that of the map."),
     ],
-    example: r#"entries: {backends: 0}
+    example: r#"entries:
+  # Every announcement must be a number.
+  backends: 0
 collect:
-- {map: backends, hosts: ['web*'], min: 1}
+- map: backends
+  hosts: ['web*']
+  min: 1
 resources:
   kv:
-  - {hosts: ['web*'], name: backends, mapped: true, value: 8080}"#,
+  # Each web host announces its port.
+  - name: backends
+    hosts: ['web*']
+    mapped: true
+    value: 8080"#,
 };
 
 /// The topic `waiting`.
-pub const WAITING: AuthoringTopic = AuthoringTopic {
+pub const WAITING: ProseTopic = ProseTopic {
     names: &["waiting", "check", "once"],
     paragraphs: &[
         "A value can be not there yet: a list below its `min`, a key without a default, anything from a mesh that \
@@ -282,15 +295,19 @@ pub const WAITING: AuthoringTopic = AuthoringTopic {
     keys: &[],
     example: r#"resources:
   file:
+  # Waits until /srv/rules exists.
   - path: /etc/sudoers.d/local
     content: "{{ file('/srv/rules') }}\n"
     check: visudo -cf %
   exec:
-  - {name: migrate, cmd: /opt/shop/migrate, once: production 4.10}"#,
+  - name: migrate
+    cmd: /opt/shop/migrate
+    # Change the text to run it once more.
+    once: production 4.10"#,
 };
 
 /// The topic `secrets`.
-pub const SECRETS: AuthoringTopic = AuthoringTopic {
+pub const SECRETS: ProseTopic = ProseTopic {
     names: &["secrets", "secret", "age"],
     paragraphs: &[
         "A secret is a value file whose name ends in .age. It is encrypted for the hosts that its layer names, by \
@@ -305,9 +322,13 @@ pub const SECRETS: AuthoringTopic = AuthoringTopic {
         key_doc("encrypt FILE", "", "Replaces a plain value file by FILE.age."),
         key_doc("rekey", "", "Encrypts all secrets again, after hosts or operators have changed."),
     ],
-    example: r#"values: {password: }
+    example: r#"values:
+  # Without a default: the secret gives it.
+  password:
 layers:
-- {hosts: ['db*'], file: secrets/db.yaml.age}"#,
+# Only these hosts can decrypt the file.
+- hosts: ['db*']
+  file: secrets/db.yaml.age"#,
 };
 
 #[cfg(test)]

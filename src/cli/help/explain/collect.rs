@@ -50,7 +50,11 @@ const EXPORTING: &str = "The source of an exported file is read and sent along, 
 
 const EXAMPLE: &str = "  resources:
     file:
-    - {name: keys, path: /srv/keys/, state: exists}
+    # Collecting does not create the directory.
+    - name: keys
+      path: /srv/keys/
+      state: exists
+    # @@ exports the file, instead of creating it here.
     - name: '@@web1.pub'
       path: /etc/keys/web1.pub
       source: /etc/ssh/ssh_host_ed25519_key.pub

@@ -59,9 +59,14 @@ const EXAMPLE: &str = "  resources:
       cmd: echo reloading
       refreshonly: true
   edges:
-  - name: e1
-    from: {kind: file, name: config}
-    to: {kind: exec, name: reload}
+  - name: reload after a change
+    from:
+      kind: file
+      name: config
+    to:
+      kind: exec
+      name: reload
+    # The command runs each time the file was written.
     notify: true
 ";
 

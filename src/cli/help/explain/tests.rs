@@ -53,6 +53,8 @@ fn the_list_names_kinds_and_topics() {
                          `once`
               secrets    encrypted value files
               deploy     how `mgmt deploy` tries a version
+              settings
+              exit-codes
 
             Details:  mgmt explain noop
         "#]],

@@ -1,4 +1,4 @@
-//! The topic `meta`, and helpers for topics that are tables of keys.
+//! The topic `meta`, and the parts of which other topics are made.
 
 use serde::Serialize;
 
@@ -13,6 +13,29 @@ pub struct KeyDoc {
     pub default: Option<&'static str>,
     /// One or more sentences about the key.
     pub doc: &'static str,
+}
+
+/// A topic: its first paragraph, a table of keys, further paragraphs and an example.
+#[derive(Serialize)]
+pub struct ProseTopic {
+    /// Its name, and the other words that lead to it.
+    pub names: &'static [&'static str],
+    pub(super) paragraphs: &'static [&'static str],
+    /// The keys that it describes.
+    pub keys: &'static [KeyDoc],
+    pub(super) example: &'static str,
+}
+
+impl ProseTopic {
+    pub(super) fn text(&self, width: usize) -> String {
+        let mut parts: Vec<_> = self.paragraphs.iter().map(|text| paragraph(text, width)).collect();
+        if !self.keys.is_empty() {
+            let column = self.keys.iter().map(|key| key.name.len() + 4).max().unwrap_or_default();
+            parts.insert(1, table(self.keys, column, width));
+        }
+        parts.push(self.example.lines().fold("Example:\n".to_owned(), |text, line| format!("{text}  {line}\n")));
+        parts.join("\n")
+    }
 }
 
 /// The supported meta parameters.

@@ -1,0 +1,30 @@
+//! The topic `exit-codes`, generated from [`Exit`].
+
+use mgmt_base::failure::Exit;
+use serde_json::{Value, json};
+
+use crate::cli::print;
+
+/// The column at which the descriptions start.
+const COLUMN: usize = 6;
+
+/// The text of the topic.
+pub(super) fn text(width: usize) -> String {
+    let rows = Exit::ALL.map(|exit| {
+        let doc = exit.doc();
+        print::row(&(exit as u8).to_string(), COLUMN, &format!("{}. {}", doc.meaning, doc.remedy), width)
+    });
+    let exceptions = "Two commands differ: `mgmt status --check` exits as a monitoring plugin does, with 0 to 3, and \
+        `mgmt lock` passes on the exit code of its command.";
+    format!(
+        "exit-codes: what the commands exit with.\n\n{}\n{}",
+        rows.concat(),
+        super::topics::paragraph(exceptions, width)
+    )
+}
+
+/// The JSON output of the topic.
+pub(super) fn record() -> Value {
+    let record = |exit: Exit| json!({"code": exit as u8, "meaning": exit.doc().meaning, "remedy": exit.doc().remedy});
+    print::versioned(json!({"exit_codes": Exit::ALL.map(record)}))
+}

@@ -1,0 +1,72 @@
+//! The topic `settings`. A test compares its keys and defaults with those that the agent reads.
+
+use super::topics::{ProseTopic, key_doc};
+
+/// The topic.
+pub(super) const SETTINGS: ProseTopic = ProseTopic {
+    names: &["settings", "agent.yaml", "config"],
+    paragraphs: &[
+        "settings: what the service reads from /etc/mgmt/agent.yaml, then from agent.d/*.yaml beside it, then from the \
+         options of `mgmt agent`. The later one wins, and every key is optional. A dot stands for a nested key.",
+        "An edit counts at once. While a setting is wrong, the agent checks and reports, but changes nothing. \
+         `mgmt agent --print-config` shows each value and where it comes from.",
+        "Only the service reads these files. For the same result, give `mgmt plan` and `mgmt apply` the labels with \
+         --label.",
+    ],
+    keys: &[
+        key_doc("graph", "/etc/mgmt/graph.d", "The graph: a file, a directory, or Puppet code."),
+        key_doc(
+            "hostname",
+            "",
+            "The name of this host, if not that of the machine at the first start. Another name is another host.",
+        ),
+        key_doc("labels", "", "A map of names and values, for `hosts` and `facts.labels`."),
+        key_doc("noop", "false", "Report drift, and change nothing."),
+        key_doc("mesh.seeds", "", "The addresses of members to join, or of the hosts that found a mesh together."),
+        key_doc("mesh.listen", "", "The address at which other hosts reach this one."),
+        key_doc("mesh.token", "", "The token to join with, from `mgmt token create`."),
+        key_doc(
+            "mesh.token_file",
+            "",
+            "A file with the token; with `expect`, with the secret that all founding hosts share.",
+        ),
+        key_doc("mesh.expect", "", "Found a mesh of this many hosts, as soon as a majority of them agrees."),
+        key_doc("mesh.zone", "", "The location, such as eu/dc1/rack7. Masters are spread over zones."),
+        key_doc(
+            "mesh.new_cluster",
+            "false",
+            "Found a separate mesh, even though stopped members of another one exist on this machine.",
+        ),
+        key_doc("mesh.leave_on_exit", "false", "Leave the mesh when the agent ends."),
+        key_doc("mesh.mesh_converged", "false", "Count as converged only while all hosts of the mesh have converged."),
+        key_doc("mesh.no_network", "false", "Take no part in a mesh."),
+        key_doc(
+            "removals",
+            "20",
+            "A purge or package change that removes more waits for `mgmt resume --accept`. .inf: no limit.",
+        ),
+        key_doc("undo.file_size", "1MiB", "A larger file is not kept for `mgmt undo`."),
+        key_doc("undo.versions", "20", "The most versions that are kept of one path."),
+        key_doc("undo.files", "10000", "The most files that are kept of one change."),
+        key_doc("undo.size", "256MiB", "The space for all kept versions."),
+        key_doc("undo.days", "7", "How long a version is kept."),
+        key_doc("history.size", "64MiB", "The space for the history that `mgmt events --since` reads."),
+        key_doc("history.days", "90", "How long the history is kept."),
+        key_doc("metrics.listen", "", "Serve the metrics for Prometheus at this address, such as 127.0.0.1:9233."),
+        key_doc(
+            "on_failure.command",
+            "",
+            "A program and its arguments, as a list. It runs after a failure, and reads a report in JSON.",
+        ),
+        key_doc("on_failure.user", "", "The user that it runs as."),
+        key_doc("on_drift.command", "", "The same, after drift."),
+        key_doc("on_drift.user", "", "The user that it runs as."),
+    ],
+    example: "\
+graph: /srv/site
+labels:
+  role: web
+# Keep replaced files for a month, to cover a holiday.
+undo:
+  days: 30",
+};

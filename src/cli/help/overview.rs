@@ -1,0 +1,87 @@
+//! The first page of `mgmt --help`: how to start, and the commands under their headings.
+//!
+//! Only the headings are written here. The text of each command comes from its definition in [`CliArgs`].
+
+use std::ffi::OsString;
+
+use clap::{Command, CommandFactory as _, FromArgMatches as _};
+
+use crate::cli::args::CliArgs;
+use crate::cli::print;
+
+/// Each heading with its commands, those of every day first.
+pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
+    (
+        "Write a graph",
+        &[
+            "init", "plan", "apply", "run", "explain", "validate", "values", "expand", "secret", "facts", "graph",
+            "import", "schema",
+        ],
+    ),
+    (
+        "Operate this host",
+        &[
+            "status", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "who", "page", "metrics", "audit",
+            "setup", "agent",
+        ],
+    ),
+    ("Many hosts", &["deploy", "on", "obey"]),
+    ("The mesh", &["demo", "members", "join", "token", "cluster", "exports", "kv", "lock", "snapshot"]),
+    ("For the shell", &["completions", "man"]),
+];
+
+/// Commands for a new user, in the order in which to try them. None needs root, and none disturbs the service.
+const FIRST_STEPS: [(&str, &str); 5] = [
+    ("mgmt demo", "Watch three hosts form a mesh and repair a file"),
+    ("mgmt init hello", "Write a first graph into the directory hello"),
+    ("mgmt plan hello", "See what it would change"),
+    ("mgmt apply hello", "Make these changes"),
+    ("mgmt explain file", "Learn the parameters of a kind of resource"),
+];
+
+const KEEP_RUNNING: &str = "To keep a graph in force, copy it into /etc/mgmt/graph.d for the service, or use `mgmt run`. \
+    `mgmt status` then shows its state.";
+
+/// The columns at which the descriptions start.
+const STEP_COLUMN: usize = 21;
+const COMMAND_COLUMN: usize = 15;
+
+/// Parses a command line, the program name first. A request for help is an error that has this page.
+pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<CliArgs, clap::Error> {
+    CliArgs::from_arg_matches_mut(&mut program().try_get_matches_from(arguments)?)
+}
+
+/// The definition of the command line, with this page as its help.
+fn program() -> Command {
+    let program = CliArgs::command();
+    let (style, width) = (*program.get_styles().get_header(), print::width());
+    let heading = |title: &str| format!("\n{style}{title}:{style:#}\n");
+    let about = program.get_about().map(ToString::to_string).unwrap_or_default();
+    let mut page = print::wrap(&about, width).join("\n") + "\n\n{usage-heading} {usage}\n" + &heading("Start here");
+    page.extend(FIRST_STEPS.map(|(line, purpose)| print::row(line, STEP_COLUMN, purpose, width)));
+    page.push('\n');
+    page.extend(print::wrap(KEEP_RUNNING, width - 2).iter().map(|line| format!("  {line}\n")));
+    for (title, names) in HEADINGS {
+        page += &heading(title);
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            page += &print::row(command.get_name(), COMMAND_COLUMN, &about, width);
+        }
+    }
+    program.help_template(page + &heading("Options") + "{options}{after-help}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_under_exactly_one_heading() {
+        let program = CliArgs::command();
+        let mut defined: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
+        let mut listed: Vec<_> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        defined.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, defined);
+    }
+}

@@ -121,7 +121,7 @@ impl VertexState {
         matches!(self, Self::Clean | Self::Changed)
     }
 
-    /// The word for this state in texts for users.
+    /// The word for this state in JSON and in the metrics. Scripts depend on it.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",

@@ -404,9 +404,21 @@ impl Agent {
         self.graph_start.is_reported = true;
         self.notify_status();
         let GraphStart { changes, failures, started_at, .. } = self.graph_start;
-        let millis = started_at.elapsed().as_secs_f64() * 1e3;
+        let mut took = started_at.elapsed();
+        let mut remarks = String::new();
+        let counts = self.engine.counts();
+        let pending: u64 = counts.values().filter_map(|counts| counts.states.get(&VertexState::WouldChange)).sum();
+        if pending > 0 {
+            remarks += &format!("; {pending} would change without noop");
+        }
+        // The graph was right when the work ended. The wait of `--converged-timeout` has only confirmed it.
+        if !self.settings.idle_time.is_zero() {
+            took = took.saturating_sub(self.engine.convergence().0.unwrap_or(self.settings.idle_time));
+            remarks += &format!("; then idle for {} s", self.settings.idle_time.as_secs_f64());
+        }
+        let millis = took.as_secs_f64() * 1e3;
         tracing::info!(
-            "{}converged after {millis:.1} ms: {}, {}, {}",
+            "{}converged after {millis:.1} ms: {}, {}, {}{remarks}",
             if has_failed { "not " } else { "" },
             counted(self.engine.graph_size().1 as u64, "resource"),
             counted(self.control.counters.changes() - changes, "change"),

@@ -11,6 +11,7 @@ use tokio::sync::{broadcast, watch};
 use mgmt_engine::report::{Report, ReportKind};
 
 use crate::time::{as_millis_f64, rfc3339};
+use crate::wording::{cause_label, describe_drift, describe_fault, describe_planned, describe_repair};
 
 /// Number of events in the history.
 const STORED_EVENTS_MAX: usize = 4096;
@@ -115,26 +116,21 @@ impl EventRecord {
 impl fmt::Display for EventRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.text.as_deref().unwrap_or_default();
+        let drift = self.drift.as_deref().unwrap_or(text);
+        let cause = self.cause.as_deref().unwrap_or_default();
         write!(f, "{}: ", self.resource)?;
         match self.event.as_str() {
             "changed" => {
-                write!(f, "{}: {text}", self.drift.as_deref().unwrap_or_default())?;
-                write!(f, " ({}", self.cause.as_deref().unwrap_or_default())?;
-                match (self.since_event_ms, self.took_ms) {
-                    (Some(since), _) if self.cause.as_deref() == Some("drift") => write!(f, ", {since:.1} ms after the event)"),
-                    (_, Some(took)) => write!(f, ", took {took:.1} ms)"),
-                    _ => f.write_str(")"),
-                }
+                let time = match self.since_event_ms.filter(|_| cause == "drift") {
+                    Some(since) => Some(format!("{since:.1} ms after the event")),
+                    None => self.took_ms.map(|took| format!("took {took:.1} ms")),
+                };
+                f.write_str(&describe_repair(drift, text, cause, time))
             }
             "refreshed" => write!(f, "refreshed: {text}"),
-            "would-change" => write!(
-                f,
-                "would change: {} ({})",
-                self.drift.as_deref().unwrap_or_default(),
-                self.cause.as_deref().unwrap_or_default()
-            ),
-"deferred" => write!(f, "left alone while it is paused: {}", self.drift.as_deref().unwrap_or(text)),
-            "failed" => write!(f, "failed: {text}"),
+            "would-change" => write!(f, "{} ({})", describe_planned(drift), cause_label(cause)),
+            "deferred" => write!(f, "left alone while it is paused: {}", describe_drift(drift)),
+            "failed" => write!(f, "failed: {}", describe_fault(text)),
             "retrying" => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
             "recovered" => f.write_str("recovered"),
             "contested" if !text.is_empty() => write!(f, "contested: {text}; repairs back off"),

@@ -181,12 +181,22 @@ fn cannot_create(path: &Path, error: &io::Error) -> Failure {
     Failure::new(exit, format!("cannot keep state in {}: {error}{hint}", path.display()))
 }
 
+/// Whether this process is `mgmt agent`.
+fn is_service(pid: &str) -> bool {
+    let command = pid.parse::<u32>().ok().and_then(|pid| std::fs::read(format!("/proc/{pid}/cmdline")).ok());
+    command.is_some_and(|command| command.split(|byte| *byte == 0).nth(1) == Some(b"agent"))
+}
+
 fn already_running(hostname: &str, subdirectory: Option<&str>, lock: &mut File) -> Failure {
     let mut pid = String::new();
     let is_read = lock.rewind().and_then(|()| lock.take(32).read_to_string(&mut pid)).is_ok();
     let process = if is_read && !pid.trim().is_empty() { format!(" as process {}", pid.trim()) } else { String::new() };
     let message = match subdirectory {
         Some(verb) => format!("`mgmt {verb}` already runs for host name '{hostname}'{process}: wait until it ends"),
+        None if is_service(pid.trim()) => format!(
+            "host name '{hostname}' already runs{process}, which is the service. Give it the graph: copy the file into \
+             /etc/mgmt/graph.d, or see `graph` in `mgmt explain settings`. To try a graph once, use `mgmt apply FILE`"
+        ),
         None => {
             format!("host name '{hostname}' already runs{process}: stop it, or run another host with --hostname NAME")
         }

@@ -354,9 +354,14 @@ fn the_demo_runs_and_cleans_up() {
     recipe = recipe.with_env("TMPDIR", scratch.path().to_str().unwrap());
     let played = recipe.run_plain_command(["demo", "3"]);
     assert_eq!(played.code, 0, "{played:?}");
-    for line in
-        ["c starts: 24 files in total, 8 in each directory", "all copies are updated", "is repaired", "are removed"]
-    {
+    for line in [
+        "b starts, and forms a mesh with a",
+        "c starts, and joins the mesh: exports arrive, each has 8 files",
+        "every copy of its export is updated",
+        "its host repairs it",
+        "it is restored all the same",
+        "are removed",
+    ] {
         assert!(played.out.contains(line), "{line} is not in {played:?}");
     }
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0, "temporary files are left");

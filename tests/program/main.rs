@@ -15,6 +15,7 @@ mod deploys;
 mod examples;
 mod exchange;
 mod fuzz_corpora;
+mod interface;
 mod invalid_graphs;
 mod kv_resources;
 mod manual;
@@ -30,6 +31,7 @@ mod service;
 mod site;
 mod stored_state;
 mod stories;
+mod wording;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -18,7 +18,7 @@ fn file_stamp(path: &Path) -> (u64, (i64, i64), (i64, i64)) {
 
 /// The place in the log at which a command has ended.
 fn end_of(log: &str, name: &str) -> usize {
-    log.find(&format!("Z exec[{name}]: has not run: exit 0")).unwrap_or_else(|| panic!("{name} has not run:\n{log}"))
+    log.find(&format!("Z exec[{name}]: ran: exit 0")).unwrap_or_else(|| panic!("{name} has not run:\n{log}"))
 }
 
 /// The long form is the one of the documentation, with commands of ten seconds.

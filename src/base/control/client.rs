@@ -68,7 +68,8 @@ fn no_agent(host_dir: &HostDir, error: &io::Error) -> Failure {
             Failure::new(Exit::NotAllowed, format!("no access to the agent under {prefix}: it belongs to another user"))
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            Failure::new(Exit::Unavailable, format!("no agent runs under {prefix}; start one with: mgmt run FILE"))
+            let remedy = "start one with `systemctl start mgmt`, or without the service with `mgmt run FILE`";
+            Failure::new(Exit::Unavailable, format!("no agent runs under {prefix}; {remedy}"))
         }
         _ => Failure::new(Exit::Unavailable, format!("cannot connect to the agent under {prefix}: {error}")),
     }

@@ -9,6 +9,7 @@ use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::time_after;
+use mgmt_base::wording::state_label;
 use serde_json::{Value, json};
 
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs};
@@ -165,7 +166,7 @@ fn status_lines(status: &Value) -> Vec<String> {
     let problem = |problem: &Value| {
         format!(
             "{} {}: {}",
-            text(&problem["standing"]),
+            state_label(&text(&problem["standing"])),
             text(&problem["resource"]),
             problem["fault"].as_str().unwrap_or("-")
         )

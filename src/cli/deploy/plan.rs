@@ -11,6 +11,7 @@ use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::{counted, some_of};
+use mgmt_base::wording::describe_drift;
 
 use super::asking::ask_hosts;
 use super::progress::is_off;
@@ -32,7 +33,7 @@ pub(super) struct FleetPlan {
 /// The lines of the plan of one host.
 pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
     let lines = plan.lines.iter().map(|line| match line.outcome {
-        PlannedOutcome::Changes => format!("~ {}: {}", line.resource, line.text),
+        PlannedOutcome::Changes => format!("~ {}: {}", line.resource, describe_drift(&line.text)),
         PlannedOutcome::Unknown => format!("? {}: unknown, because {}", line.resource, line.text),
         PlannedOutcome::Fails => format!("! {}: would fail: {}", line.resource, line.text),
         PlannedOutcome::Held => format!("! {}: needs consent: {}", line.resource, line.text),

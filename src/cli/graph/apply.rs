@@ -219,6 +219,10 @@ impl ApplyReport<'_> {
             _ if !self.outcome.exchange.waiting.is_empty() => ("not converged after", Colour::Red),
             (_, false) => ("stopped after", Colour::Red),
             _ if has_failed => ("not converged after", Colour::Red),
+            // Under `noop`, the host is as wrong as it was before.
+            _ if self.count(&[VertexState::WouldChange]) > 0 && self.count(&[VertexState::Changed]) == 0 => {
+                ("checked in", Colour::Yellow)
+            }
             _ => ("converged in", Colour::Green),
         };
         let mut parts = Vec::new();

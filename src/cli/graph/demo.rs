@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -55,7 +56,10 @@ pub fn run(args: &args::DemoArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
 async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut dyn Write) -> Result<(), Failure> {
     let directory = hosts.directory.display().to_string();
     print::text(
-        &format!("{} hosts in {directory}: each creates 4 files, exports 2, and collects all exports.\n", names.len()),
+        &format!(
+            "Starting {} in {directory}.\nEach creates 4 files, exports 2 of them, and collects all exports.\n",
+            counted(names.len() as u64, "host")
+        ),
         out,
     )?;
     for (number, name) in names.iter().enumerate() {
@@ -67,10 +71,13 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
                 started.iter().all(|name| count_files(&hosts.host_directory(name)) == file_count)
             })
             .await?;
-        let total = file_count * started.len();
-        let message =
-            format!("{} {name} starts: {total} files in total, {file_count} in each directory\n", elapsed_text(start));
-        print::text(&message, out)?;
+        // Exports travel only through the mesh, so their arrival shows that the host is a member.
+        let step = match started {
+            [_] => "starts, and creates its files".to_owned(),
+            [first, _] => format!("starts, and forms a mesh with {first}: exports arrive, each has {file_count} files"),
+            _ => format!("starts, and joins the mesh: exports arrive, each has {file_count} files"),
+        };
+        print::text(&format!("{}  {name} {step}\n", elapsed_text(start)), out)?;
     }
     let first = names[0];
     let copies: Vec<_> = names.iter().map(|name| hosts.host_directory(name).join(format!("f3{first}"))).collect();
@@ -78,17 +85,15 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
     let start = Instant::now();
     hosts.write_graph(first, |graph| graph.replace(&format!("i am f3{first}, exported by {first}"), "i am new"))?;
     hosts.wait_until("all copies are updated", || copies.iter().all(|copy| file_contains(copy, text))).await?;
-    let message = format!(
-        "{} {first} exports new contents (its graph file was edited): all copies are updated\n",
-        elapsed_text(start)
-    );
+    let message =
+        format!("{}  the graph of {first} is edited: every copy of its export is updated\n", elapsed_text(start));
     print::text(&message, out)?;
     let start = Instant::now();
     let last = copies.last().expect("there is a host");
     std::fs::write(last, "damage")
         .map_err(|e| Failure::new(Exit::Disk, format!("cannot write {}: {e}", last.display())))?;
     hosts.wait_until("a damaged copy is repaired", || file_contains(last, text)).await?;
-    print::text(&format!("{} a damaged copy is repaired\n", elapsed_text(start)), out)?;
+    print::text(&format!("{}  a copy is overwritten by hand: its host repairs it\n", elapsed_text(start)), out)?;
     if names.len() > 1 {
         hosts.stop_host(first).await;
         let start = Instant::now();
@@ -96,7 +101,7 @@ async fn run_steps(hosts: &mut DemoHosts, names: &[&str], keep: bool, out: &mut 
             .map_err(|e| Failure::new(Exit::Disk, format!("cannot remove {}: {e}", last.display())))?;
         hosts.wait_until("a deleted copy from a stopped host is restored", || file_contains(last, text)).await?;
         let message = format!(
-            "{} {first} has stopped, and a copy of its export is deleted: the copy is restored\n",
+            "{}  {first} stops, and a copy of its export is deleted: it is restored all the same\n",
             elapsed_text(start)
         );
         print::text(&message, out)?;

@@ -61,9 +61,9 @@ fn next_steps(directory: &Path, path: &Path) -> String {
         mgmt run {graph}       # apply it and keep repairing drift; ^C stops\n\n\
         While it runs, in another terminal:\n  \
         cd {files}\n  \
-        rm -f f2 && cat f2\n  \
-        echo blah blah > f2 && cat f2\n  \
-        touch f4 && file f4\n",
+        rm f2; sleep 1; cat f2           # it is back\n  \
+        echo oops > f2; sleep 1; cat f2  # its contents are back\n  \
+        touch f4; sleep 1; ls            # f4 is removed again\n",
         path.display(),
     )
 }

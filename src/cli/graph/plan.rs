@@ -14,6 +14,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
+use mgmt_base::wording::{describe_fault, describe_planned};
 use mgmt_engine::Graph;
 use mgmt_site::assemble;
 
@@ -28,6 +29,7 @@ use crate::cli::print::{Colour, ResultStyle};
 /// The graph is wrong, or output cannot be written.
 pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let mut source = args.source.resolve()?;
+    args.source.warn_of_service_labels(&source);
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
@@ -107,7 +109,8 @@ fn print(
             PlannedResult::Ok => {}
             PlannedResult::WouldChange { drift, change, noop } => {
                 let noop = if *noop { " (but is left alone because of meta.noop)" } else { "" };
-                write!(out, "{}", line(Colour::Yellow, '~', format!(": would change: {}{noop}", Escaped(drift))))?;
+                let text = format!(": {}{noop}", Escaped(&describe_planned(drift)));
+                write!(out, "{}", line(Colour::Yellow, '~', text))?;
                 if let Some(change) = change {
                     write!(out, "{}", style.diff(&format_diff(change, lines_max)))?;
                 }
@@ -116,7 +119,11 @@ fn print(
                 write!(out, "{}", line(Colour::Cyan, '?', format!(": unknown, because {}", Escaped(reason))))?;
             }
             PlannedResult::WouldFail { fault } => {
-                write!(out, "{}", line(Colour::Red, '!', format!(": would fail: {}", Escaped(fault))))?;
+                write!(
+                    out,
+                    "{}",
+                    line(Colour::Red, '!', format!(": would fail: {}", Escaped(&describe_fault(fault))))
+                )?;
             }
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::ControlRequest;
 use mgmt_base::diagnostic::Printable;
@@ -17,6 +18,7 @@ use mgmt_resources::system::watches::FileWatches;
 use mgmt_resources::{Extensions, HostServices};
 use mgmt_site::assemble::options::AssembleOptions;
 use mgmt_site::assemble::{GraphExchange, KnownExports};
+use mgmt_site::site_files::graph_path;
 
 use crate::cli::args;
 
@@ -46,14 +48,31 @@ impl args::GraphSourceArgs {
             (Some("yaml"), None, Some(file))
             | (Some("yaml"), Some(file), None)
             | (Some(file), None, None)
-            | (None, None, Some(file)) => Ok(GraphSource::File(mgmt_site::site_files::graph_path(file.as_ref()))),
+            | (None, None, Some(file)) => Ok(GraphSource::File(graph_path(file.as_ref()))),
             (None, None, None) => usage(
-                "no graph given: use `mgmt run FILE` (create a first one with `mgmt init DIR`), or `mgmt run empty` \
-                     to run without a graph",
+                "no graph given: name a file or a directory, such as /etc/mgmt/graph.d, which the service reads. \
+                 `mgmt init DIR` writes a first graph, and `mgmt run empty` runs without one",
             ),
             _ => usage("more than one graph given: name a single file"),
         }
     }
+
+    /// Only the service reads its settings. Without its labels, the same graph has other resources.
+    pub(super) fn warn_of_service_labels(&self, source: &GraphSource) {
+        let GraphSource::File(graph) = source else { return };
+        if let Some(options) = missing_label_options(SETTINGS_FILE.as_ref(), graph, &self.site.facts.label) {
+            tracing::warn!("the service runs this graph with labels that this command does not read: add{options}");
+        }
+    }
+}
+
+/// The options for the labels that are set in `settings` and not `given`, if the service runs this graph.
+fn missing_label_options(settings: &Path, graph: &Path, given: &[(String, String)]) -> Option<String> {
+    let service = SettingsSource { file: settings.to_owned(), options: Vec::new() }.load().settings();
+    let missing = service.labels.iter().filter(|(name, _)| given.iter().all(|(other, _)| other != *name));
+    let options: String = missing.map(|(name, value)| format!(" --label {name}={}", Printable(value))).collect();
+    let is_same = || Some(graph.canonicalize().ok()? == graph_path(&service.graph).canonicalize().ok()?);
+    (!options.is_empty() && is_same()?).then_some(options)
 }
 
 /// Whether this is a program in the language of the original mgmt, or the word that stands before one.
@@ -109,6 +128,7 @@ pub fn prepare_run(
     subdirectory: Option<&str>,
 ) -> Result<(GraphSource, HostDir, AssembleOptions, LockedHostDir), Failure> {
     let graph_source = source.resolve()?;
+    source.warn_of_service_labels(&graph_source);
     let mut host_dir = HostDir::from_args(host_dir_args)?;
     let mut options = assemble_options(&graph_source, &host_dir.hostname)?;
     options.strict = source.strict;
@@ -222,5 +242,22 @@ pub fn raise_file_limit() {
     let new_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, new_limit) {
         tracing::debug!("cannot raise the limit of open files: {error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_labels_of_the_service_are_missed_only_in_its_graph() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let (settings, graph) = (root.path().join("agent.yaml"), root.path().join("graph.d"));
+        std::fs::create_dir(&graph).expect("a directory");
+        assert_eq!(missing_label_options(&settings, &graph, &[]), None, "there are no settings");
+        std::fs::write(&settings, "labels: {role: web}").expect("a file");
+        assert_eq!(missing_label_options(&settings, &graph, &[]).as_deref(), Some(" --label role=web"));
+        assert_eq!(missing_label_options(&settings, &graph, &[("role".to_owned(), "db".to_owned())]), None);
+        assert_eq!(missing_label_options(&settings, root.path(), &[]), None, "it is another graph");
     }
 }

@@ -6,6 +6,7 @@ use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
+use mgmt_base::wording::{describe_drift, describe_fault, state_label};
 use serde_json::Value;
 
 use crate::cli::args;
@@ -74,8 +75,8 @@ fn text(status: &Value, style: ResultStyle) -> String {
             .map(|line| style.fold(&Escaped(line).to_string())),
     );
     lines.extend(pause_lines(status, style));
-    let mut counts: Vec<_> =
-        status["counts"].as_object().into_iter().flatten().map(|(state, count)| format!("{count} {state}")).collect();
+    let states = status["counts"].as_object().into_iter().flatten();
+    let mut counts: Vec<_> = states.map(|(state, count)| format!("{count} {}", state_label(state))).collect();
     let (changes, failures) = (count(&status["changes"], "change"), count(&status["failures"], "failure"));
     let total = format!("{changes} and {failures} since {}", printable(&status["started"]));
     counts = if counts.is_empty() { vec![total] } else { vec![counts.join(", "), total] };
@@ -119,15 +120,17 @@ fn resource_line(resource: &Value, style: ResultStyle) -> String {
     if let Some(condition) = resource["awaits"].as_str().filter(|_| state == "waiting") {
         text += &format!(", waits for {}", Escaped(condition));
     }
-    if let Some(fault) = resource["fault"].as_str().or(resource["drift"].as_str()) {
-        text += &format!(": {}", Escaped(fault));
+    if let Some(fault) = resource["fault"].as_str() {
+        text += &format!(": {}", Escaped(&describe_fault(fault)));
+    } else if let Some(drift) = resource["drift"].as_str() {
+        text += &format!(": {}", Escaped(&describe_drift(drift)));
     }
     let colour = match state.as_str() {
         "failed" | "held" | "held back" | "contested" => Colour::Red,
         "clean" | "changed" => Colour::Green,
         _ => Colour::Yellow,
     };
-    style.line(colour, &format!("  {state:<12}"), &text)
+    style.line(colour, &format!("  {:<12}", state_label(&state)), &text)
 }
 
 /// Columns of the members that are left out first if the terminal is too narrow.
@@ -173,7 +176,7 @@ fn members_table(peers: &Value, style: ResultStyle) -> String {
         for resource in peer["resources"].as_array().into_iter().flatten() {
             let (standing, name) = (cell(&resource["standing"]), cell(&resource["resource"]));
             let fault = resource["fault"].as_str().map(|fault| format!(": {}", Escaped(fault))).unwrap_or_default();
-            problems += &format!("  {host}: {} {}{fault}\n", Printable(&standing), Printable(&name));
+            problems += &format!("  {host}: {} {}{fault}\n", Printable(state_label(&standing)), Printable(&name));
         }
         if let Some(more @ 1..) = peer["more_resources"].as_u64() {
             problems += &format!("  {host}: and {more} more\n");

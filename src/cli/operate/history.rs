@@ -146,8 +146,10 @@ pub(in crate::cli) fn verify(args: &VerifyArgs) -> Result<Exit, Failure> {
     }
     let (lines, head) = result?;
     match &args.head {
-        Some(outside) => print_line(format!("whole; agrees with the head from outside up to entry {}", outside.seq))?,
-        None => print_line("whole; not compared with a copy from outside")?,
+        Some(outside) => {
+            print_line(format!("the history is intact, and agrees with the given head up to entry {}", outside.seq))?;
+        }
+        None => print_line("the history is intact in itself; --head compares it with a copy from outside")?,
     }
     print_line(format!("entries {} to {}, head {head}", lines.start(), lines.end())).map(|()| Exit::Done)
 }

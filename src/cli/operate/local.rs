@@ -188,13 +188,15 @@ pub(super) fn no_such_resource(target: &ResourceSelector, index: &HostIndex) -> 
         (target.to_string(), index.resources.iter().map(|resource| resource.id.0.to_string()).collect());
     let paths = index.resources.iter().flat_map(|resource| &resource.paths).filter_map(|path| path.to_str());
     // A bare name was taken for a relative path.
-    let bare =
-        names.iter().find(|name| text.rsplit('/').next().is_some_and(|word| name.ends_with(&format!("[{word}]"))));
-    let hint =
-        match bare.map(String::as_str).or_else(|| closest_word(&text, names.iter().map(String::as_str).chain(paths))) {
-            Some(name) => format!("did you mean '{}'?", Printable(name)),
-            None => "`mgmt status --all` lists them".to_owned(),
-        };
+    let ending = format!("[{}]", text.rsplit('/').next().unwrap_or_default());
+    let mut similar: Vec<_> = names.iter().map(String::as_str).filter(|name| name.ends_with(&ending)).collect();
+    if similar.is_empty() {
+        similar.extend(closest_word(&text, names.iter().map(String::as_str).chain(paths)));
+    }
+    let hint = match similar.is_empty() {
+        true => "`mgmt status --all` lists them".to_owned(),
+        false => format!("did you mean '{}'?", Printable(&similar.join("' or '"))),
+    };
     Failure::new(Exit::Failed, format!("no resource matches {}: {hint}", Printable(&text)))
 }
 

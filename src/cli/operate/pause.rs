@@ -8,6 +8,7 @@ use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
+use mgmt_base::wording::describe_drift;
 use mgmt_resources::system::paths::RealPaths;
 use serde_json::{Value, json};
 
@@ -165,7 +166,7 @@ fn show_and_confirm(
     }
     let pending = host.preview(freed, false)?;
     for work in &pending {
-        print_line(format!("{}: {}", work.resource, work.drift))?;
+        print_line(format!("{}: {}", work.resource, describe_drift(&work.drift)))?;
         work.diff.iter().try_for_each(|diff| print_diff(diff, style))?;
     }
     let names: BTreeSet<_> = pending.iter().map(|work| &work.resource).collect();

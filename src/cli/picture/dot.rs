@@ -1,5 +1,6 @@
 //! Output for Graphviz.
 
+use mgmt_base::wording::state_label;
 use mgmt_engine::graph::{Edge, Graph};
 use mgmt_engine::report::VertexState;
 
@@ -11,8 +12,9 @@ pub fn dot(graph: &Graph, states: Option<&[VertexState]>) -> String {
     out += "\trankdir=LR;\n\tnode [shape=box, style=\"rounded,filled\", fillcolor=white, fontname=\"sans-serif\"];\n";
     out += "\tedge [fontname=\"sans-serif\", fontsize=10];\n";
     for number in 0..graph.vertices().len() {
-        let state_attributes = vertex_state(states, number)
-            .map(|state| format!(", fillcolor={}, tooltip={}", quoted(state_colour(state)), quoted(state.word())));
+        let state_attributes = vertex_state(states, number).map(|state| {
+            format!(", fillcolor={}, tooltip={}", quoted(state_colour(state)), quoted(state_label(state.word())))
+        });
         let state_attributes = state_attributes.unwrap_or_default();
         out += &format!("\tv{number} [label={}{state_attributes}];\n", quoted(&label(graph, number)));
     }

@@ -1,5 +1,6 @@
 //! Output as SVG, for browsers.
 
+use mgmt_base::wording::state_label;
 use mgmt_engine::graph::{Edge, Graph};
 use mgmt_engine::report::VertexState;
 
@@ -93,7 +94,7 @@ fn draw_edge(out: &mut String, edge: &Edge, points: &[Point]) {
 
 fn draw_box(out: &mut String, label: &str, (x, y): Point, width: f64, state: Option<VertexState>) {
     let colour = state.map_or("#fff", state_colour);
-    let tooltip = state.map(|state| format!("<title>{}</title>", state.word())).unwrap_or_default();
+    let tooltip = state.map(|state| format!("<title>{}</title>", state_label(state.word()))).unwrap_or_default();
     *out += &format!(
         "<g>{tooltip}<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"{BOX_HEIGHT}\" rx=\"5\" \
          fill=\"{colour}\" stroke=\"#333\"/><text x=\"{:.1}\" y=\"{:.1}\" textLength=\"{:.1}\" \

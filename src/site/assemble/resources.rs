@@ -334,7 +334,9 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
             .filter(|_| value.is_err() || field.param_type == ParamType::Text)
             .and_then(|text| foreign_words::value_remedy(declared.info.name, field.name, text));
         let problem = |error: convert::ValueError| error.better_hint(remedy).into_problem(&subject(), pair.key);
-        if let Some(value) = value.map_err(problem)? {
+        // A word that is an error below must not reach the kind, which would report it a second time.
+        let is_error = remedy.is_some() && self.options.strict;
+        if let Some(value) = value.map_err(problem)?.filter(|_| !is_error) {
             declared.params.set(field.name, value);
         }
         if let (Some(remedy), ParamType::Text) = (remedy, field.param_type) {

@@ -67,10 +67,10 @@ fn the_history_answers_without_an_agent_and_shows_tampering() {
     assert_eq!(host.ok("events --since 2999-01-01"), "");
     assert_eq!(host.json("events --resource file[a] --last 1")["cause"], "drift");
     assert_has(&host.ok("who a"), &["file[a], declared at", "graph.yaml:3", "content differs", "ausearch -f"]);
-    assert_has(&host.ok(&format!("audit verify --head {head}")), &["whole; agrees"]);
+    assert_has(&host.ok(&format!("audit verify --head {head}")), &["intact, and agrees"]);
     let file = "state/h/history/current.jsonl";
     host.shell(&format!("sed -i '4,$d' {file}"));
-    assert_has(&host.ok("audit verify"), &["whole; not compared with a copy from outside"]);
+    assert_has(&host.ok("audit verify"), &["intact in itself; --head compares it"]);
     assert_has(&host.ends(1, &format!("audit verify --head {head}")).err, &["its end was cut"]);
     host.edit(file, "missing", "present");
     assert_has(&host.ends(1, "audit verify").err, &["current.jsonl:3"]);

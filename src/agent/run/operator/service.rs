@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::wording::state_label;
 use mgmt_engine::Graph;
 use mgmt_engine::report::VertexState;
 use mgmt_resources::system::reaper::running::take_over_commands;
@@ -189,7 +190,7 @@ impl Agent {
             format!("{} of {} right", count_in_state(&kinds, VertexState::is_right), count_in_state(&kinds, |_| true));
         for state in VertexState::ALL.into_iter().filter(|state| !state.is_right()) {
             if let count @ 1.. = count_in_state(&kinds, |other| other == state) {
-                status += &format!(", {count} {}", state.word());
+                status += &format!(", {count} {}", state_label(state.word()));
             }
         }
         if let Some(why) = self.control.refusal() {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::hex::hex;
 use mgmt_base::time::rfc3339;
+use mgmt_base::wording::{cause_label, describe_drift, describe_planned, describe_repair};
 use mgmt_engine::Clock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -132,10 +133,21 @@ impl fmt::Display for HistoryEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.time)?;
         self.resource.iter().try_for_each(|resource| write!(f, "{resource}: "))?;
-        f.write_str(&self.event)?;
-        self.by.iter().try_for_each(|by| write!(f, " by {by}"))?;
-        [&self.before, &self.after, &self.text].into_iter().flatten().try_for_each(|text| write!(f, ": {text}"))?;
-        self.cause.iter().try_for_each(|cause| write!(f, " ({cause})"))?;
+        match (self.event.as_str(), &self.before, &self.after, &self.cause) {
+            ("changed", Some(drift), Some(summary), Some(cause)) => {
+                f.write_str(&describe_repair(drift, summary, cause, None))?;
+            }
+            ("would-change", Some(drift), _, Some(cause)) => {
+                write!(f, "{} ({})", describe_planned(drift), cause_label(cause))?;
+            }
+            _ => {
+                f.write_str(&self.event)?;
+                self.by.iter().try_for_each(|by| write!(f, " by {by}"))?;
+                self.before.iter().try_for_each(|drift| write!(f, ": {}", describe_drift(drift)))?;
+                [&self.after, &self.text].into_iter().flatten().try_for_each(|text| write!(f, ": {text}"))?;
+                self.cause.iter().try_for_each(|cause| write!(f, " ({})", cause_label(cause)))?;
+            }
+        }
         self.count.iter().try_for_each(|count| write!(f, "; the last of {count} such events"))
     }
 }

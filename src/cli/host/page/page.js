@@ -11,6 +11,8 @@ const TONES = new Map(Object.entries({
 const RANKS = [...TONES.keys()];
 const byId = id => document.getElementById(id);
 const tone = word => TONES.get(word) ?? "warn";
+// The name of a state for people, from its word in JSON.
+const named = word => word === "held back" ? "blocked" : word;
 let state = null;
 
 function fill(node, attributes, children) {
@@ -30,7 +32,7 @@ function show(id, nodes) {
 
 function row(name, word, ...details) {
   const lines = details.filter(Boolean).map(text => html("small", {}, text));
-  return html("li", { class: tone(word) }, html("b", {}, word), name, ...lines);
+  return html("li", { class: tone(word) }, html("b", {}, named(word)), name, ...lines);
 }
 
 function showList(id, items, toRow, emptyText) {
@@ -86,7 +88,7 @@ function showGraph(found) {
     const label = resource.length > BOX.characters ? `${resource.slice(0, 9)}…${resource.slice(10 - BOX.characters)}` : resource;
     return searchesFor(resource, svg("g", { class: tone(standing), transform: `translate(${x} ${y})` },
       svg("title", {}, resource), svg("rect", { width: BOX.width, height: BOX.height, rx: 6 }),
-      svg("text", { x: 8, y: 17 }, label), svg("text", { x: 8, y: 32 }, standing)));
+      svg("text", { x: 8, y: 17 }, label), svg("text", { x: 8, y: 32 }, named(standing))));
   });
   show("graph", [svg("svg", { ...size, role: "img", "aria-label": "The order of the resources" }, ...lines, ...boxes)]);
   show("legend", [`${drawn.length} of ${state.resources.length} resources. Left runs first; a dashed line refreshes.`]);
@@ -103,7 +105,7 @@ function showHeader() {
   show("host", [state.hostname]);
   show("summary", [`mgmt ${state.version} · ${state.graph.file} · ${state.converged ? "idle" : "working"}`]);
   show("counts", RANKS.filter(word => state.counts[word])
-    .map(word => searchesFor(word, html("button", { class: tone(word) }, `${state.counts[word]} ${word}`))));
+    .map(word => searchesFor(named(word), html("button", { class: tone(word) }, `${state.counts[word]} ${named(word)}`))));
   show("notices", [
     ...refusals.filter(Boolean).map(text => notice("bad", text)),
     ...state.warnings.map(text => notice("warn", text)),
@@ -116,7 +118,7 @@ function render() {
   const query = byId("search").value.trim().toLowerCase();
   const matches = (...texts) => texts.some(text => text?.toLowerCase().includes(query));
   const empty = text => (query ? "Nothing matches." : text);
-  const found = state.resources.filter(one => matches(one.resource, one.standing, one.fault, one.at))
+  const found = state.resources.filter(one => matches(one.resource, named(one.standing), one.fault, one.at))
     .sort((one, other) => RANKS.indexOf(one.standing) - RANKS.indexOf(other.standing));
   showHeader();
   showGraph(found);
@@ -125,7 +127,7 @@ function render() {
     return row(one.resource, one.standing, one.fault ?? one.drift, waits && `waits for ${waits}`, one.at);
   }, empty("The graph has no resources."));
   showList("mesh", state.peers.filter(peer => matches(peer.host, peer.role, peer.state)), peer => {
-    const problems = (peer.resources ?? []).map(one => `${one.standing}: ${one.resource}`);
+    const problems = (peer.resources ?? []).map(one => `${named(one.standing)}: ${one.resource}`);
     return row(peer.host, peer.state, peer.leads ? "master, leads" : peer.role, peer.why, peer.graph?.error, ...problems);
   }, empty("This host is in no mesh."));
   showList("events", state.events.filter(([, text]) => matches(text)).reverse(),

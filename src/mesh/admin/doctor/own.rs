@@ -3,7 +3,6 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use mgmt_base::control::START_COMMANDS;
 use mgmt_base::time::unix_ms;
 use serde_json::Value;
 
@@ -134,7 +133,11 @@ fn inotify_finding() -> Finding {
 fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
-        Err(why) => return vec![Finding::bad("agent", why.clone(), format!("start it with {START_COMMANDS}"))],
+        Err(why) => {
+            // The message of a failure may end with its own remedy.
+            let (what, remedy) = why.split_once("; ").unwrap_or((why, "check it with `systemctl status mgmt`"));
+            return vec![Finding::bad("agent", what.to_owned(), remedy.to_owned())];
+        }
     };
     let text = |value: &Value| value.as_str().unwrap_or("?").to_owned();
     let mut findings =

@@ -1,0 +1,118 @@
+//! Turns the words of events and states into text for people.
+//!
+//! JSON, the metrics and the stored history keep the words as they were recorded, because programs read them. They
+//! also arrive from other hosts and from old files, so everything here starts from text, and passes unknown text on.
+
+/// The name of a state for people, from its word in JSON.
+pub fn state_label(word: &str) -> &str {
+    if word == "held back" { "blocked" } else { word }
+}
+
+/// Why a resource was checked.
+pub fn cause_label(cause: &str) -> &str {
+    match cause {
+        "first" => "first check",
+        "reload" => "new graph",
+        "refresh" => "notified",
+        "tick" => "timer",
+        other => other,
+    }
+}
+
+/// Describes a difference that is still there.
+pub fn describe_drift(drift: &str) -> String {
+    command_reason(drift, "is").map_or_else(|| drift.to_owned(), |reason| format!("has to run{reason}"))
+}
+
+/// Describes a repair that was only planned.
+pub fn describe_planned(drift: &str) -> String {
+    match command_reason(drift, "is") {
+        Some(reason) => format!("would run{reason}"),
+        None if drift.starts_with("would ") => drift.to_owned(),
+        None => format!("would change: {drift}"),
+    }
+}
+
+/// Describes a failure, with the remedy for two frequent mistakes.
+pub fn describe_fault(fault: &str) -> String {
+    if fault.starts_with("cannot create ") && fault.contains(": its directory ") && fault.contains(" does not exist") {
+        format!(
+            "{fault}. To create that directory, declare a file with `state: exists` and a path that ends in a slash"
+        )
+    } else if fault.starts_with("schedule: ") {
+        format!("{fault}. Schedules look like `daily`, `Mon *-*-* 02:30` or `30 2 * * 1`")
+    } else {
+        fault.to_owned()
+    }
+}
+
+/// Describes a repair: what was wrong, what was done, and in brackets the cause and `time`.
+pub fn describe_repair(drift: &str, summary: &str, cause: &str, time: Option<String>) -> String {
+    let Some(reason) = command_reason(drift, "was") else {
+        let time = time.map(|time| format!(", {time}")).unwrap_or_default();
+        return format!("{drift}: {summary} ({}{time})", cause_label(cause));
+    };
+    // The sentence has the cause and the time already. It lacks only the host that has exported the command.
+    let origin = if cause.starts_with("collected") { format!(" ({cause})") } else { String::new() };
+    format!("ran{reason}: {}{origin}", summary.replacen(", ", " after ", 1))
+}
+
+/// The words that follow "run", if this is the drift of a command. `be` is "is" or "was".
+///
+/// A command is recorded as one that "runs again" for every reason but the start, even if it has never run.
+fn command_reason(drift: &str, be: &str) -> Option<String> {
+    let reason = match drift.strip_prefix("has not run") {
+        Some(rest) => rest.to_owned(),
+        None => {
+            let reason = drift.strip_prefix("runs again: ")?;
+            match reason.strip_prefix("refreshed") {
+                Some(rest) => format!(" because it {be} notified{rest}"),
+                None => format!(" because {reason}"),
+            }
+        }
+    };
+    Some(reason.replace(", and is refreshed", &format!(", and {be} also notified")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_faults_get_a_remedy() {
+        assert!(describe_fault("cannot create /a/b: its directory /a does not exist").contains(". To create that"));
+        assert!(describe_fault("schedule: Failed to parse 'every day'").contains(". Schedules look like `daily`"));
+        assert_eq!(describe_fault("user a does not exist"), "user a does not exist");
+    }
+
+    #[test]
+    fn commands_and_other_resources_are_described_in_each_tense() {
+        let cases = [
+            ("missing", "created", "first"),
+            ("content differs", "content replaced, 8 bytes", "reload"),
+            ("is stopped", "started", "refresh"),
+            ("is old", "renewed", "tick"),
+            ("has not run", "exit 0, 3.0 ms", "first"),
+            ("has not run", "exit 0, 3.0 ms", "collected from a"),
+            ("has not run, and is refreshed", "exit 0, 3.0 ms", "first"),
+            ("runs again: refreshed", "exit 0, 3.0 ms", "first"),
+            ("runs again: its timer ticked", "exit 2, 1.5 s", "tick"),
+        ];
+        let lines = cases.map(|(drift, summary, cause)| {
+            let repair = describe_repair(drift, summary, cause, Some("took 3.1 ms".to_owned()));
+            format!("{} | {} | {repair}\n", describe_drift(drift), describe_planned(drift))
+        });
+        expect_test::expect![[r#"
+            missing | would change: missing | missing: created (first check, took 3.1 ms)
+            content differs | would change: content differs | content differs: content replaced, 8 bytes (new graph, took 3.1 ms)
+            is stopped | would change: is stopped | is stopped: started (notified, took 3.1 ms)
+            is old | would change: is old | is old: renewed (timer, took 3.1 ms)
+            has to run | would run | ran: exit 0 after 3.0 ms
+            has to run | would run | ran: exit 0 after 3.0 ms (collected from a)
+            has to run, and is also notified | would run, and is also notified | ran, and was also notified: exit 0 after 3.0 ms
+            has to run because it is notified | would run because it is notified | ran because it was notified: exit 0 after 3.0 ms
+            has to run because its timer ticked | would run because its timer ticked | ran because its timer ticked: exit 2 after 1.5 s
+        "#]]
+        .assert_eq(&lines.concat());
+    }
+}

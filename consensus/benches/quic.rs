@@ -1,7 +1,8 @@
 //! Round trips between two endpoints over loopback, one at a time and 64 at a time. The baseline is bare UDP packets of
-//! the same size, there and back between two threads. CPU is the total of both ends.
+//! the same size, there and back between two threads. CPU is the total of both ends. Also how soon a
+//! peer notices that another has stopped, or has started again.
 //!
-//! `cargo bench -p mgmt-consensus --bench quic [-- quick]`
+//! `cargo bench --bench quic [-- quick]`
 
 #![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench")]
 
@@ -10,13 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mgmt_consensus::quic::QuicTransport;
+use mgmt_consensus::PeerId;
+use mgmt_consensus::quic::{QuicOptions, QuicTransport};
 use mgmt_consensus::transport::{InboundMessage, Lane, ReplyHandle, Transport};
 
 #[path = "../tests/quic_support/mod.rs"]
 mod quic_support;
 
-use quic_support::{Mesh, loopback};
+use quic_support::{KillableMember, Mesh, ask, echo, loopback, until_reached};
 
 const MESSAGE_BYTES: usize = 256;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -102,6 +104,45 @@ async fn large(from: &QuicTransport, to: &QuicTransport, count: usize) {
     );
 }
 
+/// How long calls to a peer fail or wait after it was killed and started again, and after it has closed.
+fn interruptions(runtime: &tokio::runtime::Runtime) {
+    let report = |what: &str, began: Instant| println!("{what:<44} {:>7.1} ms", began.elapsed().as_secs_f64() * 1e3);
+    let mesh = Mesh::new();
+    let peer = PeerId(2);
+    let options = |listen| QuicOptions { reset_secret: Some([9; 32]), ..QuicOptions::lan(listen) };
+    let (_endpoint, here) = runtime.block_on(async { mesh.join_with(PeerId(1), QuicOptions::lan(loopback())) });
+    runtime.block_on(async { echo(&here) });
+    let first = KillableMember::new(&mesh, peer, options(loopback()));
+    runtime.block_on(until_reached(&here, peer));
+    let address = first.address;
+    first.kill();
+
+    let second = KillableMember::new(&mesh, peer, options(address));
+    let began = Instant::now();
+    runtime.block_on(until_reached(&here, peer));
+    report("reached after a restart at the same address", began);
+    second.kill();
+
+    let third = KillableMember::new(&mesh, peer, options(loopback()));
+    let began = Instant::now();
+    third.runtime.block_on(until_reached(&third.quic, PeerId(1)));
+    runtime.block_on(until_reached(&here, peer));
+    report("reached after a restart at another address", began);
+
+    runtime.block_on(async {
+        let (endpoint, there) = mesh.join(3);
+        let closing = async {
+            let _unanswered = there.accept().await;
+            let began = Instant::now();
+            tokio::spawn(async move { endpoint.close().await });
+            began
+        };
+        let (result, began) = tokio::join!(ask(&here, PeerId(3)), closing);
+        result.unwrap_err();
+        report("a call fails after its peer has closed", began);
+    });
+}
+
 fn main() {
     let quick = std::env::args().any(|argument| argument == "quick");
     let count = if quick { 5_000 } else { 50_000 };
@@ -127,6 +168,7 @@ fn main() {
         large(&from, &to, if quick { 100 } else { 1000 }).await;
     });
     floor(count);
+    interruptions(&here);
     from.close();
     to.close();
 }

@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::limits::{ANSWERS_BYTES_MAX, FRAME_BYTES_MAX, HANDSHAKES_PER_HOST_MAX};
-use mgmt_consensus::quic::{Endpoint, PreauthProtocol, QuicOptions, QuicTransport, ServerPin, TlsCredentials};
+use mgmt_consensus::quic::{Endpoint, PreauthProtocol, QuicTransport, ServerPin, TlsCredentials};
 use mgmt_consensus::transport::{Lane, ReplyHandle, Transport, TransportError};
+use mgmt_testkit::random::Random;
+use mgmt_testkit::wait::WAIT_MAX;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Connection, ConnectionError, VarInt};
+use quinn::{Connection, ConnectionError, TransportErrorCode, VarInt};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::sync::Mutex;
 
@@ -25,14 +27,11 @@ mod any_certificate;
 mod quic_support;
 
 use any_certificate::AcceptAnyCertificate;
-use quic_support::{Authority, CLUSTER, Cuts, Mesh, loopback, name, start_relay};
+use quic_support::{Authority, CLUSTER, Cuts, Mesh, echo, loopback, name, patient, start_relay, until_reached};
 
 /// Limit for the resident memory of this process after any case, both sides together. Most of it is messages that wait
 /// to be accepted: four lanes of 32 MiB, and the buffers of four senders and of the system.
 const RESIDENT_MIB_MAX: f64 = 256.0;
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Deadline for a well-behaved call during a case.
-const SERVED: Duration = Duration::from_secs(5);
 
 const VICTIM: PeerId = PeerId(1);
 const HONEST: PeerId = PeerId(2);
@@ -96,7 +95,7 @@ impl Rogue {
 
 /// Waits until a connection is closed, and returns the reason.
 async fn end(connection: &Connection) -> ConnectionError {
-    tokio::time::timeout(PATIENCE, connection.closed()).await.expect("the connection is closed")
+    tokio::time::timeout(WAIT_MAX, connection.closed()).await.expect("the connection is closed")
 }
 
 /// The header of a stream.
@@ -121,12 +120,7 @@ impl HostileScene {
     async fn new() -> Self {
         let mesh = Mesh::new();
         let (victim, honest) = (mesh.join(VICTIM.0), mesh.join(HONEST.0));
-        let end = victim.1.clone();
-        tokio::spawn(async move {
-            while let Some(incoming) = end.accept().await {
-                incoming.reply.send(incoming.message);
-            }
-        });
+        echo(&victim.1);
         let at = victim.0.local_address();
         let scene = Self { mesh, victim, honest, at, before: 0.0 };
         scene.served().await;
@@ -141,7 +135,7 @@ impl HostileScene {
     async fn served(&self) {
         for lane in Lane::ALL {
             let began = Instant::now();
-            let call = self.honest.1.call(VICTIM, lane, Bytes::from_static(b"there?"), SERVED);
+            let call = self.honest.1.call(VICTIM, lane, Bytes::from_static(b"there?"), WAIT_MAX);
             call.await.unwrap_or_else(|error| panic!("{lane:?} after {:?}: {error}", began.elapsed()));
         }
     }
@@ -158,6 +152,10 @@ fn is_refused(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(2))
 }
 
+fn found_no_place(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED)
+}
+
 fn has_misbehaved(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(3))
 }
@@ -167,19 +165,16 @@ async fn garbage() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let scene = HostileScene::new().await;
     let socket = UdpSocket::bind(loopback()).unwrap();
-    let mut chance = 1u64;
+    let mut random = Random::new(1);
     let mut packet = vec![0; 1500];
     for round in 0..20 {
         for _ in 0..500 {
-            for byte in &mut packet {
-                chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                *byte = (chance >> 56) as u8;
-            }
+            random.fill(&mut packet);
             // Half of the packets look like the beginning of a handshake.
-            if chance.is_multiple_of(2) {
+            if random.chance(50) {
                 packet[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
             }
-            let bytes = 1 + (chance >> 33) as usize % packet.len();
+            let bytes = 1 + random.below(packet.len());
             let _dropped = socket.send_to(&packet[..bytes], scene.at);
         }
         if round % 5 == 0 {
@@ -226,10 +221,10 @@ async fn invalid_certificates() {
     assert!(matches!(error, ConnectionError::ConnectionClosed(_)), "{error}");
     // The other direction: the called peer has the wrong certificate.
     for credentials in [expired, foreign, scene.mesh.credentials(PeerId(77))] {
-        let endpoint = Endpoint::bind(QuicOptions::lan(loopback())).unwrap();
+        let endpoint = Endpoint::bind(patient(loopback())).unwrap();
         let false_one = endpoint.start_transport(CLUSTER, ROGUE, credentials, scene.mesh.book.clone()).unwrap();
         scene.mesh.book.list(ROGUE, vec![endpoint.local_address()]);
-        let call = scene.honest.1.call(ROGUE, Lane::Client, Bytes::from_static(b"a secret"), PATIENCE);
+        let call = scene.honest.1.call(ROGUE, Lane::Client, Bytes::from_static(b"a secret"), WAIT_MAX);
         assert_eq!(call.await, Err(TransportError::Unreachable(ROGUE)));
         let heard = tokio::time::timeout(Duration::from_millis(50), false_one.accept()).await;
         assert!(heard.is_err(), "it received the message");
@@ -275,11 +270,13 @@ async fn invalid_frames_and_streams() {
     // There can be no more streams than lanes.
     let connection = rogue.connected(scene.at).await;
     let mut streams = Vec::new();
-    while let Ok(Ok(mut stream)) = tokio::time::timeout(Duration::from_millis(300), connection.open_bi()).await {
-        stream.0.write_all(&hello(streams.len() as u8)).await.unwrap();
+    for lane in Lane::ALL {
+        let mut stream = connection.open_bi().await.unwrap();
+        stream.0.write_all(&hello(lane as u8)).await.unwrap();
         streams.push(stream);
-        assert!(streams.len() <= Lane::ALL.len(), "more streams than lanes");
     }
+    let none = tokio::time::timeout(Duration::from_millis(300), connection.open_bi()).await;
+    assert!(none.is_err(), "more streams than lanes");
     let none = tokio::time::timeout(Duration::from_millis(100), connection.open_uni()).await;
     assert!(none.is_err(), "a unidirectional stream was accepted");
     scene.over("invalid frames and streams").await;
@@ -294,7 +291,7 @@ async fn byte_by_byte() {
     let (mut sender, mut receiver) = connection.open_bi().await.unwrap();
     for byte in [hello(2), frame(5, b"slowly")].concat() {
         sender.write_all(&[byte]).await.unwrap();
-        scene.honest.1.call(VICTIM, Lane::Client, Bytes::new(), SERVED).await.unwrap();
+        scene.honest.1.call(VICTIM, Lane::Client, Bytes::new(), WAIT_MAX).await.unwrap();
     }
     let mut answer = [0; 8 + 12 + 6];
     receiver.read_exact(&mut answer).await.unwrap();
@@ -368,15 +365,16 @@ async fn more_calls_than_are_accepted() {
             incoming.reply.send(Bytes::new());
         }
     });
-    let began = Instant::now();
+    // A call that finds the inbox full is lost, and only its deadline ends it.
+    let mut deadline = Duration::from_secs(1);
     loop {
-        let call = honest.call(VICTIM, Lane::Client, Bytes::new(), Duration::from_secs(1));
+        let call = honest.call(VICTIM, Lane::Client, Bytes::new(), deadline);
         if call.await.is_ok() {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "no call succeeds");
+        deadline += Duration::from_millis(100);
+        assert!(deadline < Duration::from_secs(10), "no call succeeds");
     }
-    println!("others were served again after {:?}", began.elapsed());
     for task in tasks {
         task.abort();
     }
@@ -396,56 +394,59 @@ async fn unfinished_handshakes() {
     let rogue = scene.rogue();
     let attempts: Vec<_> = (0..800).map(|_| rogue.connect(way)).collect();
     let (_late, late) = scene.mesh.join(5);
-    let began = Instant::now();
-    while late.call(VICTIM, Lane::Client, Bytes::new(), Duration::from_secs(2)).await.is_err() {
-        assert!(began.elapsed() < PATIENCE, "no other member can connect");
-    }
-    println!("a new member connected after {:?}", began.elapsed());
+    until_reached(&late, VICTIM).await;
     scene.served().await;
     scene.over("800 unfinished handshakes").await;
     drop(attempts);
 }
 
 /// A member with an address of its own opens as many connections as it can and sends nothing on them.
+///
+/// An endpoint refuses a handshake only when all its places are taken, so the test counts refusals. It does not limit
+/// the time of a newcomer: its packets wait behind those of the flood, and on a busy machine one attempt can run out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handshakes_of_one_host() {
     let _alone = ONE_AT_A_TIME.lock().await;
     let scene = HostileScene::new().await;
-    let elsewhere = quinn::Endpoint::client((Ipv4Addr::new(127, 0, 0, 2), 0).into()).unwrap();
-    let rogue = Arc::new(Rogue { endpoint: elsewhere, ..scene.rogue() });
+    // The 700 clients have their own runtime, as on another host. They would delay every task of the victim.
+    let other_host = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let rogue = {
+        let _inside = other_host.enter();
+        let endpoint = quinn::Endpoint::client((Ipv4Addr::new(127, 0, 0, 2), 0).into()).unwrap();
+        Arc::new(Rogue { endpoint, ..scene.rogue() })
+    };
     let begun = Arc::new(AtomicUsize::new(0));
-    let attempts: Vec<_> = (0..700)
-        .map(|_| {
-            let (rogue, begun, at) = (rogue.clone(), begun.clone(), scene.at);
-            tokio::spawn(async move {
-                loop {
-                    if let Ok(connection) = rogue.connect(at).await {
+    let refused = Arc::new(AtomicUsize::new(0));
+    for _ in 0..700 {
+        let (rogue, begun, refused, at) = (rogue.clone(), begun.clone(), refused.clone(), scene.at);
+        other_host.spawn(async move {
+            loop {
+                match rogue.connect(at).await {
+                    Ok(connection) => {
                         begun.fetch_add(1, Ordering::Relaxed);
                         connection.closed().await;
                     }
+                    Err(error) => {
+                        refused.fetch_add(found_no_place(&error).into(), Ordering::Relaxed);
+                    }
                 }
-            })
-        })
-        .collect();
+            }
+        });
+    }
+    // The host has one share before it has proven its address, and one after.
     let began = Instant::now();
-    while begun.load(Ordering::Relaxed) < HANDSHAKES_PER_HOST_MAX {
-        assert!(began.elapsed() < PATIENCE, "fewer handshakes than one host may have");
+    while begun.load(Ordering::Relaxed) < 2 * HANDSHAKES_PER_HOST_MAX {
+        assert!(began.elapsed() < WAIT_MAX, "fewer handshakes than one host may have");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // Meanwhile new members must still be able to connect.
     for newcomer in 5..10 {
         let (endpoint, late) = scene.mesh.join(newcomer);
-        let began = Instant::now();
-        let heard = late.call(VICTIM, Lane::Client, Bytes::new(), SERVED).await;
-        assert!(heard.is_ok(), "newcomer {newcomer} is not accepted after {:?}: {heard:?}", began.elapsed());
-        println!("newcomer {newcomer} was accepted after {:?}", began.elapsed());
+        until_reached(&late, VICTIM).await;
         endpoint.close().await;
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
-    for attempt in attempts {
-        attempt.abort();
-    }
-    rogue.endpoint.close(VarInt::from_u32(0), b"");
+    other_host.shutdown_background();
+    assert_eq!(refused.load(Ordering::Relaxed), 0, "one host has taken all places");
     scene.over("700 connections that one host opens again and again").await;
 }
 
@@ -469,10 +470,10 @@ async fn unfinished_preauth_requests() {
         held.push((connection, stream));
     }
     // A client at another address is still served.
-    let guest = Endpoint::bind(QuicOptions::lan((Ipv4Addr::new(127, 0, 0, 2), 0).into())).unwrap();
+    let guest = Endpoint::bind(patient((Ipv4Addr::new(127, 0, 0, 2), 0).into())).unwrap();
     let say = |_: &[u8; 32]| Bytes::from_static(b"hello");
     let visited =
-        guest.send_preauth_request(scene.at, PreauthProtocol::Join, ServerPin::AnyServer, say, PATIENCE).await.unwrap();
+        guest.send_preauth_request(scene.at, PreauthProtocol::Join, ServerPin::AnyServer, say, WAIT_MAX).await.unwrap();
     assert_eq!(&visited.answer[..], b"welcome");
     // A request that is too large is rejected.
     let (connection, mut stream) = {

@@ -1,7 +1,7 @@
 //! Tests what `exec` needs from the whole process: the verb `__as` to run as another user, and the reaper for orphans.
 //! Like `mgmt`, this process handles `__as` before anything else, and is a child subreaper.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test, run without the harness")]
+#![allow(clippy::unwrap_used, clippy::print_stderr, clippy::print_stdout, reason = "a test, run without the harness")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,6 +21,8 @@ use mgmt_resources::system::reaper;
 use mgmt_resources::system::saved_state::SavedState;
 use mgmt_resources::system::systemd::Systemd;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_testkit::wait::WAIT_MAX;
+use rustix::process::{Pid, Signal, Uid, geteuid, kill_process};
 
 fn main() {
     let args: Vec<_> = std::env::args_os().collect();
@@ -31,14 +33,26 @@ fn main() {
     reaper::become_subreaper().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        another_user().await;
-        another_group().await;
-        another_umask().await;
-        apart_without_systemd().await;
-        orphans_are_reaped().await;
-        everything_is_killed_at_once().await;
+        case("only_root_may_choose_a_user", only_root_may_choose_a_user()).await;
+        if geteuid().is_root() {
+            case("another_user", another_user()).await;
+            case("another_group", another_group()).await;
+        } else {
+            println!("test another_user ... ignored, needs root");
+            println!("test another_group ... ignored, needs root");
+        }
+        case("another_umask", another_umask()).await;
+        case("apart_without_systemd", apart_without_systemd()).await;
+        case("orphans_are_reaped", orphans_are_reaped()).await;
+        case("everything_is_killed_at_once", everything_is_killed_at_once()).await;
         reaper::wait_for_stopping_groups().await;
     });
+}
+
+/// Runs a case, and reports it as the usual harness does.
+async fn case(name: &str, test: impl Future<Output = ()>) {
+    test.await;
+    println!("test {name} ... ok");
 }
 
 fn exec(directory: &Path, set: &[(&'static str, &str)]) -> AnyResource {
@@ -100,14 +114,25 @@ async fn apart_without_systemd() {
 
 const WHO: &str = "echo $(id -u) $(id -g) $(id -G) $HOME $USER > \"$OUT\"";
 
+async fn only_root_may_choose_a_user() {
+    let directory = open_directory();
+    let resource = exec(directory.path(), &[("cmd", "true"), ("user", "root")]);
+    // A thread has its own user, so the rest of the process stays as it is.
+    let as_ordinary_user = std::thread::spawn(move || {
+        if geteuid().is_root() {
+            let nobody = Uid::from_raw(Accounts::default().uid("nobody").unwrap());
+            rustix::thread::set_thread_res_uid(nobody, nobody, nobody).unwrap();
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        (runtime.block_on(ran(resource, directory.path())), directory)
+    });
+    let fault = as_ordinary_user.join().unwrap().0.unwrap_err();
+    assert!(fault.contains("needs root"), "{fault}");
+}
+
 async fn another_user() {
     let directory = open_directory();
     let as_nobody = run(directory.path(), &[("cmd", WHO), ("shell", "sh"), ("user", "nobody")]).await;
-    if !rustix::process::geteuid().is_root() {
-        assert!(as_nobody.unwrap_err().contains("needs root"));
-        eprintln!("skipped: needs root: running as another user");
-        return;
-    }
     let nobody = Accounts::default().user("nobody").unwrap();
     let groups: Vec<String> = nobody.groups.iter().map(u32::to_string).collect();
     let expected = format!("{} {} {} {} nobody\n", nobody.uid, nobody.gid, groups.join(" "), nobody.home.display());
@@ -116,19 +141,13 @@ async fn another_user() {
     assert_eq!(failed.unwrap_err(), "exit status 3");
     let ourselves = run(open_directory().path(), &[("cmd", WHO), ("shell", "sh"), ("user", "root")]).await.unwrap();
     assert!(ourselves.starts_with("0 0 ") && ourselves.ends_with(" root\n"), "{ourselves}");
-    eprintln!("ok: a command runs as another user, with its groups, HOME and USER");
 }
 
 async fn another_group() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: needs root: running as another group");
-        return;
-    }
     let gid = Accounts::default().gid("daemon").unwrap();
     let directory = open_directory();
     let out = run(directory.path(), &[("cmd", WHO), ("shell", "sh"), ("group", "daemon")]).await.unwrap();
     assert!(out.starts_with(&format!("0 {gid} ")), "{out}");
-    eprintln!("ok: a command runs as another group");
 }
 
 async fn another_umask() {
@@ -136,25 +155,23 @@ async fn another_umask() {
     let guard = ("ifcmd", "sh -c 'umask > \"$OUT\"'");
     let set = [("cmd", "umask >> \"$OUT\""), ("shell", "sh"), guard, ("umask", "057")];
     assert_eq!(run(directory.path(), &set).await.unwrap(), "0057\n0057\n");
-    eprintln!("ok: a command and its guard run with another umask");
 }
 
-/// The command leaves two generations of background processes, which end after it. They become our children, then
-/// zombies.
+/// The command leaves a background process, which ends after it. That becomes our child, then a zombie.
 async fn orphans_are_reaped() {
     let directory = open_directory();
-    let script = "(setsid sleep 0.2 & echo $! > \"$OUT\") >/dev/null 2>&1";
+    let script = "(setsid sleep 300 & echo $! > \"$OUT\") >/dev/null 2>&1";
     let pid = run(directory.path(), &[("cmd", script), ("shell", "sh")]).await.unwrap();
     let stat = || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
     let parent = stat().unwrap().rsplit(')').next().unwrap().split_whitespace().nth(1).unwrap().to_owned();
     assert_eq!(parent, std::process::id().to_string(), "the orphan is now our child");
+    kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::TERM).unwrap();
     let buried = async {
         while stat().is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), buried).await.expect("the orphan is reaped");
-    eprintln!("ok: an orphan is reaped");
+    tokio::time::timeout(WAIT_MAX, buried).await.expect("the orphan is reaped");
 }
 
 async fn everything_is_killed_at_once() {
@@ -176,6 +193,5 @@ async fn everything_is_killed_at_once() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), gone).await.expect("the whole process group is killed and reaped");
-    eprintln!("ok: everything that runs is killed at once");
+    tokio::time::timeout(WAIT_MAX, gone).await.expect("the whole process group is killed and reaped");
 }

@@ -209,7 +209,9 @@ fn calm(view: &mut ClusterView) {
     (view.quorum_ack_ms, view.membership_committed, view.change_in_flight) = (Some(0), true, false);
 }
 
+/// Tests this many views, or ten times as many with `MGMT_SLOW=1`.
 fn run(cases: u32, test: impl Fn(ClusterView) -> Result<(), TestCaseError>) -> Result<(), String> {
+    let cases = if mgmt_testkit::is_slow_run() { 10 * cases } else { cases };
     // The same cases each time, so that a failure is always caused by a change of the code.
     let config = Config { cases, failure_persistence: None, ..Config::default() };
     let chance = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
@@ -226,7 +228,7 @@ fn judged(view: &ClusterView) -> Result<(), TestCaseError> {
 #[test]
 fn every_change_keeps_the_rules() {
     let met = RefCell::new(BTreeMap::<String, u32>::new());
-    run(20_000, |view| {
+    run(8_000, |view| {
         if let Some(step) = next_change(&view, &POLICY) {
             *met.borrow_mut().entry(step.kind.to_string()).or_default() += 1;
         }
@@ -234,7 +236,7 @@ fn every_change_keeps_the_rules() {
     })
     .expect("every change follows the rules");
     let met = met.into_inner();
-    assert!(met.len() == 7 && met.values().all(|count| *count >= 10), "too few changes of one kind: {met:?}");
+    assert!(met.len() == 7 && met.values().all(|count| *count >= 5), "too few changes of one kind: {met:?}");
 }
 
 #[test]
@@ -247,7 +249,7 @@ fn deliberate_defects_break_the_rules() {
 
 #[test]
 fn the_same_view_gives_the_same_change_with_a_reason() {
-    run(2_000, |view| {
+    run(500, |view| {
         let mut again = view.clone();
         again.members = view.members.iter().rev().map(|(id, health)| (*id, health.clone())).collect();
         let step = next_change(&view, &POLICY);
@@ -266,7 +268,7 @@ fn the_same_view_gives_the_same_change_with_a_reason() {
 
 #[test]
 fn the_changes_end_and_each_keeps_the_rules() {
-    run(2_000, |mut view| {
+    run(500, |mut view| {
         calm(&mut view);
         for _ in 0..40 {
             let Some(step) = next_change(&view, &POLICY) else { return Ok(()) };
@@ -280,7 +282,7 @@ fn the_changes_end_and_each_keeps_the_rules() {
 
 #[test]
 fn healthy_hosts_reach_the_target_number_of_masters() {
-    run(2_000, |mut view| {
+    run(500, |mut view| {
         calm(&mut view);
         view.members.values_mut().for_each(well);
         let wanted = view.target_masters.min(view.members.len());
@@ -309,7 +311,7 @@ fn healthy_hosts_reach_the_target_number_of_masters() {
 
 #[test]
 fn a_permitted_leave_keeps_the_mesh_running() {
-    run(2_000, |view| {
+    run(500, |view| {
         let mut view = view;
         calm(&mut view);
         view.members.values_mut().for_each(|health| health.profile.draining = false);

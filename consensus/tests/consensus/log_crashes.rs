@@ -1,6 +1,6 @@
-//! Thousands of runs of a log that each end with a crash, compared with a model of what was acknowledged.
+//! Many runs of a log that each end with a crash, compared with a model of what was acknowledged.
 //!
-//! `MGMT_SEED` repeats one seed.
+//! `MGMT_SEED` is the first seed, and `MGMT_SLOW=1` tries more of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use mgmt_consensus::log_store::LogStoreOptions;
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
-use mgmt_consensus::random::SeededRandom;
 use mgmt_consensus::types::{LogEntry, Vote};
+use mgmt_testkit::random::{Random, first_seed};
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use openraft_rt_sim::SimRuntime;
 
-use crate::log_support::{Disk, Log, ME, append, begin, entry, log_id, run, say, small, vote};
+use crate::log_support::{Disk, Log, ME, append, begin, entry, log_id, run, small, vote};
 
-const SEEDS: u64 = 1500;
+const SEEDS: u64 = 150;
+const SEEDS_SLOW: u64 = 5_000;
 const LIVES: u64 = 4;
 
 /// What was acknowledged, and what may exist besides.
@@ -36,12 +37,12 @@ impl Model {
         self.entries.keys().next_back().map_or_else(|| self.purged.map_or(0, |purged| purged + 1), |last| last + 1)
     }
 
-    fn some(&self, random: &mut SeededRandom) -> Vec<LogEntry> {
+    fn some(&self, random: &mut Random) -> Vec<LogEntry> {
         let first = self.next();
-        let one = |(index, random): (u64, &mut SeededRandom)| {
+        let one = |(index, random): (u64, &mut Random)| {
             let most = if random.below(10) == 0 { 4000 } else { 200 };
-            let length = usize::try_from(random.below(most)).unwrap();
-            entry(self.term, index, vec![b'a' + u8::try_from(random.below(26)).unwrap(); length])
+            let length = random.below(most);
+            entry(self.term, index, vec![b'a' + random.below(26_u8); length])
         };
         (first..=first + random.below(5)).map(|index| one((index, random))).collect()
     }
@@ -52,7 +53,7 @@ impl Model {
 }
 
 /// One run: some operations, then some whose results are not waited for.
-async fn live(log: &mut Log, model: &mut Model, random: &mut SeededRandom, disk: &Disk) {
+async fn live(log: &mut Log, model: &mut Model, random: &mut Random, disk: &Disk) {
     for _ in 0..random.below(40) {
         let end = model.next();
         let done = match random.below(12) {
@@ -161,7 +162,7 @@ async fn judge(log: &mut Log, model: &mut Model, at: &str) {
 }
 
 async fn lives(seed: u64) -> u64 {
-    let mut random = SeededRandom::new(seed);
+    let mut random = Random::new(seed).fork();
     let mut disk = Disk::new(seed, 4 << 20);
     let lying = Arc::new(UnreliableIndexOpener::new(seed));
     let options = || LogStoreOptions { segment_bytes: 8 << 10, ..small(Arc::clone(&lying) as _) };
@@ -187,13 +188,14 @@ async fn lives(seed: u64) -> u64 {
 
 #[test]
 fn a_log_keeps_its_promises_over_many_restarts() {
-    if let Some(seed) = std::env::var("MGMT_SEED").ok().and_then(|seed| seed.parse().ok()) {
-        run(seed, lives(seed));
-        return;
-    }
-    let entries: u64 = (0..SEEDS).map(|seed| run(seed, lives(seed))).sum();
-    say(&format!("{SEEDS} seeds of {LIVES} lives, {entries} entries left in the end"));
-    assert_eq!((0..20).map(|seed| run(seed, lives(seed))).collect::<Vec<_>>(), {
-        (0..20).map(|seed| run(seed, lives(seed))).collect::<Vec<_>>()
-    });
+    let count = if mgmt_testkit::is_slow_run() { SEEDS_SLOW } else { SEEDS };
+    let seeds = (0..count).map(|number| first_seed().wrapping_add(number));
+    let entries: u64 = seeds.map(|seed| run(seed, lives(seed))).sum();
+    assert!(entries > 0, "no entry outlived its run");
+}
+
+#[test]
+fn a_seed_repeats_its_run() {
+    let entries = || (0..10).map(|seed| run(seed, lives(seed))).collect::<Vec<_>>();
+    assert_eq!(entries(), entries());
 }

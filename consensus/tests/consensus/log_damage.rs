@@ -1,7 +1,7 @@
 //! A journal of 64 KiB, damaged at every byte, truncated to every length, and with every bit flipped. Recovery must
 //! return the original state, or the state before the last frame, or reject the journal.
 //!
-//! `MGMT_SLOW=1 cargo test --release -p mgmt-consensus --test log_damage` flips every bit; without it only some.
+//! `MGMT_SLOW=1 cargo test --test consensus log_damage` tries every length and every bit; without it only some.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -15,8 +15,9 @@ use openraft::storage::RaftLogStorage as _;
 use crate::log_support::{Disk, Log, ME, append, entry, log_id, run, say, small, vote};
 
 const SEGMENT_BYTES: usize = 16 << 10;
-/// One flip in this many is tried. Not a multiple of 8, so that all bit positions occur.
-const STRIDE: usize = 37;
+const MARK_BYTES: usize = 24;
+/// In a short run, one flip or cut in this many is tried. Not a multiple of 8, so that all bit positions occur.
+const STRIDE: usize = 79;
 
 /// A journal, and all its earlier states.
 struct Journal {
@@ -127,9 +128,15 @@ impl Journal {
         }
     }
 
+    /// Whether a file is cut at this offset. A short run still tries each byte of the last frame and of its mark.
+    fn is_tried(&self, nth: usize, at: usize) -> bool {
+        let is_near_end = nth == self.last && (self.frame..=self.end + MARK_BYTES).contains(&at);
+        is_near_end || at.is_multiple_of(STRIDE) || mgmt_testkit::is_slow_run()
+    }
+
     /// All bit positions, or some of them.
     fn flips(&self) -> impl Iterator<Item = (usize, usize, u8)> + use<> {
-        let all = std::env::var_os("MGMT_SLOW").is_some();
+        let all = mgmt_testkit::is_slow_run();
         let stride = if all { 1 } else { STRIDE };
         let bits = self.files.len() * SEGMENT_BYTES * 8;
         say(&format!(
@@ -144,11 +151,11 @@ impl Journal {
 }
 
 #[test]
-fn a_truncated_file_is_refused_at_every_length() {
+fn a_truncated_file_is_refused() {
     let mut files = JOURNAL.files.clone();
     for nth in 0..files.len() {
         let whole = files[nth].clone();
-        for length in (0..SEGMENT_BYTES).rev() {
+        for length in (0..SEGMENT_BYTES).rev().filter(|length| JOURNAL.is_tried(nth, *length)) {
             files[nth].truncate(length);
             assert_eq!(
                 JOURNAL.judge(&files, &|| format!("file {nth} of {length} bytes")),
@@ -166,6 +173,9 @@ fn cut(other: &dyn Fn(usize) -> Vec<u8>) {
         let (mut files, other) = (JOURNAL.files.clone(), other(nth));
         for at in (0..SEGMENT_BYTES).rev() {
             files[nth][at] = other[at];
+            if !JOURNAL.is_tried(nth, at) {
+                continue;
+            }
             let frames = JOURNAL.judge(&files, &|| format!("file {nth} cut at {at}"));
             if nth == JOURNAL.last && at > JOURNAL.frame && at < JOURNAL.end {
                 // The header of the last frame is gone, and so is the mark.
@@ -210,7 +220,7 @@ fn a_flipped_bit_changes_nothing_or_is_refused() {
 #[test]
 fn without_a_mark_a_flipped_bit_costs_at_most_the_last_frame() {
     let mut files = JOURNAL.files.clone();
-    files[JOURNAL.last][JOURNAL.end..JOURNAL.end + 24].fill(0);
+    files[JOURNAL.last][JOURNAL.end..JOURNAL.end + MARK_BYTES].fill(0);
     for (nth, at, bit) in JOURNAL.flips() {
         files[nth][at] ^= 1 << bit;
         if let Some(frames) = JOURNAL.judge(&files, &|| format!("bit {bit} of byte {at} in file {nth}"))

@@ -10,7 +10,7 @@ use mgmt_consensus::disk::{Disk as _, DiskFile as _};
 use mgmt_consensus::log_store::index::unreliable::UnreliableIndexOpener;
 use mgmt_consensus::log_store::{DiskSpace, LogOpenError, LogStoreOptions, quarantine};
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_consensus::random::SeededRandom;
+use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use openraft_rt_sim::SimRuntime;
@@ -112,7 +112,7 @@ fn acknowledged_survives() {
             let disk = disk(seed);
             disk.set_sync_latency(Duration::from_millis(1), Duration::from_millis(3));
             let log = create(&disk).await;
-            let mut random = SeededRandom::new(seed);
+            let mut random = Random::new(seed).fork();
             for index in 0..random.below(20) {
                 append(&log, vec![entry(1, index, format!("{index}"))]).await.unwrap();
             }

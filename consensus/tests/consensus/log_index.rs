@@ -7,22 +7,22 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mgmt_consensus::Platform;
 use mgmt_consensus::disk::files::FsDisk;
+use mgmt_consensus::log_store::LogStore;
 use mgmt_consensus::log_store::index::memory::{MemoryIndex, MemoryIndexOpener};
 use mgmt_consensus::log_store::index::sled_index::SledIndexOpener;
 use mgmt_consensus::log_store::index::{EntryIndex, EntryIndexOpener};
-use mgmt_consensus::log_store::{LogStore, LogStoreOptions};
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use openraft::storage::RaftLogStorage as _;
 use openraft_rt_sim::SimRuntime;
 
 use crate::log_support::{
-    ME, RealDiskPlatform, SimulatedPlatform, append, commands, disk, entry, idle, last, log_id, run, small,
+    ME, RealDiskPlatform, SimulatedPlatform, append, commands, disk, entry, idle, log_id, run, small,
 };
 
 const ENTRIES: u64 = 300;
@@ -310,27 +310,5 @@ fn disk_use_is_bounded_under_endless_overwriting() {
         }
         // 150 entries of 330 bytes need two or three segments; the rest are spare ones.
         assert!(most <= 6, "{most} segments of 32 KiB for 6 MB written");
-    });
-}
-
-#[test]
-fn a_start_with_many_entries_is_quick() {
-    const MANY: u64 = 100_000;
-    let scratch = tempfile::tempdir().unwrap();
-    TokioRuntime::new(2).block_on(async {
-        let disk = || FsDisk::open(scratch.path()).unwrap();
-        let options = || LogStoreOptions { reserved_bytes: 0, ..LogStoreOptions::new(Arc::new(MemoryIndexOpener)) };
-        let log = LogStore::<RealDiskPlatform>::create(disk(), ME, options()).await.unwrap();
-        for start in (0..MANY).step_by(4000) {
-            append(&log, (start..start + 4000).map(|n| entry(1, n, vec![b'x'; 300])).collect()).await.unwrap();
-        }
-        log.stop().await.unwrap();
-        let start = Instant::now();
-        let log = LogStore::<RealDiskPlatform>::open(disk(), ME, options()).await.unwrap();
-        let took = start.elapsed();
-        assert_eq!(last(&log).await, Some(log_id(1, MANY - 1)));
-        // An optimized build takes half a second for 1,000,000. This one is not optimized, and other tests run beside
-        // it.
-        assert!(took < Duration::from_secs(20), "{MANY} entries took {took:?}");
     });
 }

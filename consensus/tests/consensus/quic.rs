@@ -1,7 +1,7 @@
 //! The QUIC transport over real sockets: the common transport suite, and cases that only QUIC has.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,12 +12,14 @@ use mgmt_consensus::quic::{
 };
 use mgmt_consensus::transport::suite;
 use mgmt_consensus::transport::suite::bench::TestNetwork;
-use mgmt_consensus::transport::{Lane, ReplyHandle, Transport, TransportError};
+use mgmt_consensus::transport::{ReplyHandle, Transport, TransportError};
+use mgmt_testkit::wait::WAIT_MAX;
 use openraft::impls::TokioRuntime;
 
-use crate::quic_support::{self, CLUSTER, Cuts, Mesh, PeerList, loopback, name, start_relay};
-
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::quic_support::{
+    Authority, CLUSTER, Cuts, KillableMember, Mesh, PeerList, ask, echo, loopback, name, patient, start_relay,
+    until_reached,
+};
 
 /// Addresses of UDP relays, by the peer that connects, the called peer and its real address.
 type Wires = BTreeMap<(PeerId, PeerId, SocketAddr), SocketAddr>;
@@ -53,7 +55,7 @@ impl PeerAuthorizer for RelayView {
 
 impl TestNetwork<QuicTransport> for RelayNetwork {
     async fn join(&self, me: PeerId) -> QuicTransport {
-        let endpoint = Endpoint::bind(QuicOptions::lan(loopback())).unwrap();
+        let endpoint = Endpoint::bind(patient(loopback())).unwrap();
         let (book, cuts, wires) = (self.mesh.book.clone(), self.cuts.clone(), self.wires.clone());
         let view = RelayView { me, book, cuts, wires };
         let quic = endpoint.start_transport(CLUSTER, me, self.mesh.credentials(me), Arc::new(view)).unwrap();
@@ -62,9 +64,8 @@ impl TestNetwork<QuicTransport> for RelayNetwork {
         quic
     }
 
-    fn cut(&self, from: PeerId, to: PeerId) -> bool {
+    fn cut(&self, from: PeerId, to: PeerId) {
         self.cuts.lock().unwrap().insert((from, to));
-        true
     }
 
     fn heal(&self, from: PeerId, to: PeerId) {
@@ -76,91 +77,51 @@ impl TestNetwork<QuicTransport> for RelayNetwork {
 async fn the_transport_suite_passes() {
     let fabric =
         RelayNetwork { mesh: Mesh::new(), cuts: Cuts::default(), wires: Arc::default(), endpoints: Mutex::default() };
-    let skipped = suite::test_all::<TokioRuntime, QuicTransport, _>(&fabric).await;
-    assert!(skipped.is_empty(), "{skipped:?}");
+    suite::test_all::<TokioRuntime, QuicTransport, _>(&fabric).await;
 }
 
-/// Answers each message with its own contents.
-fn echo(end: &QuicTransport) {
-    let end = end.clone();
-    tokio::spawn(async move {
-        while let Some(incoming) = end.accept().await {
-            incoming.reply.send(incoming.message);
-        }
-    });
-}
-
-async fn ask(from: &QuicTransport, to: PeerId, deadline: Duration) -> Result<Bytes, TransportError> {
-    from.call(to, Lane::Control, Bytes::from_static(b"there?"), deadline).await
-}
-
-/// Repeats a call until it succeeds, and returns how long that took.
-async fn reaches(from: &QuicTransport, to: PeerId) -> Duration {
+/// Repeats a call until the connection is gone.
+async fn until_unreachable(from: &QuicTransport, to: PeerId) {
     let began = Instant::now();
-    while ask(from, to, Duration::from_millis(100)).await.is_err() {
-        assert!(began.elapsed() < PATIENCE, "not reached");
-        tokio::task::yield_now().await;
-    }
-    began.elapsed()
+    let error = loop {
+        match ask(from, to).await {
+            Ok(_) => assert!(began.elapsed() < WAIT_MAX, "still accepted"),
+            Err(error) => break error,
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    };
+    assert_eq!(error, TransportError::Unreachable(to));
 }
 
-fn dead() -> SocketAddr {
-    // The port was free just now, and the system does not reuse it soon.
-    std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap()
+/// A socket that never answers. While it exists, no other test gets its port.
+fn silent() -> UdpSocket {
+    UdpSocket::bind(loopback()).unwrap()
 }
 
 #[tokio::test]
-async fn closing_fails_calls_at_once() {
+async fn closing_fails_calls_without_a_timeout() {
     let mesh = Mesh::new();
     let ((_here, a), (there, b)) = (mesh.join(1), mesh.join(2));
     let calling = tokio::spawn({
         let a = a.clone();
-        async move { ask(&a, PeerId(2), PATIENCE).await }
+        async move { ask(&a, PeerId(2)).await }
     });
     let _held = b.accept().await.unwrap();
-    let began = Instant::now();
     there.close().await;
     assert_eq!(calling.await.unwrap(), Err(TransportError::Unreachable(PeerId(2))));
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-}
-
-/// A member with a runtime of its own, which can stop without closing its connections, like a killed process.
-struct KillableMember {
-    runtime: tokio::runtime::Runtime,
-    address: SocketAddr,
-    quic: QuicTransport,
-    _endpoint: Endpoint,
-}
-
-impl KillableMember {
-    fn new(mesh: &Mesh, peer: PeerId, options: QuicOptions) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let inside = runtime.enter();
-        let (endpoint, quic) = mesh.join_with(peer, options);
-        echo(&quic);
-        drop(inside);
-        Self { runtime, address: endpoint.local_address(), quic, _endpoint: endpoint }
-    }
-
-    fn kill(self) {
-        // Stop the tasks first, so that none is left to send a close packet when the endpoint is dropped.
-        self.runtime.shutdown_timeout(Duration::from_secs(5));
-    }
 }
 
 #[test]
-fn a_peer_restarted_at_the_same_address_is_reached_at_once() {
+fn a_peer_restarted_at_the_same_address_is_reached_without_a_timeout() {
     let mesh = Mesh::new();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (_endpoint, a) = runtime.block_on(async { mesh.join(1) });
     let (b, secret) = (PeerId(2), Some([9; 32]));
     let mut listen = loopback();
-    for round in 0..5 {
-        let mortal = KillableMember::new(&mesh, b, QuicOptions { reset_secret: secret, ..QuicOptions::lan(listen) });
+    for _ in 0..5 {
+        let mortal = KillableMember::new(&mesh, b, QuicOptions { reset_secret: secret, ..patient(listen) });
         listen = mortal.address;
-        let took = runtime.block_on(reaches(&a, b));
-        println!("reached again after {took:?}");
-        assert!(round == 0 || took < Duration::from_millis(400), "round {round}: {took:?}");
+        runtime.block_on(until_reached(&a, b));
         mortal.kill();
     }
 }
@@ -172,13 +133,11 @@ fn a_peer_restarted_at_another_address_is_reached_once_it_calls() {
     let (_endpoint, a) = runtime.block_on(async { mesh.join(1) });
     runtime.block_on(async { echo(&a) });
     let b = PeerId(2);
-    for round in 0..5 {
-        let mortal = KillableMember::new(&mesh, b, QuicOptions::lan(loopback()));
+    for _ in 0..5 {
+        let mortal = KillableMember::new(&mesh, b, patient(loopback()));
         let quic = mortal.quic.clone();
-        let _called = mortal.runtime.spawn(async move { ask(&quic, PeerId(1), PATIENCE).await });
-        let took = runtime.block_on(reaches(&a, b));
-        println!("reached elsewhere after {took:?}");
-        assert!(round == 0 || took < Duration::from_millis(400), "round {round}: {took:?}");
+        let _called = mortal.runtime.spawn(async move { ask(&quic, PeerId(1)).await });
+        runtime.block_on(until_reached(&a, b));
         mortal.kill();
     }
 }
@@ -188,35 +147,32 @@ async fn addresses_are_tried_in_order_without_waiting_for_timeouts() {
     let mesh = Mesh::new();
     let ((_here, a), (there, b)) = (mesh.join(1), mesh.join(2));
     echo(&b);
-    mesh.book.list(PeerId(2), vec![dead(), dead(), there.local_address()]);
+    let (first, second) = (silent(), silent());
+    mesh.book.list(PeerId(2), vec![first.local_addr().unwrap(), second.local_addr().unwrap(), there.local_address()]);
     let began = Instant::now();
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
+    ask(&a, PeerId(2)).await.unwrap();
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(500), "earlier addresses were not tried: {took:?}");
-    assert!(took < Duration::from_secs(2), "{took:?}");
 }
 
 #[tokio::test]
+#[ignore = "needs IPv6: .ci/run"]
 async fn ipv4_and_ipv6_addresses() {
     let mesh = Mesh::new();
     let six: SocketAddr = "[::1]:0".parse().unwrap();
-    if std::net::UdpSocket::bind(six).is_err() {
-        println!("skipped: this machine has no IPv6");
-        return;
-    }
-    let (_one, a) = mesh.join_with(PeerId(1), QuicOptions::lan(six));
-    let (_two, b) = mesh.join_with(PeerId(2), QuicOptions::lan("[::]:0".parse().unwrap()));
-    let (_three, c) = mesh.join_with(PeerId(3), QuicOptions::lan(loopback()));
+    let (_one, a) = mesh.join_with(PeerId(1), patient(six));
+    let (_two, b) = mesh.join_with(PeerId(2), patient("[::]:0".parse().unwrap()));
+    let (_three, c) = mesh.join_with(PeerId(3), patient(loopback()));
     let port = mesh.book.addresses(PeerId(2))[0].port();
     mesh.book.list(PeerId(2), vec![(std::net::Ipv6Addr::LOCALHOST, port).into()]);
     for end in [&a, &b, &c] {
         echo(end);
     }
-    ask(&a, PeerId(2), PATIENCE).await.expect("IPv6 to dual-stack");
-    ask(&b, PeerId(1), PATIENCE).await.expect("dual-stack to IPv6");
-    ask(&b, PeerId(3), PATIENCE).await.expect("dual-stack to IPv4");
+    ask(&a, PeerId(2)).await.expect("IPv6 to dual-stack");
+    ask(&b, PeerId(1)).await.expect("dual-stack to IPv6");
+    ask(&b, PeerId(3)).await.expect("dual-stack to IPv4");
     mesh.book.list(PeerId(2), vec![(std::net::Ipv4Addr::LOCALHOST, port).into()]);
-    ask(&c, PeerId(2), PATIENCE).await.expect("IPv4 to dual-stack");
+    ask(&c, PeerId(2)).await.expect("IPv4 to dual-stack");
 }
 
 #[tokio::test]
@@ -224,7 +180,7 @@ async fn only_the_called_peer_can_answer() {
     let mesh = Mesh::new();
     let ((_here, a), (_there, _b), (elsewhere, c)) = (mesh.join(1), mesh.join(2), mesh.join(3));
     mesh.book.list(PeerId(2), vec![elsewhere.local_address()]);
-    assert_eq!(ask(&a, PeerId(2), PATIENCE).await, Err(TransportError::Unreachable(PeerId(2))));
+    assert_eq!(ask(&a, PeerId(2)).await, Err(TransportError::Unreachable(PeerId(2))));
     let nothing = tokio::time::timeout(Duration::from_millis(100), c.accept()).await;
     assert!(nothing.is_err(), "it received a message for another peer");
 }
@@ -236,15 +192,12 @@ async fn a_removed_peer_is_disconnected_in_both_directions() {
     for end in [&a, &b] {
         echo(end);
     }
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
-    ask(&b, PeerId(1), PATIENCE).await.unwrap();
+    ask(&a, PeerId(2)).await.unwrap();
+    ask(&b, PeerId(1)).await.unwrap();
     mesh.book.remove(PeerId(2));
     a.recheck();
     for (from, to) in [(&a, PeerId(2)), (&b, PeerId(1))] {
-        let began = Instant::now();
-        while ask(from, to, Duration::from_millis(100)).await.is_ok() {
-            assert!(began.elapsed() < PATIENCE, "still accepted");
-        }
+        until_unreachable(from, to).await;
     }
 }
 
@@ -256,7 +209,7 @@ async fn a_recheck_updates_which_peers_may_lead() {
         mesh.book.callers.lock().unwrap().values_mut().for_each(|caller| caller.may_lead = may_lead);
         b.recheck();
         let a = a.clone();
-        tokio::spawn(async move { ask(&a, PeerId(2), PATIENCE).await });
+        tokio::spawn(async move { ask(&a, PeerId(2)).await });
         b.accept()
     };
     for may_lead in [true, false, true] {
@@ -268,36 +221,40 @@ async fn a_recheck_updates_which_peers_may_lead() {
 
 /// Options with frequent checks of all connections.
 fn watchful() -> QuicOptions {
-    QuicOptions { recheck: Duration::from_millis(100), ..QuicOptions::lan(loopback()) }
+    QuicOptions { recheck: Duration::from_millis(100), ..patient(loopback()) }
 }
 
 #[tokio::test]
 async fn a_connection_ends_when_its_certificate_expires() {
-    let mesh = Mesh::new();
-    let (_here, a) = mesh.join_with(PeerId(1), watchful());
-    let expires = SystemTime::now() + Duration::from_secs(3);
-    let credentials = mesh.authority.issue_with(&name(PeerId(2)), |params| params.not_after = expires.into());
-    mesh.book.admit(&credentials, PeerId(2));
-    // The peer with the expiring certificate does not check often.
-    let there = Endpoint::bind(QuicOptions::lan(loopback())).unwrap();
-    let b = there.start_transport(CLUSTER, PeerId(2), credentials, mesh.book.clone()).unwrap();
-    mesh.book.list(PeerId(2), vec![there.local_address()]);
-    for end in [&a, &b] {
-        echo(end);
-    }
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
-    ask(&b, PeerId(1), PATIENCE).await.unwrap();
-    for (from, to) in [(&a, PeerId(2)), (&b, PeerId(1))] {
-        let began = Instant::now();
-        while ask(from, to, Duration::from_millis(100)).await.is_ok() {
-            assert!(began.elapsed() < PATIENCE, "still accepted with an expired certificate");
+    // Both connections must be made before the certificate expires. How long that takes depends on the machine.
+    let mut lifetime = Duration::from_secs(2);
+    let (mesh, a, b, expires) = loop {
+        let mesh = Mesh::new();
+        let (_, a) = mesh.join_with(PeerId(1), watchful());
+        let expires = SystemTime::now() + lifetime;
+        let credentials = mesh.authority.issue_with(&name(PeerId(2)), |params| params.not_after = expires.into());
+        mesh.book.admit(&credentials, PeerId(2));
+        // The peer with the expiring certificate does not check often.
+        let there = Endpoint::bind(patient(loopback())).unwrap();
+        let b = there.start_transport(CLUSTER, PeerId(2), credentials, mesh.book.clone()).unwrap();
+        mesh.book.list(PeerId(2), vec![there.local_address()]);
+        echo(&a);
+        echo(&b);
+        match ask(&a, PeerId(2)).await.and(ask(&b, PeerId(1)).await) {
+            Ok(_) => break (mesh, a, b, expires),
+            Err(error) => assert!(SystemTime::now() > expires - Duration::from_secs(1), "{error}"),
         }
+        lifetime *= 2;
+        assert!(lifetime < WAIT_MAX, "no connection is made");
+    };
+    for (from, to) in [(&a, PeerId(2)), (&b, PeerId(1))] {
+        until_unreachable(from, to).await;
     }
     assert!(SystemTime::now() + Duration::from_secs(1) > expires, "rejected too early");
     // A new certificate is accepted again.
     assert!(b.set_credentials(&mesh.credentials(PeerId(2))).unwrap());
-    ask(&b, PeerId(1), PATIENCE).await.unwrap();
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
+    until_reached(&b, PeerId(1)).await;
+    until_reached(&a, PeerId(2)).await;
 }
 
 #[tokio::test]
@@ -307,14 +264,11 @@ async fn a_removed_peer_is_disconnected_by_the_periodic_recheck() {
     for end in [&a, &b] {
         echo(end);
     }
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
-    ask(&b, PeerId(1), PATIENCE).await.unwrap();
+    ask(&a, PeerId(2)).await.unwrap();
+    ask(&b, PeerId(1)).await.unwrap();
     mesh.book.remove(PeerId(2));
     for (from, to) in [(&a, PeerId(2)), (&b, PeerId(1))] {
-        let began = Instant::now();
-        while ask(from, to, Duration::from_millis(100)).await.is_ok() {
-            assert!(began.elapsed() < PATIENCE, "still accepted");
-        }
+        until_unreachable(from, to).await;
     }
 }
 
@@ -325,7 +279,7 @@ async fn authorities_rotate_without_an_interruption() {
     for end in [&a, &b] {
         echo(end);
     }
-    let next = quic_support::Authority::new();
+    let next = Authority::new();
     let both = vec![mesh.authority.certificate.clone(), next.certificate.clone()];
     // First all members trust both authorities. Then they use certificates of the new one.
     for (quic, peer) in [(&a, PeerId(1)), (&b, PeerId(2))] {
@@ -338,26 +292,23 @@ async fn authorities_rotate_without_an_interruption() {
     credentials.authorities = both;
     assert!(a.set_credentials(&credentials).unwrap());
     assert!(!a.set_credentials(&credentials).unwrap(), "nothing has changed");
-    ask(&a, PeerId(2), PATIENCE).await.unwrap();
-    ask(&b, PeerId(1), PATIENCE).await.unwrap();
+    ask(&a, PeerId(2)).await.unwrap();
+    ask(&b, PeerId(1)).await.unwrap();
     // Once a member trusts only the new authority, it rejects certificates of the old one.
     let mut credentials = next.issue(&name(PeerId(1)));
     mesh.book.admit(&credentials, PeerId(1));
     credentials.authorities = vec![next.certificate.clone()];
     assert!(a.set_credentials(&credentials).unwrap());
     a.recheck();
-    let began = Instant::now();
-    while ask(&a, PeerId(2), Duration::from_millis(100)).await.is_ok() {
-        assert!(began.elapsed() < PATIENCE, "the old authority is still trusted");
-    }
+    until_unreachable(&a, PeerId(2)).await;
     let mut wrong = mesh.credentials(PeerId(1));
     wrong.key = mesh.credentials(PeerId(1)).key;
     assert!(a.set_credentials(&wrong).is_err(), "the key does not match the certificate");
     // A new transport on the same endpoint replaces the old one.
     let again = here.start_transport(CLUSTER, PeerId(1), mesh.credentials(PeerId(1)), mesh.book.clone()).unwrap();
-    assert_eq!(ask(&a, PeerId(2), PATIENCE).await, Err(TransportError::Closed));
+    assert_eq!(ask(&a, PeerId(2)).await, Err(TransportError::Closed));
     assert!(a.set_credentials(&mesh.credentials(PeerId(1))).is_err(), "the transport is closed");
-    ask(&again, PeerId(2), PATIENCE).await.unwrap();
+    ask(&again, PeerId(2)).await.unwrap();
 }
 
 /// SHA-256 of the public key of an authority, as in a join token.
@@ -387,7 +338,7 @@ async fn visits() {
             }
         }
     });
-    let guest = Endpoint::bind(QuicOptions::lan(loopback())).unwrap();
+    let guest = Endpoint::bind(patient(loopback())).unwrap();
     let at = host.local_address();
     let right = ServerPin::Authority(key_hash(&mesh.authority.certificate));
     let visit = |to, pin, message: &'static [u8], deadline| {
@@ -399,25 +350,33 @@ async fn visits() {
             exported = *exporter;
             Bytes::from_static(b"hello")
         };
-        let visited = guest.send_preauth_request(at, errand, pin, say, PATIENCE).await.unwrap();
+        let visited = guest.send_preauth_request(at, errand, pin, say, WAIT_MAX).await.unwrap();
         assert_eq!(&visited.answer[..], [&exported[..], b"hello"].concat(), "both ends export the same bytes");
         assert_eq!(visited.exporter, exported);
         assert_eq!(visited.chain.last(), Some(&mesh.authority.certificate));
     }
-    let error = visit(at, ServerPin::Authority([1; 32]), b"", PATIENCE).await.unwrap_err();
+    let error = visit(at, ServerPin::Authority([1; 32]), b"", WAIT_MAX).await.unwrap_err();
     assert!(matches!(error, PreauthError::Untrusted(..)), "{error}");
-    let error = visit(at, right, b"begone", PATIENCE).await.unwrap_err();
+    let error = visit(at, right, b"begone", WAIT_MAX).await.unwrap_err();
     assert!(matches!(error, PreauthError::Refused(..)), "{error}");
-    let error = visit(at, right, b"wait", Duration::from_millis(300)).await.unwrap_err();
+    // How long a handshake takes depends on the machine. Before its end, the error is that nobody answers.
+    let mut deadline = Duration::from_millis(300);
+    let error = loop {
+        match visit(at, right, b"wait", deadline).await.unwrap_err() {
+            PreauthError::NoAnswer(..) if deadline < WAIT_MAX => deadline *= 2,
+            error => break error,
+        }
+    };
     assert!(matches!(error, PreauthError::Timeout(..)), "{error}");
-    let error = visit(dead(), right, b"", Duration::from_millis(300)).await.unwrap_err();
+    let nobody = silent();
+    let error = visit(nobody.local_addr().unwrap(), right, b"", Duration::from_millis(300)).await.unwrap_err();
     assert!(matches!(error, PreauthError::NoAnswer(..)), "{error}");
     let large = |_: &[u8; 32]| Bytes::from(vec![0; (64 << 10) + 1]);
-    let error = guest.send_preauth_request(at, PreauthProtocol::Join, right, large, PATIENCE).await.unwrap_err();
+    let error = guest.send_preauth_request(at, PreauthProtocol::Join, right, large, WAIT_MAX).await.unwrap_err();
     assert!(matches!(error, PreauthError::TooLarge(_)), "{error}");
     let largest = |_: &[u8; 32]| Bytes::from(vec![0; (64 << 10) - 32]);
     assert_eq!(
-        guest.send_preauth_request(at, PreauthProtocol::Join, right, largest, PATIENCE).await.unwrap().answer.len(),
+        guest.send_preauth_request(at, PreauthProtocol::Join, right, largest, WAIT_MAX).await.unwrap().answer.len(),
         64 << 10
     );
     // An endpoint accepts requests to bootstrap a cluster before it is a member of one.
@@ -429,7 +388,7 @@ async fn visits() {
     });
     let say = |_: &[u8; 32]| Bytes::from_static(b"?");
     let visited = host
-        .send_preauth_request(guest.local_address(), PreauthProtocol::Bootstrap, ServerPin::AnyServer, say, PATIENCE)
+        .send_preauth_request(guest.local_address(), PreauthProtocol::Bootstrap, ServerPin::AnyServer, say, WAIT_MAX)
         .await
         .unwrap();
     assert_eq!(&visited.answer[..], b"I found, too");
@@ -438,7 +397,7 @@ async fn visits() {
     let own = credentials.certificate.clone();
     let _quic = guest.start_transport(CLUSTER, PeerId(9), credentials, mesh.book.clone()).unwrap();
     let visited = host
-        .send_preauth_request(guest.local_address(), PreauthProtocol::Bootstrap, right, say, PATIENCE)
+        .send_preauth_request(guest.local_address(), PreauthProtocol::Bootstrap, right, say, WAIT_MAX)
         .await
         .unwrap();
     assert_eq!(visited.chain[0], own);

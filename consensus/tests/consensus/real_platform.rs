@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use mgmt_consensus::autopilot::{MasterProfile, MastersPolicy};
@@ -23,11 +23,10 @@ use mgmt_consensus::types::Vote;
 use mgmt_consensus::wire::envelope::Envelope;
 use mgmt_consensus::wire::{self, AppendMessage, WireAnswer, WireRequest};
 use mgmt_consensus::{PeerId, RaftId, RaftMember, RaftSettings, Replica};
+use mgmt_testkit::wait::{WAIT_MAX, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::quic_support::{CLUSTER, Mesh, loopback};
-
-const LONG: Duration = Duration::from_secs(30);
 
 /// A state machine that counts commands.
 #[derive(Clone, Default)]
@@ -105,7 +104,7 @@ impl Host {
             };
             let otherwise = match peer.0 {
                 1 => NewMemberMode::Bootstrap(CLUSTER),
-                _ => NewMemberMode::Join { cluster: CLUSTER, seeds: (1..4).map(PeerId).collect(), timeout: LONG },
+                _ => NewMemberMode::Join { cluster: CLUSTER, seeds: (1..4).map(PeerId).collect(), timeout: WAIT_MAX },
             };
             let machine = counter.clone();
             let replica = host.start(otherwise, move || machine.clone()).await.unwrap();
@@ -118,7 +117,7 @@ impl Host {
 
     /// Ends the host as if its process was killed.
     fn die(self) {
-        self.runtime.shutdown_timeout(Duration::from_secs(5));
+        self.runtime.shutdown_timeout(WAIT_MAX);
     }
 
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
@@ -126,21 +125,34 @@ impl Host {
     }
 
     fn put(&self) {
-        let began = Instant::now();
-        // The write may be sent to a leader that has just died. If the result is unknown, it may be done twice.
-        while let Err(error) = self.run(self.replica.propose(Bytes::from_static(b"x"), LONG)) {
-            assert!(began.elapsed() < LONG, "{error}");
-        }
+        self.run(put(&self.replica));
+    }
+
+    fn count(&self) -> u64 {
+        self.counter.0.load(Ordering::SeqCst)
     }
 }
 
-fn until(what: &str, condition: impl Fn() -> bool) {
+/// Writes once, and returns the number of attempts. A busy machine can change the leader at any time, and an attempt
+/// whose result is unknown may have been applied.
+async fn put(replica: &Replica<NativePlatform, Counter>) -> u64 {
     let began = Instant::now();
-    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    while !condition() {
-        assert!(began.elapsed() < LONG, "not within {LONG:?}: {what}");
-        runtime.block_on(async { tokio::time::sleep(Duration::from_millis(10)).await });
+    let mut attempts = 1;
+    while let Err(error) = replica.propose(Bytes::from_static(b"x"), WAIT_MAX).await {
+        assert!(began.elapsed() < WAIT_MAX, "{error}");
+        attempts += 1;
     }
+    attempts
+}
+
+/// The number of the host that leads.
+fn leader(hosts: &BTreeMap<usize, Host>) -> usize {
+    let mut found = None;
+    wait_until("a host leads", || {
+        found = hosts.iter().find(|(_, host)| host.replica.status().leader == Some(host.replica.id()));
+        found.is_some()
+    });
+    *found.unwrap().0
 }
 
 #[test]
@@ -149,7 +161,7 @@ fn three_hosts_lose_their_leader_and_get_it_back() {
     let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let up = |number: usize, listen| Host::up(&mesh, PeerId(number as u128 + 1), folders[number].path(), listen);
     let mut hosts: BTreeMap<usize, Host> = (0..3).map(|number| (number, up(number, loopback()))).collect();
-    until("three masters", || {
+    wait_until("three masters", || {
         hosts.values().all(|host| host.replica.status().voters().first().is_some_and(|v| v.len() == 3))
     });
     let writers: Vec<_> = hosts
@@ -158,32 +170,28 @@ fn three_hosts_lose_their_leader_and_get_it_back() {
             (0..8).map(|_| {
                 let replica = host.replica.clone();
                 host.runtime.spawn(async move {
+                    let mut attempts = 0;
                     for _ in 0..50 {
-                        replica.propose(Bytes::from_static(b"x"), LONG).await.unwrap();
+                        attempts += put(&replica).await;
                     }
+                    attempts
                 })
             })
         })
         .collect();
-    let began = Instant::now();
-    for writer in writers {
-        hosts[&0].run(writer).unwrap();
-    }
-    println!("1,200 writes by 24 writers on three hosts in {:?}", began.elapsed());
-    until("all hosts have all writes", || hosts.values().all(|host| host.counter.0.load(Ordering::SeqCst) == 1200));
-    let leader = hosts[&0].replica.status().leader.unwrap();
-    let dead = *hosts.iter().find(|(_, host)| host.replica.id() == leader).unwrap().0;
+    let attempts: u64 = writers.into_iter().map(|writer| hosts[&0].run(writer).unwrap()).sum();
+    wait_until("all hosts have all writes", || hosts.values().all(|host| host.count() >= 1200));
+    assert!(hosts.values().all(|host| host.count() <= attempts), "a write was applied twice");
+    let dead = leader(&hosts);
     let other = (dead + 1) % 3;
     let killed = hosts.remove(&dead).unwrap();
     let address = killed.address;
     killed.die();
-    let began = Instant::now();
     hosts[&other].put();
-    println!("next write {:?} after the leader was killed", began.elapsed());
     hosts.insert(dead, up(dead, address));
     hosts[&dead].put();
-    let most = || hosts.values().map(|host| host.counter.0.load(Ordering::SeqCst)).max();
-    until("all hosts are equal", || hosts.values().all(|host| Some(host.counter.0.load(Ordering::SeqCst)) == most()));
+    let most = || hosts.values().map(|host| host.count()).max();
+    wait_until("all hosts are equal", || hosts.values().all(|host| Some(host.count()) == most()));
     assert!(most() >= Some(1202));
     who_may_not_lead_is_not_heard(&mesh, &hosts);
     for host in hosts.values() {
@@ -193,8 +201,7 @@ fn three_hosts_lose_their_leader_and_get_it_back() {
 
 /// A member with the certificate of an agent. It must not be accepted as a leader.
 fn who_may_not_lead_is_not_heard(mesh: &Mesh, hosts: &BTreeMap<usize, Host>) {
-    let leader = hosts[&0].replica.status().leader.unwrap();
-    let leader = hosts.values().find(|host| host.replica.id() == leader).unwrap();
+    let leader = &hosts[&leader(hosts)];
     let agent = hosts.values().find(|host| host.replica.id() != leader.replica.id()).unwrap();
     let peer = agent.quic.local_peer();
     let caller = |may_lead| {
@@ -209,7 +216,8 @@ fn who_may_not_lead_is_not_heard(mesh: &Mesh, hosts: &BTreeMap<usize, Host>) {
     let append =
         AppendMessage { vote: Vote::new_committed(0, envelope.from), prev: None, entries: Vec::new(), commit: None };
     let message = wire::encode_request(&envelope, &WireRequest::Append(append)).unwrap();
-    let ask = || agent.run(agent.quic.call(leader.quic.local_peer(), Lane::Control, message.clone(), LONG)).unwrap();
+    let ask =
+        || agent.run(agent.quic.call(leader.quic.local_peer(), Lane::Control, message.clone(), WAIT_MAX)).unwrap();
     let (_, answer) = wire::decode_answer(&ask()).unwrap();
     assert!(matches!(answer, WireAnswer::Unavailable { .. }), "{answer:?}");
     agent.put();

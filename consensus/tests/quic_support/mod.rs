@@ -7,15 +7,49 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use bytes::Bytes;
 use mgmt_consensus::quic::{AuthenticatedPeer, Endpoint, PeerAuthorizer, QuicOptions, QuicTransport, TlsCredentials};
+use mgmt_consensus::transport::{Lane, ReplyHandle as _, Transport as _, TransportError};
 use mgmt_consensus::{ClusterId, PeerId};
+use mgmt_testkit::wait::WAIT_MAX;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 
 pub(crate) fn loopback() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
+}
+
+/// Options with an idle timeout that no test reaches. So a busy machine ends no connection, and a peer that notices the
+/// end of another has not merely waited for that timeout.
+pub(crate) fn patient(listen: SocketAddr) -> QuicOptions {
+    QuicOptions { idle: Duration::from_secs(3_600), ..QuicOptions::lan(listen) }
+}
+
+/// Answers each message with its own contents.
+pub(crate) fn echo(end: &QuicTransport) {
+    let end = end.clone();
+    tokio::spawn(async move {
+        while let Some(incoming) = end.accept().await {
+            incoming.reply.send(incoming.message);
+        }
+    });
+}
+
+pub(crate) async fn ask(from: &QuicTransport, to: PeerId) -> Result<Bytes, TransportError> {
+    from.call(to, Lane::Control, Bytes::from_static(b"there?"), WAIT_MAX).await
+}
+
+/// Repeats a call until it succeeds, as members do.
+pub(crate) async fn until_reached(from: &QuicTransport, to: PeerId) {
+    let reached = async {
+        while ask(from, to).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, reached).await.expect("the peer is reached");
 }
 
 /// A certificate authority for tests.
@@ -103,7 +137,7 @@ impl Mesh {
 
     /// Starts a member and lists its address.
     pub(crate) fn join(&self, peer: u128) -> (Endpoint, QuicTransport) {
-        self.join_with(PeerId(peer), QuicOptions::lan(loopback()))
+        self.join_with(PeerId(peer), patient(loopback()))
     }
 
     pub(crate) fn join_with(&self, peer: PeerId, options: QuicOptions) -> (Endpoint, QuicTransport) {
@@ -111,6 +145,30 @@ impl Mesh {
         let quic = endpoint.start_transport(CLUSTER, peer, self.credentials(peer), self.book.clone()).unwrap();
         self.book.list(peer, vec![endpoint.local_address()]);
         (endpoint, quic)
+    }
+}
+
+/// A member with a runtime of its own, which can stop without closing its connections, like a killed process.
+pub(crate) struct KillableMember {
+    pub(crate) runtime: tokio::runtime::Runtime,
+    pub(crate) address: SocketAddr,
+    pub(crate) quic: QuicTransport,
+    _endpoint: Endpoint,
+}
+
+impl KillableMember {
+    pub(crate) fn new(mesh: &Mesh, peer: PeerId, options: QuicOptions) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let inside = runtime.enter();
+        let (endpoint, quic) = mesh.join_with(peer, options);
+        echo(&quic);
+        drop(inside);
+        Self { runtime, address: endpoint.local_address(), quic, _endpoint: endpoint }
+    }
+
+    pub(crate) fn kill(self) {
+        // Stop the tasks first, so that none is left to send a close packet when the endpoint is dropped.
+        self.runtime.shutdown_timeout(WAIT_MAX);
     }
 }
 

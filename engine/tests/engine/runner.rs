@@ -16,10 +16,8 @@ use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
 use mgmt_engine::schedule::ScheduleOptions;
 use mgmt_engine::{Graph, Id, Meta, Vertex};
+use mgmt_testkit::wait::WAIT_MAX;
 use tokio::sync::Semaphore;
-
-/// Upper bound for a broken program. A working one needs far less.
-const WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Default)]
 struct RecordingObserver(Arc<Mutex<Vec<Report>>>);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, CheckContext, CheckResult, StopSignal};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::host::HostServices;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, ParamValue, Params};
@@ -82,6 +83,23 @@ impl TestBed {
             let lines: Vec<_> = problems.into_iter().map(|p| format!("{}: {}", p.field, p.message)).collect();
             self.without_dir(lines.join("\n"))
         })
+    }
+}
+
+/// A file system of 64 KiB in memory, mounted until this is dropped. Only root can mount.
+pub(crate) struct TestMount(pub(crate) PathBuf);
+
+impl TestMount {
+    pub(crate) fn at(path: PathBuf) -> Self {
+        std::fs::create_dir_all(&path).unwrap();
+        mount("none", &path, "tmpfs", MountFlags::empty(), Some(c"size=64k")).expect("this user may mount");
+        Self(path)
+    }
+}
+
+impl Drop for TestMount {
+    fn drop(&mut self) {
+        unmount(&self.0, UnmountFlags::DETACH).unwrap();
     }
 }
 

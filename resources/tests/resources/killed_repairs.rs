@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use mgmt_resources::kinds::file;
 /// Environment variables for the child process: the name of the scenario, and the directory to run it in.
 const SCENARIO: &str = "MGMT_CRASH_SCENARIO";
 const DIRECTORY: &str = "MGMT_CRASH_DIRECTORY";
+const THIS_TEST: &str = "killed_repairs::a_killed_repair_leaves_a_whole_version";
 /// The system calls of a repair that could leave something behind. strace counts calls for each thread, so each name is
 /// tested in its own run: together, the calls of one thread would hide those of another.
 const CALLS: &[&str] = &[
@@ -37,9 +39,9 @@ const CALLS: &[&str] = &[
     "mkdir",
     "mkdirat",
     "symlinkat",
-    "llistxattr",
-    "close",
 ];
+/// Calls that change no file, so that a kill at one leaves the same as a kill at the next. Only `MGMT_SLOW=1` tries them.
+const HARMLESS_CALLS: &[&str] = &["llistxattr", "close"];
 /// The limit for calls with one name. A repair makes fewer, so more of them mean an endless loop.
 const CALLS_MAX: usize = 200;
 
@@ -175,8 +177,11 @@ fn survives(scenario: &Scenario, root: &Path, call: &str, number: usize) -> bool
     let mut strace = Command::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null"]).arg(format!("-etrace=?{call}"));
     strace.arg(format!("-einject=?{call}:signal=KILL:when={number}")).arg(std::env::current_exe().unwrap());
+    strace.args(["--exact", THIS_TEST, "--test-threads=1", "--quiet", "--color=never"]);
     strace.env(SCENARIO, scenario.name).env(DIRECTORY, root).stdout(Stdio::null()).stderr(Stdio::null());
-    strace.status().unwrap().success()
+    let status = strace.status().unwrap();
+    assert!(status.success() || status.signal() == Some(libc::SIGKILL), "strace or the repair failed: {status}");
+    status.success()
 }
 
 fn strays(root: &Path) -> Vec<PathBuf> {
@@ -193,28 +198,27 @@ fn strays(root: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The test runs without the usual harness, whose threads and system calls would be counted too.
-fn main() {
+/// In the child process, this test makes one repair instead. With one test thread, the harness runs it on the main
+/// thread, so the few system calls of the harness hide none of the repair.
+#[mgmt_testkit::needs("strace")]
+#[test]
+fn a_killed_repair_leaves_a_whole_version() {
     if let (Ok(name), Ok(directory)) = (std::env::var(SCENARIO), std::env::var(DIRECTORY)) {
         let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).unwrap();
         return converge(scenario, Path::new(&directory));
     }
-    let works = Command::new("strace").args(["-f", "-o", "/dev/null", "/bin/true"]).stderr(Stdio::null()).status();
-    if !works.is_ok_and(|status| status.success()) {
-        println!("skipped: strace is missing, or may not trace here");
-        return;
-    }
+    let mut leftovers = 0;
     for scenario in SCENARIOS {
-        let (mut crashes, mut left) = (0, 0);
-        for call in CALLS {
+        for call in CALLS.iter().chain(HARMLESS_CALLS.iter().filter(|_| mgmt_testkit::is_slow_run())) {
             let mut number = 1;
             while let Some(strays) = crash(scenario, call, number) {
-                (crashes, left, number) = (crashes + 1, left + strays, number + 1);
+                leftovers += strays;
+                number += 1;
                 assert!(number < CALLS_MAX, "{} does not end", scenario.name);
             }
         }
-        println!("{}: {crashes} crashes, {left} temporary files left behind and removed", scenario.name);
     }
+    assert!(leftovers > 0, "no kill came in the middle of a repair");
 }
 
 /// Kills the scenario once, and returns how many temporary files were left; `None` if the child ran to its end.

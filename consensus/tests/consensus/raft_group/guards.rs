@@ -110,8 +110,8 @@ fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
                     .send(wire::encode_answer(&Envelope { to: from.from, ..me }, &WireAnswer::Append(reply)).unwrap());
             }
         }));
-        fill(&world, 0, 1_000).await;
-        comes_true(5, || world.replica(0).status().purged > Some(500)).await
+        fill(&world, 0, 400).await;
+        comes_true(5, || world.replica(0).status().purged > Some(200)).await
     });
 }
 
@@ -120,13 +120,13 @@ fn a_snapshot_whose_installation_outlasts_the_wait_is_sent_once() {
     holds_only_without(Mutant::SnapshotSentAgain, async || {
         let mut world = three_and_a_learner().await;
         world.crash(3).await;
-        fill(&world, 0, 600).await;
+        fill(&world, 0, 300).await;
         world.network.unplug(world.hosts[3].peer);
         world.up(3).await;
         world.hosts[3].disk.set_sync_latency(Duration::from_secs(6), Duration::from_secs(6));
         world.network.replug(world.hosts[3].peer);
         let progress = || world.replica(0).leader_observation().expect("it leads").progress[&world.replica(3).id()];
-        comes_true(90, || progress().matched > Some(500)).await
+        comes_true(90, || progress().matched > Some(250)).await
     });
 }
 

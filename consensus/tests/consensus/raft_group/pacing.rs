@@ -37,7 +37,7 @@ fn an_idle_leader_sends_four_heartbeats_a_second_and_keeps_its_term() {
 
 #[test]
 fn an_idle_leader_is_replaced_within_the_election_timeout() {
-    for seed in 0..20 {
+    for seed in 0..if mgmt_testkit::is_slow_run() { 20 } else { 5 } {
         SimRuntime::with_seed(seed).block_on(async {
             let mut world = three().await;
             SimRuntime::sleep(Duration::from_millis(5_000 + 13 * seed)).await;

@@ -81,16 +81,16 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// Compresses with a program of this machine; `None` if it is missing.
-fn packed_by(program: &str, bytes: &[u8]) -> Option<Vec<u8>> {
+/// Compresses with a program of this machine.
+fn packed_by(program: &str, bytes: &[u8]) -> Vec<u8> {
     let mut child = std::process::Command::new(program)
         .arg("-c")
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
         .spawn()
-        .ok()?;
+        .unwrap();
     child.stdin.take().unwrap().write_all(bytes).unwrap();
-    Some(child.wait_with_output().unwrap().stdout)
+    child.wait_with_output().unwrap().stdout
 }
 
 /// An archive in a scratch directory, to be unpacked to `to`.
@@ -185,17 +185,6 @@ async fn the_first_bytes_select_the_format() {
         rig.0.read("to/tool-1.4/share/doc/readme")
     };
     assert_eq!(unpacked(&sample_tar()).await.as_deref(), Some("read me\n"));
-    for program in ["xz", "zstd"] {
-        let Some(packed) = packed_by(program, &sample_tar()) else { continue };
-        assert_eq!(unpacked(&packed).await.as_deref(), Some("read me\n"), "{program}");
-        let mut message = ArchiveRig::of(&packed[..packed.len() - 20]).fails(&[]).await;
-        message.make_ascii_lowercase();
-        assert!(message.starts_with("from: "), "{program}: {message}");
-        let mut damaged = packed.clone();
-        let middle = damaged.len() / 2;
-        damaged[middle] ^= 1;
-        ArchiveRig::of(&damaged).fails(&[]).await;
-    }
     let mut old = sample_tar();
     // A header from before there was a magic number.
     let mut header = Header::new_old();
@@ -282,11 +271,33 @@ async fn unusual_but_correct_archives_are_read() {
     let rig = ArchiveRig::of(&[&listed[..512], &tar].concat());
     rig.converge(&[]).await.unwrap();
     assert!(rig.0.path("to/tool-1.4/listed").is_dir(), "a directory of an incremental backup");
-    let mut skippable = vec![0x50, 0x2a, 0x4d, 0x18, 4, 0, 0, 0, 1, 2, 3, 4];
-    if let Some(packed) = packed_by("zstd", &tar) {
-        skippable.extend(packed);
-        assert_eq!(readme(&skippable).await.as_deref(), text, "a skippable frame");
-    }
+}
+
+/// Unpacks the compressed sample, and refuses it when it is cut short or damaged.
+async fn is_read_only_if_whole(packed: &[u8]) {
+    let rig = ArchiveRig::of(packed);
+    rig.converge(&[]).await.unwrap();
+    assert_eq!(rig.0.read("to/tool-1.4/share/doc/readme").as_deref(), Some("read me\n"));
+    let message = ArchiveRig::of(&packed[..packed.len() - 20]).fails(&[]).await;
+    assert!(message.starts_with("from: "), "{message}");
+    let mut damaged = packed.to_vec();
+    damaged[packed.len() / 2] ^= 1;
+    ArchiveRig::of(&damaged).fails(&[]).await;
+}
+
+#[mgmt_testkit::needs("xz")]
+#[tokio::test]
+async fn the_output_of_xz_is_read() {
+    is_read_only_if_whole(&packed_by("xz", &sample_tar())).await;
+}
+
+#[mgmt_testkit::needs("zstd")]
+#[tokio::test]
+async fn the_output_of_zstd_is_read_also_after_a_skippable_frame() {
+    let packed = packed_by("zstd", &sample_tar());
+    is_read_only_if_whole(&packed).await;
+    let skippable = [0x50, 0x2a, 0x4d, 0x18, 4, 0, 0, 0, 1, 2, 3, 4];
+    is_read_only_if_whole(&[&skippable[..], &packed].concat()).await;
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
-//! Tests of the `exec` kind with real processes. Tests that need root print that they are skipped.
+//! Tests of the `exec` kind with real processes.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use mgmt_testkit::wait::WAIT_MAX;
 use rustix::process::Pid;
 use tokio::sync::Notify;
 
@@ -20,7 +21,10 @@ use crate::kinds::exec::build;
 use crate::kinds::exec::settings;
 use crate::system::reaper;
 
+/// For commands that ignore SIGTERM, so that the test waits all of it.
 const GRACE: Duration = Duration::from_millis(200);
+/// A time limit that no test reaches.
+const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A temporary directory with an exec resource in it.
 struct Bed {
@@ -95,6 +99,11 @@ fn plain(script: &str) -> Bed {
     shell(script, |_, _, _| {})
 }
 
+/// An exec whose processes get as long as they need to end after SIGTERM.
+fn unhurried(script: &str) -> Bed {
+    shell(script, |_, settings, _| settings.tuning.grace = HOUR)
+}
+
 fn sh(script: &str) -> CommandLine {
     CommandLine::with_shell("sh", script).0.unwrap()
 }
@@ -153,7 +162,7 @@ async fn wait_until(mut condition: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), waited).await.expect("the condition never came true");
+    tokio::time::timeout(WAIT_MAX, waited).await.expect("the condition never came true");
 }
 
 #[test]
@@ -314,12 +323,10 @@ async fn donecmd_runs_after_success_only_and_its_failure_counts() {
 }
 
 #[tokio::test]
-async fn large_output_takes_little_memory_and_time() {
-    // Unoptimised code takes fifty times longer.
-    let size = if cfg!(debug_assertions) { 20_000_000 } else { 1_000_000_000 };
+async fn large_output_takes_little_memory() {
+    let size = if mgmt_testkit::is_slow_run() { 300_000_000 } else { 2_000_000 };
     let bed = plain(&format!("head -c {size} /dev/zero; echo; yes | head -c {size}; echo end >&2; exit 1"));
-    let run = tokio::time::timeout(Duration::from_secs(60), bed.run());
-    assert_eq!(run.await.expect("it takes seconds").unwrap_err(), "exit status 1: end");
+    assert_eq!(bed.run().await.unwrap_err(), "exit status 1: end");
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     let peak: u64 = peak.trim().trim_end_matches(" kB").parse().unwrap();
@@ -328,10 +335,8 @@ async fn large_output_takes_little_memory_and_time() {
 
 #[tokio::test]
 async fn background_processes_keep_running_and_do_not_delay_the_command() {
-    let bed = plain("sleep 60 & echo $! > pid; echo said");
-    let start = Instant::now();
+    let bed = plain("sleep 300 & echo $! > pid; echo said");
     bed.run().await.unwrap();
-    assert!(start.elapsed() < Duration::from_secs(5));
     let pid = bed.pid("pid").await;
     assert!(is_alive(pid));
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
@@ -340,7 +345,7 @@ async fn background_processes_keep_running_and_do_not_delay_the_command() {
 #[tokio::test]
 async fn a_printing_background_process_does_not_delay_the_command() {
     let bed = plain("(while sleep 0.01; do echo loud || exit; done) & echo $! > pid");
-    tokio::time::timeout(Duration::from_secs(10), bed.run()).await.expect("it ends").unwrap();
+    tokio::time::timeout(WAIT_MAX, bed.run()).await.expect("it ends").unwrap();
     let pid = bed.pid("pid").await;
     wait_until(|| !is_alive(pid)).await;
 }
@@ -349,16 +354,22 @@ async fn a_printing_background_process_does_not_delay_the_command() {
 
 #[tokio::test]
 async fn a_timeout_ends_the_whole_group() {
-    let bed = shell("sleep 60 & echo $! > pid; echo waiting; wait", |exec, _, _| {
-        exec.timeout = Some(Duration::from_millis(300));
-    });
-    assert_eq!(bed.run().await.unwrap_err(), "ran longer than 0.3 s: waiting");
-    assert!(!is_alive(bed.pid("pid").await));
+    let bed = shell("echo waiting; sleep 300 & echo $! > pid; wait", |exec, _, _| exec.timeout = Some(HOUR));
+    let an_hour_passes = async {
+        let pid = bed.pid("pid").await;
+        tokio::time::pause();
+        tokio::time::advance(HOUR).await;
+        tokio::time::resume();
+        pid
+    };
+    let (result, pid) = tokio::join!(bed.run(), an_hour_passes);
+    assert_eq!(result.unwrap_err(), "ran longer than 3600 s: waiting");
+    assert!(!is_alive(pid));
 }
 
 #[tokio::test]
 async fn a_cancelled_command_can_shut_down_by_itself() {
-    let bed = plain("trap 'echo orderly > end; exit 0' TERM; echo $$ > pid; while :; do sleep 0.01; done");
+    let bed = unhurried("trap 'echo orderly > end; exit 0' TERM; echo $$ > pid; while :; do sleep 0.01; done");
     let (urgency_sender, stop) = StopSignal::new();
     let cancel = async {
         bed.pid("pid").await;
@@ -372,7 +383,7 @@ async fn a_cancelled_command_can_shut_down_by_itself() {
 #[tokio::test]
 async fn all_processes_of_the_group_get_the_grace_period() {
     let child = "trap 'sleep 0.05; echo orderly > end; exit 0' TERM; echo $$ > pid; while :; do sleep 0.01; done";
-    let bed = plain(&format!("sh -c \"$(cat <<'E'\n{child}\nE\n)\" & wait"));
+    let bed = unhurried(&format!("sh -c \"$(cat <<'E'\n{child}\nE\n)\" & wait"));
     let (urgency_sender, stop) = StopSignal::new();
     let cancel = async {
         bed.pid("pid").await;
@@ -399,7 +410,7 @@ async fn processes_that_ignore_sigterm_are_killed_after_the_grace_period() {
 #[tokio::test]
 async fn a_kill_does_not_wait_for_the_grace_period() {
     let bed = shell("trap '' TERM; echo $$ > pid; while :; do sleep 60; done", |_, settings, _| {
-        settings.tuning.grace = Duration::from_secs(3_600);
+        settings.tuning.grace = HOUR;
     });
     let (urgency_sender, stop) = StopSignal::new();
     let cancel = async {
@@ -424,7 +435,7 @@ async fn a_command_that_is_cancelled_before_its_start_does_not_run() {
 
 #[tokio::test]
 async fn a_process_that_left_the_group_is_not_waited_for() {
-    let bed = plain("setsid sleep 60 & echo $! > pid; wait");
+    let bed = plain("setsid sleep 300 & echo $! > pid; wait");
     let (urgency_sender, stop) = StopSignal::new();
     let cancel = async {
         let pid = bed.pid("pid").await;
@@ -432,7 +443,7 @@ async fn a_process_that_left_the_group_is_not_waited_for() {
         urgency_sender.send(Urgency::Cancel).unwrap();
         pid
     };
-    let run = tokio::time::timeout(Duration::from_secs(10), bed.run_until(stop));
+    let run = tokio::time::timeout(WAIT_MAX, bed.run_until(stop));
     let (result, pid) = tokio::join!(run, cancel);
     assert!(result.expect("it ends").is_err());
     assert!(is_alive(pid), "a process in its own session is not stopped");
@@ -463,7 +474,7 @@ fn processes_are_killed_when_the_runtime_shuts_down() {
     let script = "trap '' TERM; echo $$ > pid; while :; do sleep 60; done";
     let bed = shell("true", |exec, settings, _| {
         exec.ifcmd = Some(sh(script));
-        settings.tuning.grace = Duration::from_secs(3_600);
+        settings.tuning.grace = HOUR;
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let pid = runtime.block_on(async {

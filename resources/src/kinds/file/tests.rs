@@ -14,13 +14,16 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, PlannedEffect, PlannedEffects, Purpose,
     ResourceWatch, Signal, SignalReceiver, VertexTicket,
 };
+use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
+use crate::bed::TestMount;
 use crate::host::HostServices;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, GraphPaths, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations,
 };
 use crate::kinds::file::INFO;
+use crate::system::watches::FileWatches;
 
 mod confined;
 mod directories;
@@ -117,7 +120,7 @@ impl Bench {
     fn build(&self, mut params: Params) -> Result<BuiltResource, Vec<ParamProblem>> {
         let host = Arc::new(HostServices {
             protected_paths: self.protected.clone(),
-            ..HostServices::with(crate::system::watches::FileWatches::shared())
+            ..HostServices::with(FileWatches::shared())
         });
         let graph_paths = Arc::new(self.graph_paths.clone());
         let confining_dir = self.confining_dir.map(|name| self.path(name));
@@ -252,14 +255,16 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-/// Prints that a test is skipped, and why.
-fn skipped(why: &str) -> bool {
-    println!("skipped: {why}");
-    true
+/// Runs `work` on a thread without capabilities, for which the permissions of files count even if the user is root.
+fn without_privileges<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    // Its reader thread serves all tests, and must not inherit the loss.
+    drop(FileWatches::shared());
+    let unprivileged = || {
+        let none = CapabilitySet::empty();
+        set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none }).unwrap();
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(unprivileged).join().unwrap())
 }
 
 fn ok(drift: &str, applied: &str) -> (String, String) {

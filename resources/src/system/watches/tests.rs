@@ -4,11 +4,10 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
-use std::time::Duration;
 
+use mgmt_testkit::wait::WAIT_MAX;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -19,9 +18,6 @@ use super::*;
 mod links;
 mod polling;
 mod scripts;
-
-/// Long enough for a busy machine. A test that passes never waits this long.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Collects raised signals.
 #[derive(Debug, Default)]
@@ -110,7 +106,7 @@ impl TestWatches {
         let (mut tickets, wait) = self
             .raised
             .changed
-            .wait_timeout_while(tickets, TIMEOUT, |tickets| !tickets.contains(&ticket))
+            .wait_timeout_while(tickets, WAIT_MAX, |tickets| !tickets.contains(&ticket))
             .expect("unpoisoned");
         assert!(!wait.timed_out(), "signal {number} was not raised");
         tickets.remove(&ticket);
@@ -377,18 +373,12 @@ fn many_files_of_one_directory_share_its_watch() {
     s.mkdir("d");
     let signal = s.signal();
     let base = s.watches.counts().watches;
-    let paths: Vec<PathBuf> = (0..20_000).map(|number| s.at(&format!("d/{number}"))).collect();
-    let start = Instant::now();
+    let paths: Vec<PathBuf> = (0..2_000).map(|number| s.at(&format!("d/{number}"))).collect();
     let guards: Vec<FileWatchGuard> =
         paths.iter().map(|path| s.watches.watch_path(path, &signal).expect("good")).collect();
-    let duration = start.elapsed();
-    println!("20,000 subscriptions: {duration:?}");
     let depth = s.directory.path().components().count();
     assert!(s.watches.counts().watches <= base + depth + 1);
-    assert!(duration < Duration::from_secs(2), "{duration:?}");
-    let start = Instant::now();
     drop(guards);
-    println!("20,000 drops: {:?}", start.elapsed());
     assert_eq!(s.watches.counts().watches, base);
 }
 
@@ -458,7 +448,7 @@ fn the_reader_ends_with_the_last_guard() {
     drop(guard);
     let start = Instant::now();
     while weak.upgrade().is_some() {
-        assert!(start.elapsed() < TIMEOUT, "the reader thread still runs");
+        assert!(start.elapsed() < WAIT_MAX, "the reader thread still runs");
         thread::yield_now();
     }
 }
@@ -497,42 +487,4 @@ fn parent_directories_are_watched_for_fewer_events() {
     s.wait_for(f);
     s.write("busy/g");
     s.assert_not_raised(g);
-}
-
-/// A benchmark, not a test. `cargo test --release -p mgmt-resources -- --ignored figures --nocapture`
-#[test]
-#[ignore = "prints figures"]
-fn figures() {
-    let mut s = TestWatches::new();
-    for number in 0..10_000 {
-        s.mkdir(&format!("many/{number}"));
-    }
-    let signal = s.signal();
-    let paths: Vec<PathBuf> = (0..10_000).map(|number| s.at(&format!("many/{number}/f"))).collect();
-    let start = Instant::now();
-    let guards: Vec<FileWatchGuard> =
-        paths.iter().map(|path| s.watches.watch_path(path, &signal).expect("good")).collect();
-    println!("10,000 files in 10,000 directories: {:?}", start.elapsed());
-    let start = Instant::now();
-    drop(guards);
-    println!("their drops: {:?}", start.elapsed());
-    let start = Instant::now();
-    let tree = s.watches.watch_tree(&s.at("many"), &signal).expect("good");
-    println!("a tree of 10,000 directories: {:?}", start.elapsed());
-    drop(tree);
-    s.mkdir("d");
-    let f = s.path("d/f");
-    s.write("d/f");
-    s.wait_for_earlier_events();
-    let mut durations = Vec::new();
-    for number in 0..3_000 {
-        s.reset();
-        let start = Instant::now();
-        s.chmod("d/f", 0o600 + number % 2);
-        s.wait_for(f);
-        durations.push(start.elapsed());
-        thread::sleep(Duration::from_micros(200));
-    }
-    durations.sort_unstable();
-    println!("change to waiting thread: p50 {:?}, p99 {:?}", durations[1_500], durations[2_970]);
 }

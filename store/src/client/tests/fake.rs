@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use mgmt_consensus::{PeerId, StateMachine};
+use mgmt_testkit::random::Random;
 use tokio::time::Instant;
 
 use crate::client::tests::*;
@@ -42,7 +43,7 @@ pub(super) struct FakeGroup {
 }
 
 struct Group {
-    random_state: u64,
+    random: Random,
     faults: Faults,
     leader: StoreMachine,
     lease_tracker: LeaseTracker,
@@ -65,16 +66,8 @@ fn origin(host: &str) -> Origin {
 }
 
 impl Group {
-    /// A number below a bound.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random_state ^= self.random_state << 13;
-        self.random_state ^= self.random_state >> 7;
-        self.random_state ^= self.random_state << 17;
-        (self.random_state >> 11) % bound
-    }
-
     fn happens(&mut self, thousandths: u64) -> bool {
-        self.below(1000) < thousandths
+        self.random.below(1000) < thousandths
     }
 
     fn apply(&mut self, origin: &Origin, request: &[u8], now_ms: u64) -> (Revision, Bytes) {
@@ -94,8 +87,8 @@ impl Group {
     /// Lets time pass: the replica catches up, delayed requests arrive, and leases expire.
     fn tick(&mut self, now_ms: u64) {
         while !self.delayed.is_empty() && self.happens(200) {
-            let index = self.below(self.delayed.len() as u64);
-            let (origin, request) = self.delayed.swap_remove(usize::try_from(index).unwrap());
+            let index = self.random.below(self.delayed.len());
+            let (origin, request) = self.delayed.swap_remove(index);
             self.apply(&origin, &request, now_ms);
         }
         let expired = self.lease_tracker.expired(now_ms);
@@ -104,7 +97,7 @@ impl Group {
             self.apply(&origin("leader"), &request, now_ms);
         }
         let unapplied = (self.log.len() - self.applied_count) as u64;
-        for _ in 0..self.below(unapplied + 2).min(unapplied) {
+        for _ in 0..self.random.below(unapplied + 2).min(unapplied) {
             let (index, command) = self.log[self.applied_count].clone();
             self.replica.apply(index, &command).unwrap();
             self.replica.batch_applied(index);
@@ -120,7 +113,7 @@ impl FakeGroup {
         let mut lease_tracker = LeaseTracker::new();
         lease_tracker.promote(0, []);
         let group = Group {
-            random_state: (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15),
+            random: Random::new(seed).fork(),
             faults,
             leader: StoreMachine::new(),
             lease_tracker,
@@ -209,7 +202,7 @@ impl FakeProposer {
 
 impl Proposer for FakeProposer {
     async fn propose(&self, request: Bytes, limit: Duration) -> Result<(Revision, Bytes), AttemptError> {
-        let delay = Duration::from_millis(self.fake.group().below(3));
+        let delay = Duration::from_millis(self.fake.group().random.below(3));
         self.sleep(delay).await;
         match self.deliver(request) {
             RequestFault::NoLeader => Err(AttemptError::NoLeader),

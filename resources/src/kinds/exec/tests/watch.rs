@@ -127,6 +127,9 @@ impl tracing::Subscriber for Log {
 
 #[tokio::test]
 async fn the_output_of_a_sensitive_watchcmd_is_not_logged() {
+    // While there is only one subscriber, tracing lets the first thread that reaches a log statement decide for all
+    // whether it is enabled. That may be another test, which has no subscriber.
+    let _second = tracing::Dispatch::new(Log::default());
     for (sensitive, is_shown) in [(true, false), (false, true)] {
         let log = Log::default();
         let _subscriber = tracing::subscriber::set_default(log.clone());

@@ -3,7 +3,6 @@
 use std::os::unix::fs::chown;
 
 use super::*;
-use crate::kinds::file::tests::protected::TestMount;
 
 /// A directory outside of the confining one, with files that a resource would want to change. Nothing may touch it.
 const OUTSIDE: [(&str, &str); 4] =
@@ -211,7 +210,7 @@ fn a_directory_that_appears_or_is_repaired_raises_a_signal() {
     let check_now = || outcome_text(check(&resource, &CheckContext::for_cause(Cause::Drift)));
     let wait_until = |wanted: &str| {
         while !check_now().contains(wanted) {
-            signals.recv_timeout(std::time::Duration::from_secs(20)).unwrap();
+            signals.recv_timeout(mgmt_testkit::wait::WAIT_MAX).unwrap();
         }
     };
     assert!(check_now().contains("does not exist"));
@@ -293,7 +292,8 @@ fn other_hard_links_of_a_file_are_not_changed() {
 fn new_contents_lose_the_set_uid_bit_of_another_user() {
     let bench = bench();
     bench.write("p/a/f", "x");
-    if is_root() {
+    // The bit is lost whoever owns the file, but only root can give it away.
+    if rustix::process::geteuid().is_root() {
         chown(bench.path("p/a/f"), Some(1), Some(1)).unwrap();
     }
     bench.set_mode("p/a/f", 0o6755);
@@ -343,12 +343,10 @@ fn names_here() -> Vec<String> {
 }
 
 #[test]
-fn mounts_below_the_confining_directory_are_accessible() {
+#[ignore = "needs root: .ci/run"]
+fn mounts_below_the_confining_directory_are_accessible_as_root() {
     let bench = bench();
-    let Some(_mounted) = TestMount::at(bench.path("p/mount")) else {
-        skipped("mounting takes root");
-        return;
-    };
+    let _mounted = TestMount::at(bench.path("p/mount"));
     let file = [("path", "p/mount/d/f"), ("content", "x"), ("state", "exists")];
     assert_eq!(bench.converge(&[("path", "p/mount/d/"), ("state", "exists"), ("recurse", "true")]).1, "created");
     assert_eq!(bench.converge(&file).1, "created, 1 bytes");

@@ -206,9 +206,7 @@ fn acl_and_extended_attributes_are_kept() {
     use rustix::fs::{XattrFlags, getxattr, setxattr};
     let bench = Bench::new();
     let path = bench.write("a", "old");
-    if setxattr(&path, "user.mgmt", b"kept", XattrFlags::empty()).is_err() && skipped("no extended attributes here") {
-        return;
-    }
+    setxattr(&path, "user.mgmt", b"kept", XattrFlags::empty()).expect("TMPDIR supports extended attributes");
     bench.converge(&[("path", "a"), ("content", "new")]);
     let mut value = [0; 16];
     assert_eq!(getxattr(&path, "user.mgmt", &mut value[..]), Ok(4));
@@ -221,9 +219,7 @@ fn acl_and_extended_attributes_are_kept() {
         ))
         .flatten()
         .collect();
-    if setxattr(&path, "system.posix_acl_access", &acl, XattrFlags::empty()).is_err() && skipped("no ACL here") {
-        return;
-    }
+    setxattr(&path, "system.posix_acl_access", &acl, XattrFlags::empty()).expect("TMPDIR supports ACL");
     bench.converge(&[("path", "a"), ("content", "newer")]);
     let mut value = [0; 128];
     let length = getxattr(&path, "system.posix_acl_access", &mut value[..]).unwrap();
@@ -292,10 +288,7 @@ fn a_new_version_does_not_inherit_the_acl_of_its_directory() {
         }))
         .flatten()
         .collect();
-    let set = setxattr(bench.root.path(), "system.posix_acl_default", &acl, XattrFlags::empty());
-    if set.is_err() && skipped("no ACL here") {
-        return;
-    }
+    setxattr(bench.root.path(), "system.posix_acl_default", &acl, XattrFlags::empty()).expect("TMPDIR supports ACL");
     bench.converge(&[("path", "a"), ("content", "new")]);
     let mut value = [0; 128];
     assert_eq!(getxattr(&path, "system.posix_acl_access", &mut value[..]), Err(rustix::io::Errno::NODATA));
@@ -312,8 +305,7 @@ fn a_source_that_becomes_a_pipe_is_not_waited_for() {
         let stream = ContentStream::Files { parts: vec![SourcePart::whole(path)], length: 0 };
         sender.send(stream.check_readable().map_err(|fault| fault.to_string())).unwrap();
     });
-    let result =
-        receiver.recv_timeout(std::time::Duration::from_secs(5)).expect("the check does not wait for a writer");
+    let result = receiver.recv_timeout(mgmt_testkit::wait::WAIT_MAX).expect("the check does not wait for a writer");
     assert!(result.unwrap_err().ends_with("it is not a regular file"));
 }
 

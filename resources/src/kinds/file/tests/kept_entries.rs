@@ -125,10 +125,8 @@ fn any_type_creates_nothing_without_state() {
 }
 
 #[test]
-fn a_link_gets_the_owner_and_group_itself() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn a_link_gets_the_owner_and_group_itself_as_root() {
     let bench = bench_with_all_types();
     let ids = |name| (metadata(&bench, name).uid(), metadata(&bench, name).gid());
     bench.converge(&[("path", "link"), ("owner", "12"), ("group", "34"), ("mode", "0644"), ANY_TYPE]);

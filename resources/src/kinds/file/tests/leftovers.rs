@@ -63,18 +63,13 @@ fn a_failed_write_leaves_no_temporary_file() {
 }
 
 #[test]
-fn a_full_disk_keeps_the_old_version() {
+#[ignore = "needs root: .ci/run"]
+fn a_full_disk_keeps_the_old_version_as_root() {
     let bench = Bench::new();
-    fs::create_dir(bench.path("small")).unwrap();
-    let flags = rustix::mount::MountFlags::empty();
-    if rustix::mount::mount("none", bench.path("small"), "tmpfs", flags, Some(c"size=64k")).is_err() {
-        skipped("mounting takes root");
-        return;
-    }
+    let _mounted = TestMount::at(bench.path("small"));
     bench.write("small/a", "old");
     let result = bench.converge(&[("path", "small/a"), ("content", &"x".repeat(100_000))]);
     let (content, tree) = (bench.read("small/a"), bench.tree("small"));
-    rustix::mount::unmount(bench.path("small"), rustix::mount::UnmountFlags::DETACH).unwrap();
     assert!(result.1.contains("No space left"), "{result:?}");
     assert_eq!((content.as_str(), tree.as_str()), ("old", "a"));
 }

@@ -8,10 +8,8 @@ fn owner(bench: &Bench, name: &str) -> (u32, u32) {
 }
 
 #[test]
-fn owners_are_set_and_kept() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn owners_are_set_and_kept_as_root() {
     let bench = Bench::new();
     let file = [("path", "a"), ("content", "x"), ("state", "exists"), ("owner", "12"), ("group", "34")];
     assert_eq!(bench.converge(&file).0, "missing");
@@ -27,10 +25,8 @@ fn owners_are_set_and_kept() {
 }
 
 #[test]
-fn changing_the_owner_keeps_the_set_uid_bit() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn changing_the_owner_keeps_the_set_uid_bit_as_root() {
     let bench = Bench::new();
     bench.write("a", "x");
     bench.set_mode("a", 0o4755);
@@ -39,10 +35,8 @@ fn changing_the_owner_keeps_the_set_uid_bit() {
 }
 
 #[test]
-fn directories_links_and_members_get_owners() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn directories_links_and_members_get_owners_as_root() {
     let bench = Bench::new();
     bench.write("from/x/y", "x");
     let tree = [("path", "to/"), ("source", "from/"), ("state", "exists"), ("recurse", "true"), ("owner", "12")];
@@ -57,20 +51,18 @@ fn directories_links_and_members_get_owners() {
 
 #[test]
 fn the_check_reports_missing_privileges() {
-    if is_root() && skipped("root may change owners") {
-        return;
-    }
     let bench = Bench::new();
+    let other = (rustix::process::geteuid().as_raw() + 1).to_string();
     bench.write("a", "x");
-    assert!(bench.check(&[("path", "a"), ("owner", "0")]).contains("only root may"));
-    assert!(bench.check(&[("path", "b"), ("owner", "0"), ("state", "exists")]).contains("only root may"));
+    without_privileges(|| {
+        assert!(bench.check(&[("path", "a"), ("owner", &other)]).contains("only root may"));
+        assert!(bench.check(&[("path", "b"), ("owner", &other), ("state", "exists")]).contains("only root may"));
+    });
 }
 
 #[test]
-fn a_set_uid_bit_that_another_user_has_set_is_dropped() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn a_set_uid_bit_that_another_user_has_set_is_dropped_as_root() {
     let bench = Bench::new();
     for (name, content) in [("in place", None), ("new version", Some("new"))] {
         bench.write(name, "theirs");
@@ -112,10 +104,8 @@ fn recurse_applies_the_mode_to_all_members() {
 }
 
 #[test]
-fn recurse_applies_the_owner_to_all_members() {
-    if !is_root() && skipped("only root may change owners") {
-        return;
-    }
+#[ignore = "needs root: .ci/run"]
+fn recurse_applies_the_owner_to_all_members_as_root() {
     let bench = Bench::new();
     bench.write("d/sub/file", "x");
     symlink("nowhere", bench.path("d/link")).unwrap();

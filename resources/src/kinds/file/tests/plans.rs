@@ -67,12 +67,9 @@ fn the_check_finds_directories_that_cannot_be_written() {
     bench.write("d/a", "x");
     bench.set_mode("d", 0o555);
     let file = [("path", "d/a"), ("content", "y"), ("state", "exists")];
-    let result = bench.check(&file);
+    let result = without_privileges(|| bench.check(&file));
     bench.set_mode("d", 0o755);
-    match is_root() {
-        true => assert!(skipped("root may write anywhere")),
-        false => assert!(result.starts_with("fault: cannot write into d: Permission denied"), "{result}"),
-    }
+    assert!(result.starts_with("fault: cannot write into d: Permission denied"), "{result}");
     let unknown = [("path", "a"), ("owner", "nobody-of-this-name")];
     assert_eq!(bench.check(&unknown), "fault: user nobody-of-this-name does not exist");
 }

@@ -31,31 +31,12 @@ fn a_source_does_not_replace_protected_paths() {
     assert!(bench.check(&tree).contains("must stay"));
 }
 
-/// A small mounted file system. Dropping it unmounts it.
-pub(super) struct TestMount(PathBuf);
-
-impl TestMount {
-    pub(super) fn at(path: PathBuf) -> Option<Self> {
-        fs::create_dir_all(&path).unwrap();
-        let mounted = rustix::mount::mount("none", &path, "tmpfs", rustix::mount::MountFlags::empty(), None);
-        mounted.is_ok().then(|| Self(path))
-    }
-}
-
-impl Drop for TestMount {
-    fn drop(&mut self) {
-        rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH).unwrap();
-    }
-}
-
 #[test]
-fn mount_points_and_other_file_systems_are_never_removed() {
+#[ignore = "needs root: .ci/run"]
+fn mount_points_and_other_file_systems_are_never_removed_as_root() {
     let bench = Bench::new();
     bench.write("d/x", "x");
-    let Some(mounted) = TestMount::at(bench.path("d/deep/mount")) else {
-        skipped("mounting takes root");
-        return;
-    };
+    let mounted = TestMount::at(bench.path("d/deep/mount"));
     bench.write("d/deep/mount/data", "x");
     bench.write("d/deep/y", "x");
     let removal = |path| [("path", path), ("state", "absent"), ("recurse", "true"), ("force", "true")];
@@ -71,12 +52,10 @@ fn mount_points_and_other_file_systems_are_never_removed() {
 }
 
 #[test]
-fn a_read_only_file_system_is_found_by_the_check() {
+#[ignore = "needs root: .ci/run"]
+fn a_read_only_file_system_is_found_by_the_check_as_root() {
     let bench = Bench::new();
-    let Some(mounted) = TestMount::at(bench.path("mount")) else {
-        skipped("mounting takes root");
-        return;
-    };
+    let mounted = TestMount::at(bench.path("mount"));
     bench.write("mount/a", "x");
     rustix::mount::mount_remount(&mounted.0, rustix::mount::MountFlags::RDONLY, "").unwrap();
     for wanted in [("content", "y"), ("mode", "0600"), ("state", "absent")] {
@@ -87,13 +66,12 @@ fn a_read_only_file_system_is_found_by_the_check() {
 }
 
 #[test]
-fn an_immutable_file_is_found_by_the_check() {
+#[ignore = "needs root: .ci/run"]
+fn an_immutable_file_is_found_by_the_check_as_root() {
     use rustix::fs::{IFlags, ioctl_setflags};
     let bench = Bench::new();
     let file = fs::File::open(bench.write("a", "x")).unwrap();
-    if ioctl_setflags(&file, IFlags::IMMUTABLE).is_err() && skipped("files cannot be made immutable here") {
-        return;
-    }
+    ioctl_setflags(&file, IFlags::IMMUTABLE).unwrap();
     let result = bench.check(&[("path", "a"), ("content", "y")]);
     ioctl_setflags(&file, IFlags::empty()).unwrap();
     assert_eq!(result, "fault: cannot change a: it is immutable (see lsattr)");

@@ -1,12 +1,13 @@
 //! Another thread keeps exchanging a directory, or the target itself, with a symbolic link that leads outside, while a
 //! confined resource is checked and repaired. Nothing outside may ever change.
 //!
-//! The same test runs on a resource that is not confined, to show that the race is real. The number of its escapes is
-//! printed. `MGMT_SLOW=1` makes 100,000 attempts, otherwise a fraction of them.
+//! `MGMT_SLOW=1` makes 100,000 attempts instead of a few. It also runs them on a resource that is not confined, to show
+//! that the race is real.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::AtomicBool;
 
+use mgmt_testkit::is_slow_run;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, symlinkat};
 
 use super::*;
@@ -253,16 +254,13 @@ fn all(confining_dir: Option<&'static str>, attempts: usize) -> (usize, usize) {
 
 #[test]
 fn no_race_changes_files_outside() {
-    let slow = std::env::var_os("MGMT_SLOW").is_some();
-    let attempts = if slow { ATTEMPTS } else { ATTEMPTS_FEW };
-    println!("without confinement:");
-    let (total, unconfined_escapes) = all(None, attempts / 10);
-    println!("{unconfined_escapes} escapes in {total} tries; with it:");
+    let attempts = if is_slow_run() { ATTEMPTS } else { ATTEMPTS_FEW };
     let (total, escapes) = all(Some("p"), attempts);
-    println!("{escapes} escapes in {total} tries");
-    assert_eq!(escapes, 0);
-    assert!(
-        !slow || (unconfined_escapes > 0 && total >= attempts),
-        "the unconfined resource never escaped, so the test proves nothing"
-    );
+    assert_eq!(escapes, 0, "in {total} attempts");
+    assert!(total > 0, "no repair was started");
+    if is_slow_run() {
+        assert!(total >= attempts, "only {total} attempts");
+        let (total, escapes) = all(None, attempts / 10);
+        assert!(escapes > 0, "the unconfined resource never escaped in {total} attempts, so the test proves nothing");
+    }
 }

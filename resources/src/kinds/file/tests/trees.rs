@@ -108,14 +108,11 @@ fn a_tree_that_cannot_be_read_is_a_fault() {
 
 #[test]
 fn a_member_directory_that_cannot_be_written_is_found_by_the_check() {
-    if is_root() && skipped("root may write anywhere") {
-        return;
-    }
     let bench = Bench::new();
     bench.write("from/d/a", "a");
     fs::create_dir_all(bench.path("to/d")).unwrap();
     bench.set_mode("to/d", 0o555);
-    let result = bench.check(&TREE);
+    let result = without_privileges(|| bench.check(&TREE));
     bench.set_mode("to/d", 0o755);
     assert_eq!(result, "fault: cannot write into to/d: Permission denied (os error 13)");
 }

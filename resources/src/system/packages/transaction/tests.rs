@@ -264,7 +264,7 @@ async fn a_forecast_tells_what_would_fail_and_what_would_be_removed() {
     let backend = PackageBackend::Scripted(Scripted(Mutex::new(script)));
     let names = ["held", "new", "other", "late"];
     let members = names.map(|name| PackageChange { name: name.to_owned(), wanted: DesiredPackageState::Newest });
-    let results = forecast::forecast_transaction(&backend, &members, &WantedPackages::default()).await;
+    let results = forecast_transaction(&backend, &members, &WantedPackages::default()).await;
     let shown = results.iter().map(|result| match result {
         Ok(removed) => removed.join(" "),
         Err(error) => format!("{} {}", error.depends_on_sources, error.fault),

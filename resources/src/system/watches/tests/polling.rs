@@ -1,6 +1,7 @@
 //! Mounts, and directories that are polled because the kernel reports no events for them.
 
 use super::*;
+use crate::bed::TestMount;
 
 #[test]
 fn without_kernel_watches_signals_are_raised_at_intervals() {
@@ -18,31 +19,14 @@ fn without_kernel_watches_signals_are_raised_at_intervals() {
     assert_eq!(s.watches.counts().polled, 0);
 }
 
-/// A file system that is mounted for one test.
-struct TestMount(PathBuf);
-
-impl TestMount {
-    /// Mounts the file system. Returns `None` without the permission to mount, and then the test is skipped.
-    fn at(point: PathBuf) -> Option<Self> {
-        let done = Command::new("mount").args(["-t", "tmpfs", "none"]).arg(&point).output();
-        done.is_ok_and(|out| out.status.success()).then(|| Self(point))
-    }
-}
-
-impl Drop for TestMount {
-    fn drop(&mut self) {
-        let done = Command::new("umount").arg("-l").arg(&self.0).status();
-        assert!(thread::panicking() || done.is_ok_and(|status| status.success()), "cannot unmount");
-    }
-}
-
 #[test]
-fn a_mount_over_a_directory_is_noticed() {
+#[ignore = "needs root: .ci/run"]
+fn a_mount_over_a_directory_is_noticed_as_root() {
     let mut s = TestWatches::new();
     s.mkdir("m/d");
     symlink("m", s.at("link")).expect("linked");
     let (f, g, t) = (s.path("m/d/f"), s.path("link/d/f"), s.tree("m"));
-    let Some(mounted) = TestMount::at(s.at("m/d")) else { return };
+    let mounted = TestMount::at(s.at("m/d"));
     for probe in [f, g, t] {
         s.wait_for(probe);
     }
@@ -120,7 +104,7 @@ fn without_an_inotify_instance_paths_are_polled_until_there_is_one() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
     let start = Instant::now();
     while s.watches.counts().polled > 0 {
-        assert!(start.elapsed() < TIMEOUT, "it never watches");
+        assert!(start.elapsed() < WAIT_MAX, "it never watches");
         s.wait_for(f);
     }
     assert_eq!(s.watches.counts().shortage, None);

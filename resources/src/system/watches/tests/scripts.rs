@@ -3,27 +3,20 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use mgmt_testkit::random::{Random, first_seed};
+
 use super::*;
 
-/// A random number generator with a fixed seed.
-struct RandomNumbers(u64);
+/// The number of scripts, from the seed `MGMT_SEED` on.
+const SCRIPTS: u64 = 100;
+const SCRIPTS_SLOW: u64 = 2_000;
 
-impl RandomNumbers {
-    /// A number below `limit` (xorshift64).
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).expect("31 bits") % limit
+fn random_path(random: &mut Random, directory: &Path) -> PathBuf {
+    let mut path = directory.to_path_buf();
+    for _ in 0..=random.below(3) {
+        path.push(random.pick(&["a", "b", "c"]));
     }
-
-    fn path(&mut self, directory: &Path) -> PathBuf {
-        let mut path = directory.to_path_buf();
-        for _ in 0..=self.below(3) {
-            path.push(["a", "b", "c"][self.below(3)]);
-        }
-        path
-    }
+    path
 }
 
 /// The state of `path` as an observer sees it. The times of a directory are left out, because they depend on its
@@ -103,13 +96,13 @@ impl RandomTest {
         (ticket, guard.expect("a good path"))
     }
 
-    fn add(&mut self, random: &mut RandomNumbers) {
-        let path = random.path(&self.directory);
+    fn add(&mut self, random: &mut Random) {
+        let path = random_path(random, &self.directory);
         let watched = self.watch(&path, random.below(6) == 0);
         self.guards.push(watched);
     }
 
-    fn remove(&mut self, random: &mut RandomNumbers) {
+    fn remove(&mut self, random: &mut Random) {
         if !self.guards.is_empty() {
             let (ticket, guard) = self.guards.swap_remove(random.below(self.guards.len()));
             drop(guard);
@@ -118,9 +111,9 @@ impl RandomTest {
     }
 
     /// Makes one random change inside the test directory. Links may lead out of it, but changes stay inside.
-    fn change(&self, random: &mut RandomNumbers, number: usize) {
-        let path = random.path(&self.directory);
-        let other = random.path(&self.directory);
+    fn change(&self, random: &mut Random, number: usize) {
+        let path = random_path(random, &self.directory);
+        let other = random_path(random, &self.directory);
         let inside = |path: &Path| {
             path.parent()
                 .and_then(|parent| parent.canonicalize().ok())
@@ -166,7 +159,7 @@ impl RandomTest {
         let waiting =
             |probes: &mut HashMap<VertexTicket, Probe>| probes[&ticket].seen_state.as_ref() != Some(&expected);
         let (mut probes, wait) =
-            self.observer.changed.wait_timeout_while(probes, TIMEOUT, waiting).expect("unpoisoned");
+            self.observer.changed.wait_timeout_while(probes, WAIT_MAX, waiting).expect("unpoisoned");
         assert!(!wait.timed_out(), "the marker was not raised");
         probes.remove(&ticket);
     }
@@ -190,7 +183,7 @@ fn run(seed: u64) {
     let marker = temporary.path().join("marker");
     let mut test =
         RandomTest { directory, marker, watches, observer: Arc::default(), guards: Vec::new(), next_number: 0 };
-    let mut random = RandomNumbers(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    let mut random = Random::new(seed).fork();
     for _ in 0..12 {
         test.add(&mut random);
     }
@@ -221,10 +214,7 @@ fn run(seed: u64) {
 
 #[test]
 fn every_last_change_of_a_random_sequence_is_seen() {
-    // `MGMT_SEEDS=2..3` repeats one script.
-    let seeds = std::env::var("MGMT_SEEDS").unwrap_or_else(|_| "1..401".into());
-    let (first, end) = seeds.split_once("..").expect("a range");
-    for seed in first.parse().expect("a number")..end.parse().expect("a number") {
-        run(seed);
+    for number in 0..if mgmt_testkit::is_slow_run() { SCRIPTS_SLOW } else { SCRIPTS } {
+        run(first_seed().wrapping_add(number));
     }
 }

@@ -92,6 +92,8 @@ const DOORS: &[(&str, &[&str])] = &[
     ("jiff", &["src/base/time"]),
     ("tracing_subscriber", &["src/cli/logging"]),
     ("bincode", &["consensus/src/wire", "store/src/command"]),
+    ("data_encoding", &["consensus/src/pki/token"]),
+    ("slab", &["resources/src/system/watches/trie"]),
     ("sled", &["consensus/src/log_store/index"]),
     ("rcgen", &["consensus/src/pki", "resources/src/kinds/download/tests"]),
     ("x509_parser", &["consensus/src/pki"]),

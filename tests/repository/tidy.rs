@@ -31,11 +31,10 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 6] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 5] = [
     ("src/cli/deploy/asking.rs", "a command without a runtime pauses between two rounds of questions"),
     ("src/cli/deploy/keys.rs", "the same, while it waits for hosts to report a new list"),
     ("resources/src/system/watches/reader.rs", "a pause after an internal error"),
-    ("resources/src/system/watches/tests.rs", "prints figures without a limit"),
     ("tests/mesh_support/mod.rs", "the polling loop, and periods in which nothing may happen"),
     ("tests/support/mod.rs", "the polling loop"),
 ];

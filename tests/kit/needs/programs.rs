@@ -12,4 +12,5 @@ pub(crate) const PROGRAMS: &[(&str, &str)] = &[
     ("strace", "strace"),
     ("systemd-analyze", "systemd"),
     ("xz", "xz-utils"),
+    ("zstd", "zstd"),
 ];

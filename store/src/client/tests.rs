@@ -128,7 +128,7 @@ async fn large_exports_are_replaced_in_one_step() {
 
 #[tokio::test(start_paused = true)]
 async fn locks_have_one_holder_and_rising_fences() {
-    for seed in 0..10 {
+    for seed in 0..if mgmt_testkit::is_slow_run() { 10 } else { 2 } {
         let fake = FakeGroup::new(seed, Faults::SOME);
         let holders = Arc::new(AtomicU64::new(0));
         let mut running = tokio::task::JoinSet::new();

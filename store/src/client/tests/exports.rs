@@ -100,7 +100,7 @@ async fn exports_reach_other_hosts() {
 
 #[tokio::test(start_paused = true)]
 async fn exports_reach_other_hosts_despite_faults() {
-    for seed in 0..10 {
+    for seed in 0..if mgmt_testkit::is_slow_run() { 10 } else { 4 } {
         exchange(&FakeGroup::new(seed, Faults::SOME)).await;
     }
 }

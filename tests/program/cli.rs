@@ -492,7 +492,7 @@ fn a_refresh_that_failed_is_planned_and_done_by_every_command() {
     assert_eq!(bench.mgmt(["apply", "g.yaml"]).code, 1);
     assert_eq!(bench.mgmt(["apply", "other.yaml"]).code, 0);
     let plan = bench.mgmt(["plan", "g.yaml"]);
-    assert!(plan.out.contains("exec[reload]: would change"), "{plan:?}");
+    assert!(plan.out.contains("exec[reload]: would run"), "{plan:?}");
     bench.write("ready", "");
     let run = bench.mgmt(["run", "--converged-timeout=0", "g.yaml"]);
     assert!(run.code == 0 && run.err.contains("exec[reload]"), "{run:?}");

@@ -31,30 +31,31 @@ fn the_list_names_kinds_and_topics() {
         false,
         expect![[r#"
             Kinds of resources:
-              noop       does nothing; gives edges a common point
+              noop        does nothing; gives edges a common point
 
             Other topics:
-              meta       meta parameters: how any resource is treated
-              graph      the graph file: its keys, edges, and the keys
-                         that every resource has
-              edges      automatic edges: which resources wait for which
-                         others
-              values     values, their types, `entries`, and {{
-                         expressions }}
-              layers     other values for some hosts
-              loops      `for`, `when` and `hosts`: how often and where
-                         an item is made
-              templates  Jinja files, with their filters and functions
-              modules    `use`: graph files with parameters, and
-                         directories of files
-              facts      what expressions know about the host
-              collect    what other hosts announce and export
-              waiting    values that are not there yet; `check` and
-                         `once`
-              secrets    encrypted value files
-              deploy     how `mgmt deploy` tries a version
-              settings
-              exit-codes
+              meta        meta parameters: how any resource is treated
+              graph       the graph file: its keys, edges, and the keys
+                          that every resource has
+              edges       automatic edges: which resources wait for
+                          which others
+              values      values, their types, `entries`, and {{
+                          expressions }}
+              layers      other values for some hosts
+              loops       `for`, `when` and `hosts`: how often and where
+                          an item is made
+              templates   Jinja files, with their filters and functions
+              modules     `use`: graph files with parameters, and
+                          directories of files
+              facts       what expressions know about the host
+              collect     what other hosts announce and export
+              waiting     values that are not there yet; `check` and
+                          `once`
+              secrets     encrypted value files
+              deploy      how `mgmt deploy` tries a version
+              settings    the settings of the service, in
+                          /etc/mgmt/agent.yaml
+              exit-codes  what each exit code means, and what to do
 
             Details:  mgmt explain noop
         "#]],

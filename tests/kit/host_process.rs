@@ -277,10 +277,12 @@ impl HostProcesses {
     /// Waits until every running host shows members that satisfy `good`. Returns the waiting time.
     #[track_caller]
     pub fn wait_for_members(&mut self, most: Duration, what: &str, good: impl Fn(&MemberList) -> bool) -> Duration {
-        let live = self.running_recipes();
-        let mut left: Vec<&HostRecipe> = live.iter().collect();
+        let mut left = self.running_recipes();
+        // One host at a time, because each question starts a program.
         let waited = wait_within(most, || {
-            left.retain(|recipe| !recipe.members().is_some_and(|members| good(&members)));
+            while left.last().and_then(HostRecipe::members).is_some_and(|members| good(&members)) {
+                left.pop();
+            }
             left.is_empty()
         });
         waited.unwrap_or_else(|| panic!("waited in vain for {most:?}: {what}\n{}", self.describe()))

@@ -69,10 +69,16 @@ impl ProgramOutput {
     /// Runs a command to its end.
     #[track_caller]
     pub fn run(command: &mut Command) -> Self {
+        Self::run_within(COMMAND_TIME_MAX, command)
+    }
+
+    /// The same with another time limit.
+    #[track_caller]
+    pub fn run_within(most: Duration, command: &mut Command) -> Self {
         let mut process = TestProcess::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let pipes = [read_in_thread(process.take_stdout()), read_in_thread(process.take_stderr())];
         let [out, err] = pipes.map(|text| {
-            text.recv_timeout(COMMAND_TIME_MAX).unwrap_or_else(|error| panic!("{command:?} has not ended: {error}"))
+            text.recv_timeout(most).unwrap_or_else(|error| panic!("{command:?} has not ended: {error}"))
         });
         Self { code: process.wait_for_exit(), out, err }
     }

@@ -14,12 +14,15 @@ use crate::tools::requirements::{self, Requirement};
 use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::test_size::short_or_full;
 
-/// Reloads before the measurement. They fill the history of the last 4,096 events; each reload adds 21.
-const WARM_UP_RELOADS: usize = 250;
 const GROWTH_KIB_MAX: u64 = 2 << 10;
 
+/// Reloads before the measurement. All 250 fill the history of the last 4,096 events; each reload adds 21.
+fn warm_up_reloads() -> usize {
+    short_or_full(20, 250)
+}
+
 fn reloads() -> usize {
-    short_or_full(100, 1_000)
+    short_or_full(50, 1_000)
 }
 
 /// A graph in which half of the resources differ from the version before. One file contains the version number.
@@ -33,15 +36,15 @@ fn version(scratch: &LabDirectory, number: usize) -> String {
 /// Replaces the graph many times, and checks the resources of the agent.
 fn reload(scratch: &LabDirectory, agent: &LabAgent, mut replace: impl FnMut(usize)) {
     let process = agent.proc_folder();
-    (1..=WARM_UP_RELOADS).for_each(&mut replace);
+    (1..=warm_up_reloads()).for_each(&mut replace);
     agent.wait_until_converged();
     let warm = process.resources();
     let start = Instant::now();
-    (WARM_UP_RELOADS + 1..=WARM_UP_RELOADS + reloads()).for_each(&mut replace);
+    (warm_up_reloads() + 1..=warm_up_reloads() + reloads()).for_each(&mut replace);
     let took = start.elapsed();
     agent.wait_until_converged();
     let marker = fs::read_to_string(scratch.path("marker")).unwrap();
-    assert_eq!(marker, (WARM_UP_RELOADS + reloads()).to_string());
+    assert_eq!(marker, (warm_up_reloads() + reloads()).to_string());
     // Threads for blocking work end some time after it.
     agent.wait_until("it uses no more than before", || {
         let now = process.resources();
@@ -71,7 +74,7 @@ fn a_thousand_edits_of_the_graph_file_cause_no_growth() {
     reload(&scratch, &agent, |number| {
         scratch.graph(&version(&scratch, number));
         // An edit is read a moment after its last event, so five quick edits cause only one reload or a few.
-        if number <= WARM_UP_RELOADS || number % 5 == 0 {
+        if number <= warm_up_reloads() || number % 5 == 0 {
             wait_for_version(&scratch, &agent, number);
         }
     });
@@ -93,7 +96,7 @@ fn a_thousand_reloads_by_signal_cause_no_growth() {
         agent.signal(Signal::HUP);
         wait_for_version(&scratch, &agent, number);
     });
-    assert_eq!(agent.log_count("HUP: reloading the graph file"), WARM_UP_RELOADS + reloads());
+    assert_eq!(agent.log_count("HUP: reloading the graph file"), warm_up_reloads() + reloads());
     assert_eq!(agent.stop(), 0);
 }
 

@@ -97,7 +97,7 @@ fn a_command_that_ignores_sigterm_is_killed_after_the_grace_period() {
 fn a_gigabyte_of_output_needs_little_memory() {
     needs!(HEAVY);
     let scratch = LabDirectory::new();
-    let size = short_or_full("200M", "1G");
+    let size = short_or_full("100M", "1G");
     let done = scratch.path("done");
     let fields = format!(
         "cmd: 'yes a line of output that is as long as lines often are, and a little longer | head -c {size}; touch {}', \

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::tools::requirements::{Requirement, print_result};
-use crate::tools::slots::{HEAVY, MEDIUM};
+use crate::tools::slots::{HEAVY, MEDIUM, test_time_max};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 
 pub(crate) const PACKAGING_NEEDS: &[Requirement] =
@@ -14,26 +14,22 @@ pub(crate) const PACKAGING_NEEDS: &[Requirement] =
 const MAIN_PID: &str = "systemctl show -P MainPID mgmt";
 const MOTD: &str = "resources: {file: [{path: /etc/motd, content: hello}]}";
 
-/// A directory with the releases `1` and `2`, and with `again`, a second build of the first.
+/// A directory with the releases `1` and `2`.
 pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
     let directory = format!("{}/packages", env!("CARGO_TARGET_TMPDIR"));
     mgmt_resources::system::files::ignore_missing(std::fs::remove_dir_all(&directory)).unwrap();
-    for (name, release) in [("1", "1"), ("2", "2"), ("again", "1")] {
-        let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build"));
-        build.env("SOURCE_DATE_EPOCH", "1790000000");
-        ProgramOutput::run(build.args([
-            "--fast",
-            "--binary",
-            &MGMT,
-            "--release",
-            release,
-            "--out",
-            &format!("{directory}/{name}"),
-        ]))
-        .expect_code(0);
+    for release in ["1", "2"] {
+        build_packages(release, &format!("{directory}/{release}"));
     }
     directory
 });
+
+fn build_packages(release: &str, directory: &str) {
+    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build"));
+    build.env("SOURCE_DATE_EPOCH", "1790000000");
+    build.args(["--fast", "--binary", &MGMT, "--release", release, "--out", directory]);
+    ProgramOutput::run_within(test_time_max(), &mut build).expect_code(0);
+}
 
 fn host_without_mgmt() -> SystemdHost {
     let host = SystemdHost::boot_with(&["--bind", &format!("{}:/packages", *PACKAGES), "--size", "2G"]);
@@ -46,8 +42,10 @@ fn wait_for_starts(host: &SystemdHost, count: usize) {
 }
 
 #[test]
+#[ignore = "long: .ci/release lab"]
 fn packages_are_reproducible_and_pass_lintian() {
     needs!(HEAVY.long(), PACKAGING_NEEDS);
+    build_packages("1", &format!("{}/again", *PACKAGES));
     let line = "diff -r 1 again; lintian --allow-root --fail-on error,warning 1/*.deb; ar t 1/*.deb; test $(wc -l <1/install.sh) -le 60";
     ProgramOutput::run(Command::new("sh").args(["-ec", line]).current_dir(&*PACKAGES))
         .expect_code(0)
@@ -56,7 +54,8 @@ fn packages_are_reproducible_and_pass_lintian() {
 
 #[test]
 fn the_deb_heals_a_file_and_is_removed_and_purged() {
-    needs!(MEDIUM, SYSTEMD_NEEDS, PACKAGING_NEEDS);
+    // It starts early and builds the packages, which the other tests would wait for.
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, PACKAGING_NEEDS);
     let (host, start) = (host_without_mgmt(), std::time::Instant::now());
     host.sh(
         "apt-get install -y /packages/1/*.deb; systemctl is-enabled mgmt; mgmt status --check; ! ss -tulpn | grep mgmt",

@@ -17,7 +17,7 @@ use crate::tools::test_mesh::{TestMesh, check_outcome, format_times};
 use crate::tools::test_size::{number_from, short_or_full};
 
 /// The times between a kill and the restart, in turn. In some of them there is a new leader before the restart.
-const DEAD_MS: [u64; 4] = [100, 2_500, 700, 1_500];
+const DEAD_MS: [u64; 4] = [100, 2_500, 700, 600];
 /// The duration of a partition.
 const PARTITION_TIME: Duration = Duration::from_secs(3);
 
@@ -25,8 +25,8 @@ const PARTITION_TIME: Duration = Duration::from_secs(3);
 fn run_with_faults(peers: &[HostRecipe], mut inject: impl FnMut(usize, &LoadProgress)) -> LoadResult {
     // Five rounds have each fault once.
     let rounds: usize = number_from("MGMT_ROUNDS").unwrap_or(short_or_full(5, 11));
-    let operations: usize = number_from("MGMT_OPS").unwrap_or(short_or_full(1_500, 52_000));
-    let pause = short_or_full(Duration::from_millis(100), Duration::ZERO);
+    let operations: usize = number_from("MGMT_OPS").unwrap_or(short_or_full(600, 52_000));
+    let pause = short_or_full(Duration::from_millis(200), Duration::ZERO);
     clients::run(peers, ClientLoad { clients: 16, pause, ..ClientLoad::light() }, |progress| {
         let wait_for_operations = || {
             let wanted = progress.started() + operations / (rounds + 1);

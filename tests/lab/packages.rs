@@ -166,6 +166,7 @@ exec /usr/bin/dnf "$@"
 "#;
 
 #[test]
+#[ignore = "long: .ci/release lab"]
 fn dnf_installs_updates_and_removes() {
     needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
     let host = with_dnf();

@@ -11,7 +11,7 @@ use std::sync::{Condvar, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use mgmt_testkit::wait::delay_for;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpriority_process, kill_process, setpriority_process};
 
 use crate::tools::requirements::print_result;
 use crate::tools::test_size::{number_from, short_or_full};
@@ -69,6 +69,15 @@ static ALL_SLOTS: LazyLock<usize> = LazyLock::new(|| {
     SLOTS_PER_CORE * std::thread::available_parallelism().unwrap().get()
 });
 
+/// The nice value with which the lab was started.
+static FIRST_NICENESS: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap());
+
+/// Lets this thread, and the processes that it starts, go before those of tests that only compute. A mesh whose
+/// heartbeats wait for a processor holds one election after another.
+pub(crate) fn raise_priority() {
+    setpriority_process(None, *FIRST_NICENESS - 10).expect("root may raise its priority");
+}
+
 /// The slots of a running test.
 pub(crate) struct TakenSlots {
     test: &'static str,
@@ -95,6 +104,8 @@ impl TakenSlots {
         queue.taken += slots;
         drop(queue);
         QUEUE_CHANGED.notify_all();
+        // The thread may have run another test before.
+        setpriority_process(None, *FIRST_NICENESS).unwrap();
         let test = place.trim_end_matches("::here").trim_start_matches("lab::");
         Self { test, slots, start: Instant::now(), _ends_watchdog: start_watchdog(test) }
     }
@@ -111,7 +122,7 @@ impl Drop for TakenSlots {
 }
 
 /// Several times as long as the longest test, and as much more as a longer run was asked for.
-fn test_time_max() -> Duration {
+pub(crate) fn test_time_max() -> Duration {
     let is_enlarged = ["MGMT_MINUTES", "MGMT_OPS", "MGMT_HOSTS"].iter().any(|name| number_from::<u64>(name).is_some());
     if is_enlarged { Duration::from_hours(24) } else { Duration::from_mins(short_or_full(15, 40)) }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use mgmt_testkit::process::{MGMT, ProgramOutput};
 
 use crate::tools::requirements::Requirement;
+use crate::tools::slots::test_time_max;
 
 /// The needs of every test that boots a host.
 pub(crate) const SYSTEMD_NEEDS: &[Requirement] = &[
@@ -88,7 +89,7 @@ impl SystemdHost {
 
     /// Runs a command on the host, and returns its result.
     pub(crate) fn run_any(&self, words: &[&str]) -> ProgramOutput {
-        ProgramOutput::run(&mut self.command(words))
+        ProgramOutput::run_within(test_time_max(), &mut self.command(words))
     }
 
     /// Runs a command on the host, which must succeed, and returns its output.

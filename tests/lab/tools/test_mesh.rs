@@ -12,6 +12,7 @@ use mgmt_testkit::process::ProgramOutput;
 use crate::tools::directory::LabDirectory;
 use crate::tools::network::LabNetwork;
 use crate::tools::requirements;
+use crate::tools::slots::raise_priority;
 use crate::tools::test_size::{TIMER_DIVISOR, TIMER_DIVISOR_VARIABLE};
 
 /// A host with an empty graph and shortened timers.
@@ -29,6 +30,7 @@ pub(crate) struct TestMesh {
 
 impl TestMesh {
     fn empty(network: Option<LabNetwork>) -> Self {
+        raise_priority();
         Self { peers: HostProcesses::default(), network, scratch: LabDirectory::new() }
     }
 

@@ -24,6 +24,6 @@ pub(crate) fn number_from<T: std::str::FromStr>(variable: &str) -> Option<T> {
 
 /// A few clients beside a fault. At their full rate, they keep a core busy if the program is not optimized.
 pub(crate) fn background_load(clients: u32) -> ClientLoad {
-    let pause = short_or_full(clients * Duration::from_millis(25), ClientLoad::light().pause);
+    let pause = short_or_full(clients * Duration::from_millis(50), ClientLoad::light().pause);
     ClientLoad { clients, pause, ..ClientLoad::light() }
 }

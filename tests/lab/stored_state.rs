@@ -6,6 +6,7 @@ mod archives;
 
 use std::fs;
 
+use crate::tools::slots::LIGHT;
 use archives::{SITE_FILES, SiteMesh, reserve_addresses};
 use mgmt_testkit::host_process::HostProcesses;
 use mgmt_testkit::process::copy_program;
@@ -16,6 +17,7 @@ const WITH_OWN_TMP: &str = r#"mount --bind "$0" /tmp && shift && exec /tmp/mgmt 
 
 #[test]
 fn stored_agents_repair_their_files_and_roll_back() {
+    needs!(LIGHT);
     let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     let mesh = SiteMesh::unpack(directory.path());
     let files = directory.path().join(SITE_FILES.strip_prefix("/tmp/").unwrap());

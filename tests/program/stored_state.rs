@@ -1,23 +1,25 @@
-//! What the first release has stored opens whole. What a later release has stored is refused and left untouched.
+//! What earlier releases have stored opens whole. What a later release has stored is refused and left untouched.
 //!
-//! `golden/state-v1.tar.xz` is a mesh of the hosts a, b and c, with a backup and their graphs. Never replace it.
+//! tests/golden/README.md describes the stored meshes.
 
+mod archives;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
-use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
 use mgmt_consensus::pki::token::JoinToken;
-use serde_json::json;
+use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
+use mgmt_testkit::wait::wait_until;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use archives::{SITE_FILES, SiteMesh, reserve_addresses};
 
 fn unpack() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let archive = include_bytes!("../golden/state-v1.tar.xz").as_slice();
-    tar::Archive::new(lzma_rust2::XzReader::new(archive, true)).unpack(directory.path()).unwrap();
+    archives::unpack("state-v1.tar.xz", directory.path());
     directory
 }
 
@@ -47,13 +49,15 @@ fn a_mesh_of_the_first_release_opens_whole() {
     assert!(["shared-b@b", "shared-c@c", "exec[owed]"].iter().all(|name| plan.out.contains(name)), "{plan:?}");
 
     let identities = || [&a, &b, &c].map(|host| fs::read(host.state_dir().join("peer.toml")).unwrap());
-    let (before, mut hosts) = (identities(), HostProcesses::default());
+    let before = identities();
+    let _addresses = reserve_addresses(&[a.clone(), b.clone(), c.clone()]);
+    let mut hosts = HostProcesses::default();
     for host in [&a, &b, &c] {
         hosts.start(host.clone());
     }
     hosts.wait_until_formed(3, 0);
     check_data(&c);
-    wait_within(WAIT_MAX, || c.status().unwrap()["mesh"]["level"].as_u64() > Some(1)).expect("the level rises");
+    wait_until("the level rises", || c.status().unwrap()["mesh"]["level"].as_u64() > Some(1));
     assert_eq!(identities(), before);
 }
 
@@ -69,6 +73,108 @@ fn a_backup_of_the_first_release_is_restored() {
     check_data(&host);
     fs::write(&backup, "{\"mgmt\":\"backup\",\"version\":2}\n").unwrap();
     assert_eq!(host.run_plain_command(["snapshot", "inspect", backup.to_str().unwrap()]).code, 76);
+}
+
+/// The list that a command prints with `--json`, reduced to one field of each item.
+fn column(host: &HostRecipe, command: &[&str], list: &str, pointer: &str) -> Value {
+    let answer = host.run_command(command.iter().chain(&["--json"])).expect_code(0).out;
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    answer[list].as_array().unwrap().iter().map(|item| item.pointer(pointer).cloned()).collect()
+}
+
+fn check_keys_and_rule(host: &HostRecipe) {
+    // A linearizable read brings this host's copy up to date.
+    wait_until("a key can be read", || host.run_command(["kv", "get", "--latest", "app/k60"]).code == 0);
+    let mut keys: Vec<String> = (1..=60).map(|number| format!("app/k{number}")).collect();
+    keys.sort();
+    let values: Vec<String> = keys.iter().map(|key| key.replace("app/k", "value-")).collect();
+    assert_eq!(column(host, &["kv", "list", "app/"], "keys", "/key"), json!(keys));
+    assert_eq!(column(host, &["kv", "list", "app/"], "keys", "/value"), json!(values));
+    assert_eq!(host.query_json(&["cluster", "rules"]).unwrap()["rules"], json!([{"hosts": "d", "prefix": "app/"}]));
+}
+
+/// With `--noop`, because the site writes to a fixed path. tests/lab/stored_state.rs lets it write.
+fn start_agents(mesh: &SiteMesh) -> HostProcesses {
+    let mut hosts = HostProcesses::default();
+    for agent in &mesh.agents {
+        hosts.start(agent.clone().with_args(&["--noop"]));
+    }
+    hosts.wait_until_formed(3, 1);
+    hosts
+}
+
+/// Applies a graph that writes the secret of the version that this host has stored, and returns what it wrote.
+fn open_secret(mesh: &SiteMesh, host: &HostRecipe) -> String {
+    let folder = mesh.root.join(format!("secret-of-{}", host.host));
+    fs::create_dir(&folder).unwrap();
+    fs::copy(host.state_dir().join("deploy/site/secrets.yaml.age"), folder.join("secrets.yaml.age")).unwrap();
+    let graph = json!({
+        "values": {"password": null},
+        "layers": [{"file": "secrets.yaml.age"}],
+        "resources": {"file": [{"path": folder.join("password"), "content": "{{ password }}", "mode": "0600"}]},
+    });
+    let graph_file = folder.join("graph.yaml");
+    fs::write(&graph_file, graph.to_string()).unwrap();
+    let key = mesh.root.join(format!("etc/{}/hostkey", host.host));
+    let apply = ["apply", graph_file.to_str().unwrap(), "--host-key", key.to_str().unwrap()];
+    HostRecipe::new(&folder.join("state"), &host.host).run_command(apply).expect_code(0);
+    fs::read_to_string(folder.join("password")).unwrap()
+}
+
+#[test]
+fn a_mesh_with_a_site_opens_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    let mesh = SiteMesh::unpack(directory.path());
+    let [a, _, _, d] = &mesh.agents;
+    // Before the agents start, because they remove old entries of the history and old versions of files.
+    let head = "18:92f9f12ba4688d00fd344a4f29f2ab492229ff88f2ea5618fcf1126ac66819eb";
+    a.run_command(["audit", "verify", "--head", head]).shows(0, &["intact", "entries 1 to 18"]);
+    let undo = ["undo", &format!("{SITE_FILES}/a/greeting"), "--list"];
+    assert_eq!(column(a, &undo, "versions", "/bytes"), json!([15, 11]));
+
+    let _addresses = reserve_addresses(&mesh.agents);
+    let _hosts = start_agents(&mesh);
+    check_keys_and_rule(d);
+    wait_until("the rule lets d write", || d.run_command(["kv", "put", "app/new", "x"]).code == 0);
+    for host in &mesh.agents {
+        // The label of d gives it one more file.
+        let vertices = if host.host == "d" { 5 } else { 4 };
+        wait_until(&format!("{} runs version 2 with {vertices} resources", host.host), || {
+            host.status().is_some_and(|status| status["deploy"]["runs"] == 2 && status["graph"]["vertices"] == vertices)
+        });
+        assert_eq!(open_secret(&mesh, host), "golden-secret");
+    }
+    assert_eq!(column(a, &["deploy", "list"], "versions", "/manifest/message"), json!(["first", "second"]));
+    let who = ["who", &format!("{SITE_FILES}/a/peers")];
+    assert_eq!(column(a, &who, "pauses", "/message"), json!(["golden"]));
+}
+
+#[test]
+fn a_mesh_with_a_site_opens_after_its_certificates_have_expired() {
+    const DAY: Duration = Duration::from_hours(24);
+    let directory = tempfile::tempdir().unwrap();
+    let mesh = SiteMesh::unpack(directory.path());
+    for (host, days) in [("a", 400), ("b", 400), ("c", 400), ("d", 100)] {
+        mesh.reissue_certificate(host, days * DAY);
+    }
+    let _addresses = reserve_addresses(&mesh.agents);
+    let _hosts = start_agents(&mesh);
+    check_keys_and_rule(&mesh.agents[3]);
+}
+
+#[test]
+fn a_backup_of_a_mesh_with_a_site_is_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = SiteMesh::unpack(directory.path()).root.join("backup");
+    let backup = backup.to_str().unwrap();
+    let host = HostRecipe::new(&directory.path().join("new"), "n");
+    host.run_plain_command(["snapshot", "inspect", backup]).shows(0, &["intact: revision 151", "keys: 60"]);
+    host.run_command(["cluster", "init"]).expect_code(0);
+    host.run_command(["snapshot", "restore", backup]).expect_code(0);
+    let mut hosts = HostProcesses::default();
+    hosts.start(host.clone());
+    hosts.wait_until_formed(1, 0);
+    check_keys_and_rule(&host);
 }
 
 fn checksums(directory: &Path) -> BTreeMap<PathBuf, u32> {

@@ -62,6 +62,7 @@ mod services_together;
 mod signals;
 mod site_tools;
 mod sites;
+mod stored_state;
 mod systemd_client;
 mod tutorial;
 mod whole_server;

@@ -1,0 +1,140 @@
+//! Follows the tutorial, the README and the how-tos on real hosts: saves their files, runs their commands, and compares
+//! the output with the page. [`page`] describes how such a page is written.
+
+mod page;
+mod reader;
+
+use page::{PageStep, steps};
+use reader::PageReader;
+
+use crate::installation::{PACKAGES, PACKAGING_NEEDS};
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::requirements::Requirement;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::{HEAVY, LIGHT, MEDIUM};
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+const READER_NEEDS: &[Requirement] = &[Requirement::Program("script", "bsdutils"), Requirement::Program("git", "git")];
+const INSTALL_SSHD: &str = "DEBIAN_FRONTEND=noninteractive apt-get install -qy openssh-server";
+
+/// The text of a file, by its path in the repository.
+fn read(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+fn how_to(name: &str) -> String {
+    read(&format!("docs/how-to/{name}.md"))
+}
+
+#[test]
+fn the_tutorial_works_as_shown() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let tutorial = read("docs/tutorial.md");
+    assert!(!tutorial.contains("```sh"), "commands in an `sh` block would not be run");
+    let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server"]);
+    for host in ["web1", "web2"] {
+        reader.prepare(host, &format!("{INSTALL_SSHD} && mgmt setup"));
+    }
+    reader.follow(&tutorial);
+}
+
+#[test]
+fn the_readme_works_from_the_top_and_its_server_is_changed_by_hand() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS, PACKAGING_NEEDS);
+    let mut reader = PageReader::boot(&["web1"], &["nginx", "sudo"]);
+    reader.prepare("web1", "apt-get install -qy sudo && mv /usr/local/bin/mgmt . && mkdir target");
+    // The host compiles nothing. It gets the program under test, and the packages that were built from it.
+    let packages = reader.machine("web1").path("/var/tmp/packages");
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-r").arg(format!("{}/1", *PACKAGES)).arg(packages).status().unwrap().success());
+    let readme = read("README.md")
+        .replace("$ cargo run -- ", "$ ./mgmt ")
+        .replace("$ .packaging/build", "$ mv /var/tmp/packages target");
+    let mut steps = steps(&readme);
+    steps.retain(|step| !matches!(step, PageStep::Command(command) if command.line == "cargo test"));
+    reader.follow_steps(steps);
+    reader.follow(&how_to("change-by-hand"));
+}
+
+#[test]
+fn a_server_is_compared_without_a_change_and_then_managed_from_cron() {
+    needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = PageReader::boot(&["web1"], &["openssh-server"]);
+    // The first page ends by removing the program.
+    reader.prepare("web1", &format!("{INSTALL_SSHD} && cp /usr/local/bin/mgmt ."));
+    reader.follow(&how_to("try-without-changing"));
+    reader.prepare("web1", "mv mgmt /usr/local/bin && echo Welcome >/etc/motd");
+    reader.follow(&how_to("run-from-cron"));
+}
+
+#[test]
+fn the_program_that_keeps_changing_a_file_is_found() {
+    needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = PageReader::boot(&["web1"], &[]);
+    let graph = "resources: {file: [{path: /etc/motd, content: \"This host is managed by mgmt.\\n\"}]}";
+    let script =
+        "while sleep 0.1; do echo Problems? Call the helpdesk. >/etc/motd.new; mv /etc/motd.new /etc/motd; done";
+    let unit = format!("[Service]\nExecStart=sh -c '{script}'\n[Install]\nWantedBy=multi-user.target\n");
+    reader.machine("web1").write("/etc/mgmt/graph.d/motd.yaml", graph);
+    reader.machine("web1").write("/etc/systemd/system/banner.service", &unit);
+    reader.prepare("web1", "mgmt setup && systemctl enable --now banner");
+    reader.follow(&how_to("find-what-keeps-changing"));
+}
+
+#[test]
+fn a_module_is_shared_as_a_submodule() {
+    needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = PageReader::boot(&["laptop"], &[]);
+    let settings = "[user]\nname = Anna\nemail = anna@example.com\n[init]\ndefaultBranch = main\n\
+        [protocol \"file\"]\nallow = always\n[url \"/srv/git/\"]\ninsteadOf = https://git.example.com/\n";
+    reader.machine("laptop").write("/tmp/gitconfig", settings);
+    reader.prepare("laptop", "mv /tmp/gitconfig .gitconfig && git init --bare /srv/git/motd.git");
+    reader.follow_with_event(&how_to("share-a-module"), "Take a newer version", |reader| {
+        let edit = "sed -i 's/Questions go to/Write to/' graph.yaml && git commit -am 'Be brief'";
+        reader.prepare("laptop", &format!("(cd ~/motd && {edit} && git push /srv/git/motd.git HEAD)"));
+    });
+}
+
+/// Lets the user of `laptop` log in to `web1`.
+fn allow_login(reader: &mut PageReader) {
+    let key = reader.prepare("laptop", "cat .ssh/id_ed25519.pub");
+    reader.prepare("web1", &format!("{INSTALL_SSHD} && mkdir .ssh && echo '{}' >.ssh/authorized_keys", key.trim()));
+    reader.prepare("laptop", "ssh-keyscan -t ed25519 -T 120 web1 >.ssh/known_hosts");
+}
+
+#[test]
+fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
+    const MEMBERS: [&str; 3] = ["web1", "web2", "db1"];
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, READER_NEEDS);
+    let mut reader = PageReader::boot(&["web1", "web2", "db1", "laptop", "ci"], &["openssh-server"]);
+    let reinstall = |reader: &mut PageReader, host| {
+        reader.boot_host(host);
+        reader.prepare(host, "mgmt setup");
+    };
+    for host in MEMBERS {
+        // The copy is the new program of the upgrade.
+        reader.prepare(host, "mgmt setup && cp /usr/local/bin/mgmt .");
+    }
+    reader.prepare("laptop", "ssh-keygen -q -t ed25519 -N '' -C anna -f ~/.ssh/id_ed25519");
+    allow_login(&mut reader);
+    reader.follow(&how_to("start-a-mesh"));
+
+    reader.follow_with_event(&how_to("deploy-from-ci"), "Write the job", |reader| {
+        let key = reader.prepare("laptop", "cat ci");
+        let known_hosts = reader.prepare("laptop", "cat .ssh/known_hosts");
+        let graph = reader.prepare("laptop", "sed s/managed/run/ site/graph.yaml");
+        reader.prepare("ci", &format!("export DEPLOY_KEY='{key}' KNOWN_HOSTS='{known_hosts}'"));
+        let site = reader.prepare("ci", "echo prod:SHA256:…");
+        reader.prepare("ci", &format!("export SITE={}", site.trim()));
+        reader.prepare("ci", &format!("mkdir site && echo '{graph}' >site/graph.yaml"));
+    });
+    reader.follow(&how_to("upgrade-a-mesh"));
+
+    reinstall(&mut reader, "db1");
+    reader.follow(&how_to("replace-a-host"));
+
+    reader.follow_with_event(&how_to("back-up-and-restore"), "Restore it", |reader| {
+        MEMBERS.into_iter().for_each(|host| reinstall(reader, host));
+        allow_login(reader);
+    });
+}

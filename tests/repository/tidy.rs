@@ -32,9 +32,9 @@ const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
 const SLEEP_EXCEPTIONS: [(&str, &str); 5] = [
-    ("src/cli/deploy/asking.rs", "a command without a runtime pauses between two rounds of questions"),
+    ("src/cli/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/cli/deploy/keys.rs", "the same, while it waits for hosts to report a new list"),
-    ("resources/src/system/watches/reader.rs", "a pause after an internal error"),
+    ("resources/src/system/watches/reader.rs", "a delay after an internal error"),
     ("tests/mesh_support/mod.rs", "the polling loop, and periods in which nothing may happen"),
     ("tests/support/mod.rs", "the polling loop"),
 ];

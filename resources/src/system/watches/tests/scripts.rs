@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use mgmt_testkit::random::{Random, first_seed};
+use mgmt_testkit::wait::wait_until;
 
 use super::*;
 
@@ -215,6 +216,10 @@ fn run(seed: u64) {
 #[test]
 fn every_last_change_of_a_random_sequence_is_seen() {
     for number in 0..if mgmt_testkit::is_slow_run() { SCRIPTS_SLOW } else { SCRIPTS } {
-        run(first_seed().wrapping_add(number));
+        let seed = first_seed().wrapping_add(number);
+        // A reader thread that never ends its turn holds the lock, so the script would wait for it forever.
+        let script = thread::spawn(move || run(seed));
+        wait_until(&format!("the script of seed {seed} ends"), || script.is_finished());
+        script.join().expect("the script passes");
     }
 }

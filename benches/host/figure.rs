@@ -1,5 +1,5 @@
 //! A measured figure: its ratio, whether it meets its target, and whether it is worse than that of an older binary.
-//! Pure. `tests/bench_verdicts.rs` tests it.
+//! Pure. `tests/program/bench_verdicts.rs` tests it.
 
 /// A figure that costs more than this multiple of the older binary's is worse.
 const WORSE_FACTOR: f64 = 1.2;

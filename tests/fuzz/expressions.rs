@@ -1,7 +1,7 @@
 //! Expressions in a graph file: how a text is divided at `{{ }}`, how comparisons are rewritten, and how errors are placed.
 
-use mgmt_site::assemble::{AssembleOptions, AssembledGraph, KnownExports, parse_and_assemble};
 use mgmt_agent::kinds::KINDS;
+use mgmt_site::assemble::{AssembleOptions, AssembledGraph, KnownExports, parse_and_assemble};
 
 use super::exchange::HOST;
 

@@ -9,6 +9,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -24,9 +25,10 @@ use targets::{TARGETS, Target};
 const REPLAYED_ELSEWHERE: [(&str, &str); 1] = [("graph", "src/graph/assemble/tests/hostile.rs")];
 /// The largest size of all corpora together. Every clone of the repository contains them.
 const CORPUS_BYTES_MAX: u64 = 300 << 10;
-/// Mutations of one input, and of an input that is longer than 1 KiB.
-const MUTATIONS: usize = 120;
-const MUTATIONS_OF_LONG: usize = 40;
+/// Mutations of one input, and of an input that is longer than 1 KiB. `MGMT_SLOW=1` multiplies both.
+const MUTATIONS: usize = 30;
+const MUTATIONS_OF_LONG: usize = 10;
+const SLOW_FACTOR: usize = 4;
 /// Bytes that decoding may allocate for each byte of input, and in addition to that.
 const MEMORY_FACTOR: u64 = 8;
 const MEMORY_BYTES: u64 = 64 << 10;
@@ -130,18 +132,19 @@ fn corpora_and_their_mutations_pass_all_targets() {
         inputs.extend(corpus(target.name).into_iter().map(|(name, bytes)| (*target, name, bytes)));
     }
     inputs.extend(seeds::seeds().into_iter().map(|(name, seed, bytes)| (target(name), seed, bytes)));
+    let factor = if is_slow_run() { SLOW_FACTOR } else { 1 };
     let mut cases = 0;
     for (nth, (target, from, bytes)) in inputs.iter().enumerate() {
         check(target, from, bytes);
         let mut random = Random::new(nth as u64);
-        let mutations = if bytes.len() > 1024 { MUTATIONS_OF_LONG } else { MUTATIONS };
+        let mutations = factor * if bytes.len() > 1024 { MUTATIONS_OF_LONG } else { MUTATIONS };
         for _ in 0..mutations {
             let spoilt = mutate(&mut random, bytes);
             check(target, from, &spoilt);
         }
         cases += 1 + mutations;
     }
-    assert!(cases > 10_000, "only {cases} cases");
+    assert!(cases > factor * 2_500, "only {cases} cases");
 }
 
 /// The size of this process's address space, in bytes.

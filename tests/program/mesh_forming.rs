@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_within};
 use rustix::process::Signal;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -48,8 +48,11 @@ fn a_founder_without_a_log_founds_its_mesh_again_if_no_host_has_joined() {
     let home = founder.state_dir();
     peers.start(founder);
     peers.wait_until_formed(1, 0);
+    let address_book = home.join("mesh/addresses.json");
+    wait_until("it has saved its address book", || address_book.exists());
     peers.get("a").kill();
     // As the first release left it, when it was killed while it founded a mesh.
+    std::fs::remove_file(address_book).unwrap();
     for folder in ["journal", "index"] {
         std::fs::remove_dir_all(home.join(folder)).unwrap();
     }

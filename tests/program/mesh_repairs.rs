@@ -189,10 +189,17 @@ fn most_masters_replace_the_only_admin_and_its_certificate_authority() {
     site.wait_for_output("b", "doctor", "1 of 3 hosts down since");
     site.wait_for_output("b", "doctor", "one more master lost ends all writes");
     assert_eq!(site.run("b", "token create").code, 77);
+    let term = site.mesh("b")["term"].take();
     for (master, host) in [("b", "b"), ("b", "b"), ("c", "c")] {
         assert!(site.ok(master, &format!("cluster grant-admin {host}")).contains("the same command on 1 of"));
     }
-    site.ok("b", &printed_join(&site.ok("c", "cluster grant-admin b")));
+    let mut granted = site.ok("c", "cluster grant-admin b");
+    if granted.contains("the same command on 1 of") {
+        // A busy machine can cause an election, and a new leader does not know the earlier approvals.
+        assert_ne!(site.mesh("b")["term"], term, "the approval of b is lost: {granted}");
+        granted = site.ok("b", "cluster grant-admin b");
+    }
+    site.ok("b", &printed_join(&granted));
     assert_eq!((&site.mesh("b")["may"], &site.mesh("b")["peer"]), (&"admin".into(), &peer));
     site.wait("the dead master is named", |site| {
         site.run("b", "cluster rotate-ca").err.contains("master a has not saved")

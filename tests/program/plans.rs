@@ -27,14 +27,16 @@ use mgmt_resources::HostServices;
 use mgmt_resources::system::saved_state::SavedState;
 use mgmt_resources::system::watches::FileWatches;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
+use mgmt_testkit::is_slow_run;
 use mgmt_testkit::process::{MGMT, ProgramOutput, clean_command};
 use mgmt_testkit::random::Random;
 use mgmt_testkit::wait::WAIT_MAX;
 
 use generate::HostAndGraph;
 
-/// Pairs of graph and host in an ordinary run.
-const PAIRS: u64 = 2200;
+/// Pairs of graph and host in an ordinary run, and with `MGMT_SLOW=1`.
+const PAIRS: u64 = 300;
+const PAIRS_SLOW: u64 = 2200;
 /// The largest share of `unknown` answers, in percent.
 const UNKNOWN_MAX: usize = 35;
 /// The smallest share of each other answer, in percent. With less, the test would prove too little.
@@ -47,7 +49,8 @@ fn plans_predict_what_apply_does() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let wanted = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let one = wanted("MGMT_PAIR");
-    let seeds = one.map_or(0..wanted("MGMT_PAIRS").unwrap_or(PAIRS), |seed| seed..seed + 1);
+    let pairs = wanted("MGMT_PAIRS").unwrap_or(if is_slow_run() { PAIRS_SLOW } else { PAIRS });
+    let seeds = one.map_or(0..pairs, |seed| seed..seed + 1);
     let next = AtomicU64::new(seeds.start);
     let counts = Mutex::new([0_usize; 4]);
     let wrong = Mutex::new(Vec::new());

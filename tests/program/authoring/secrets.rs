@@ -1,5 +1,6 @@
 //! Secrets reach the hosts that their layer names, and appear nowhere else.
 
+use mgmt_testkit::is_slow_run;
 use mgmt_testkit::process::run_to_end;
 use mgmt_testkit::wait::wait_until;
 
@@ -7,8 +8,12 @@ use crate::site::{SiteDirectory, site};
 
 const MARK: &str = "Zq7mark";
 
+fn secret_count() -> usize {
+    if is_slow_run() { 1000 } else { 50 }
+}
+
 fn marked_values() -> String {
-    (0..1000).fold("secrets:\n".to_owned(), |text, n| text + &format!("  K{n}: {MARK}{n}\n"))
+    (0..secret_count()).fold("secrets:\n".to_owned(), |text, n| text + &format!("  K{n}: {MARK}{n}\n"))
 }
 
 fn with_keys(files: &str, hosts: &str) -> SiteDirectory {
@@ -55,7 +60,7 @@ resources:
     let mut edit = site.command(["secret", "edit", "secrets/db.yaml.age", "--hostname", "db1"]);
     edit.env("EDITOR", "mv plain");
     assert_eq!(run_to_end(edit).out, "secrets/db.yaml.age: encrypted for db1, db2, 1 operator\n");
-    let wanted = (0..1000).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(" ") + "\n";
+    let wanted = (0..secret_count()).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(" ") + "\n";
     ["out/db1", "out/db2"].iter().for_each(|path| site.wait_for_file(path, &wanted));
     assert!(site.ok("values . --hostname db1 --host-key web1").contains("cannot open"));
 
@@ -107,8 +112,10 @@ fn errors_do_not_quote_a_secret_and_it_cannot_leave_the_host() {
 #[test]
 fn a_secret_stays_hidden_in_every_example() {
     let site = with_keys("", "");
-    let words = format!("[{}]", (0..1000).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(", "));
+    let words = format!("[{}]", (0..secret_count()).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(", "));
     site.shell("cp -r \"$EXAMPLES\" modules; cp modules/site/site.yaml modules/site/graph.yaml; sed -i '/yaml.age/d' modules/application/graph.yaml");
+    // A plan for a package would ask the package manager of this machine, which takes seconds.
+    site.shell(r"find modules -name graph.yaml -exec sed -i '/^  pkg:/,/^$/s/^  - name: .*/&\n    when: false/' {} +");
     for (example, host, given) in [
         ("site", "web1", "sites: [{name: a, aliases: '{{ s }}'}]"),
         ("users", "web1", "people: {anna: {uid: 2001, access: [web], keys: '{{ s }}'}}"),

@@ -23,11 +23,16 @@ impl LocalFleet {
         hosts.wait_until_formed(1, 0);
         let anna = SiteOperator::new(scratch.path(), "anna", &founder);
         let mut fleet = Self { hosts, site: anna.init_site(), anna, scratch };
-        others.iter().for_each(|(name, options)| fleet.join(name, options));
-        fleet.wait_until("all hosts obey", || {
-            fleet.anna.json("deploy status")["hosts"].as_object().unwrap().len() == others.len() + 1
-        });
+        fleet.join_all(others);
         fleet
+    }
+
+    /// Starts these hosts, and waits until all hosts obey.
+    pub(crate) fn join_all(&mut self, others: &[(&str, &str)]) {
+        others.iter().for_each(|(name, options)| self.join(name, options));
+        self.wait_until("all hosts obey", || {
+            self.anna.json("deploy status")["hosts"].as_object().unwrap().len() == self.hosts.0.len()
+        });
     }
 
     pub(crate) fn join(&mut self, name: &str, options: &str) {

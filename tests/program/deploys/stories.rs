@@ -158,8 +158,9 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
-    let mut fleet = LocalFleet::start(&[("m2", "--role master"), ("m3", "--role master"), ("web1", ""), ("web2", "")]);
+    let mut fleet = LocalFleet::start(&[]);
     fleet.anna.run("cluster size 3").shows(0, &[]);
+    fleet.join_all(&[("m2", "--role master"), ("m3", "--role master"), ("web1", ""), ("web2", "")]);
     fleet.hosts.wait_until_formed(3, 2);
     fleet.anna.via = fleet.recipe("web2").clone();
     fleet.write_motd(&fleet.anna, "one");

@@ -23,8 +23,14 @@ fn unpack() -> TempDir {
     directory
 }
 
+/// One linearizable read brings the copy of a host up to date. It needs a leader, which a busy machine may lose.
+fn wait_until_current(host: &HostRecipe) {
+    wait_until("a key can be read", || host.run_command(["kv", "get", "--latest", "app/k60"]).code == 0);
+}
+
 fn check_data(host: &HostRecipe) {
-    let get = |key: &str| host.run_command(["kv", "get", "--latest", key]).out.trim_end().to_owned();
+    wait_until_current(host);
+    let get = |key: &str| host.run_command(["kv", "get", key]).expect_code(0).out.trim_end().to_owned();
     assert_eq!(get("app/greeting"), "hello");
     for number in 1..=60 {
         assert_eq!(get(&format!("app/k{number}")), format!("value-{number}"));
@@ -83,8 +89,7 @@ fn column(host: &HostRecipe, command: &[&str], list: &str, pointer: &str) -> Val
 }
 
 fn check_keys_and_rule(host: &HostRecipe) {
-    // A linearizable read brings this host's copy up to date.
-    wait_until("a key can be read", || host.run_command(["kv", "get", "--latest", "app/k60"]).code == 0);
+    wait_until_current(host);
     let mut keys: Vec<String> = (1..=60).map(|number| format!("app/k{number}")).collect();
     keys.sort();
     let values: Vec<String> = keys.iter().map(|key| key.replace("app/k", "value-")).collect();

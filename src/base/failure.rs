@@ -113,7 +113,7 @@ impl Exit {
                 "Report it to the maintainers, with all messages, the command, and `mgmt --version`.",
             ),
             Self::CannotCreate => exit_doc(
-                "the state directory or another file cannot be created",
+                "the state directory or another file cannot be created; `join`: this host is a member already",
                 "Check the path in the message and its permissions, or use another `--prefix`.",
             ),
             Self::Disk => exit_doc(

@@ -223,12 +223,14 @@ fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> 
     if let count @ 1.. = untouched.count() {
         print_line(format!("{} never had it", counted(count as u64, "host")))?;
     }
-    let choices = if turn.back.is_some() { "" } else { "`mgmt deploy continue`, `mgmt deploy back`, " };
-    print_line(format!(
-        "Next: {choices}a new version{}",
-        turn.done.map_or(String::new(), |done| format!(", or `mgmt deploy rollback {done}`"))
-    ))
-    .map(|()| exit)
+    let rollback = turn.done.map_or(String::new(), |done| format!(", or run `mgmt deploy rollback {done}`"));
+    print_line(format!("Next: deploy a corrected version{rollback}"))?;
+    if turn.back.is_none() {
+        print_line(
+            "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway",
+        )?;
+    }
+    Ok(exit)
 }
 
 pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Result<Exit, Failure> {

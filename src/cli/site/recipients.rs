@@ -124,7 +124,9 @@ impl SiteSecrets {
                     keys.push(key);
                     names.push(host.clone());
                 }
-                _ => tracing::warn!("{host} cannot open {shown}: its fact ssh_host_keys.ed25519 is unknown"),
+                _ => tracing::warn!(
+                    "{host} cannot open {shown}: it reports no ed25519 SSH host key; run `ssh-keygen -A` there, and then `mgmt secret rekey`"
+                ),
             }
         }
         if keys.is_empty() {

@@ -122,7 +122,7 @@ impl JoinInstruction {
         }
         if self.was_used(&settings.state) {
             let why =
-                format!("{} is already a member of cluster {}: it needs only `mgmt run`", host.name, host.cluster);
+                format!("{} is already a member of cluster {}: its agent needs no new token", host.name, host.cluster);
             return Err(Failure::new(Exit::CannotCreate, why));
         }
         Ok(TokenEffect::Nothing)

@@ -35,7 +35,7 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
         key_doc(
             "mesh.new_cluster",
             "false",
-            "Found a separate mesh, even though stopped members of another one exist on this machine.",
+            "Found a mesh with this host as its first master, unless it is in one. Set it on one host only.",
         ),
         key_doc("mesh.leave_on_exit", "false", "Leave the mesh when the agent ends."),
         key_doc("mesh.mesh_converged", "false", "Count as converged only while all hosts of the mesh have converged."),

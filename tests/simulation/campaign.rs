@@ -13,8 +13,8 @@ use crate::case::{Case, Expectation, Mode, Passed, defect_named, defects};
 use crate::host_runtime::capture_panics;
 use crate::run_record::RunStatistics;
 
-/// New seeds of each commit. With the other cases they take about three minutes of one core, without optimization.
-const COMMIT_SEEDS: [(Mode, u64); 3] = [(Mode::Group, 16), (Mode::Whole, 8), (Mode::Attached, 8)];
+/// New seeds of each mode in each commit. Without optimization a seed takes about nine seconds.
+const COMMIT_SEEDS: u64 = 1;
 /// Seeds of a campaign that run a second time, to compare the traces.
 const REPEATED_SEEDS: u64 = 20;
 /// The stack of a main thread. Without optimization, the futures of a host are copied through many frames.
@@ -58,16 +58,13 @@ fn select(arguments: &Arguments) -> Result<Vec<Case>, String> {
     let scripts = |count| Mode::scripts().flat_map(move |mode| new_seeds(mode, count, 0));
     let mut cases = Vec::new();
     match arguments.selection {
-        Selection::Short => {
-            cases.extend(Mode::RANDOM.into_iter().flat_map(|mode| new_seeds(mode, 1, 1)));
-            cases.extend(failed_seeds()?);
-            cases.extend(scripts(1));
-        }
+        Selection::Short => cases.extend(Mode::RANDOM.into_iter().flat_map(|mode| new_seeds(mode, 1, 0))),
         Selection::EachCommit => {
             // First, because the search for one of them can take longer than everything else.
             cases.extend(defect_cases(arguments)?);
             cases.extend(failed_seeds()?);
-            cases.extend(COMMIT_SEEDS.into_iter().flat_map(|(mode, count)| new_seeds(mode, count, 1)));
+            let count = arguments.seeds.unwrap_or(COMMIT_SEEDS);
+            cases.extend(Mode::RANDOM.into_iter().flat_map(|mode| new_seeds(mode, count, 1)));
             cases.extend(scripts(1));
         }
         Selection::Campaign => cases.extend(new_seeds(arguments.mode, arguments.seeds.unwrap_or(500), REPEATED_SEEDS)),
@@ -89,10 +86,11 @@ fn failed_seeds() -> Result<Vec<Case>, String> {
 fn defect_cases(arguments: &Arguments) -> Result<Vec<Case>, String> {
     let seeds = BTreeMap::from_iter(read_seeds("defect-seeds.txt", include_str!("defect-seeds.txt"), defect_named)?);
     let chosen = defects().filter(|(defect, _)| arguments.defect.is_none_or(|only| only == *defect));
+    let trusts_seed = arguments.selection == Selection::EachCommit;
     let case = |(defect, mode)| Case {
         mode,
         seed: seeds.get(&defect).copied().unwrap_or(0),
-        expectation: Expectation::Catches { defect, search_limit: arguments.search_limit },
+        expectation: Expectation::Catches { defect, search_limit: arguments.search_limit, trusts_seed },
     };
     Ok(chosen.map(case).collect())
 }

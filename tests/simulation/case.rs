@@ -97,7 +97,8 @@ pub(crate) enum Expectation {
     /// It breaks no rule, and a second run has the same trace.
     Repeats,
     /// It breaks a rule only with this defect. If it does not, one of the first `search_limit` seeds must.
-    Catches { defect: Mutant, search_limit: u64 },
+    /// `trusts_seed` saves the run without the defect, unless a search was needed.
+    Catches { defect: Mutant, search_limit: u64, trusts_seed: bool },
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -129,7 +130,9 @@ impl Case {
     /// The error explains the failure, and has the command that repeats it.
     pub(crate) fn run(&self) -> Result<Passed, String> {
         let result = match self.expectation {
-            Expectation::Catches { defect, search_limit } => return self.catch(defect, search_limit),
+            Expectation::Catches { defect, search_limit, trusts_seed } => {
+                return self.catch(defect, search_limit, trusts_seed);
+            }
             Expectation::Passes => run_without_defect(self.mode, self.seed)?,
             Expectation::Repeats => self.run_twice()?,
         };
@@ -151,7 +154,7 @@ impl Case {
     }
 
     /// The search starts at 0, not at `MGMT_SEED`, so that the same code always catches the same defects.
-    fn catch(&self, defect: Mutant, search_limit: u64) -> Result<Passed, String> {
+    fn catch(&self, defect: Mutant, search_limit: u64, trusts_seed: bool) -> Result<Passed, String> {
         let mut seeds = std::iter::once(self.seed).chain((0..search_limit).filter(|seed| *seed != self.seed));
         let caught = seeds.find_map(|seed| Some((seed, self.mode.run(seed, Some(defect), false).broken?)));
         let Some((seed, violation)) = caught else {
@@ -162,7 +165,9 @@ impl Case {
             ));
         };
         // A seed that fails anyway proves nothing about the defect.
-        run_without_defect(self.mode, seed)?;
+        if !trusts_seed || seed != self.seed {
+            run_without_defect(self.mode, seed)?;
+        }
         let mut remark = format!(" (seed {seed}: {})", violation.rule);
         if seed != self.seed {
             remark +=

@@ -84,7 +84,7 @@ impl SimClient {
     /// Runs one random operation.
     async fn run_operation(&mut self, mix: &OperationWeights) {
         let weights = [mix.put, mix.swap, mix.delete, mix.transaction, mix.lease, mix.lock, mix.read, mix.read_local];
-        let mut drawn = self.random.below(weights.iter().sum());
+        let mut drawn: usize = self.random.below(weights.iter().sum());
         let kind = weights.iter().position(|weight| {
             let here = drawn < *weight;
             drawn = drawn.wrapping_sub(*weight);

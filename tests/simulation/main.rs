@@ -4,8 +4,8 @@
 //! ```text
 //! cargo test --test simulation -- ARGUMENTS
 //!
-//! (none)                              a short selection, with the seeds that once failed
-//! each-commit                         new seeds of all modes and scripts, seeds that once failed, all defects
+//! (none)                              one new seed of each mode with random faults
+//! each-commit [--seeds 1]             new seeds of all modes and scripts, seeds that once failed, all defects
 //! campaign [MODE] [--seeds 500]       many seeds of one mode
 //! scripts [--seeds 10]                attached hosts in situations that random faults seldom give, with their defects
 //! mutants [--mutant NAME]             every deliberate defect must be caught
@@ -25,7 +25,7 @@ mod arguments;
 mod attached;
 mod campaign;
 mod case;
-#[allow(unused_imports, reason = "checkers.rs runs its tests")]
+#[allow(unused_imports, dead_code, reason = "checkers.rs runs its tests")]
 mod checks;
 mod client;
 mod faults;
@@ -33,7 +33,7 @@ mod host;
 mod host_runtime;
 mod observed_transport;
 mod phases;
-#[allow(unused_imports, reason = "checkers.rs runs its tests")]
+#[allow(unused_imports, dead_code, reason = "checkers.rs runs its tests")]
 mod plan;
 mod platform;
 mod run;

@@ -90,7 +90,7 @@ const ROWS: &[Row] = &[
 ];
 
 const SERVICES_NOTE: &str = "200 services need a host with systemd: \
-                             MGMT_LAB=require cargo test --release --test lab -- two_hundred_services --nocapture";
+                             MGMT_SLOW=1 cargo test --release --test lab -- two_hundred_services --nocapture";
 
 fn main() -> ExitCode {
     let mut words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();

@@ -16,7 +16,7 @@ use rustix::process::{Signal, kill_process};
 use crate::tools::agent::LabAgent;
 use crate::tools::directory::{LabDirectory, temporary_files};
 use crate::tools::requirements::{self, Requirement};
-use crate::tools::slots::{HEAVY, IDLE};
+use crate::tools::slots::{HEAVY, IDLE, test_time_max};
 use crate::tools::test_size::short_or_full;
 
 /// A graph of commands, each with a name and further fields.
@@ -105,7 +105,7 @@ fn a_gigabyte_of_output_needs_little_memory() {
         done.display()
     );
     let agent = LabAgent::start(&scratch, &scratch.graph(&commands(&[("flood", &fields)])));
-    agent.wait_until("all output is written", || done.exists());
+    agent.wait_until_within(test_time_max(), "all output is written", || done.exists());
     agent.wait_until_converged();
     let peak = agent.proc_folder().private_peak_kib();
     requirements::print_result(&format!(

@@ -45,6 +45,7 @@ use crate::tools::rogue_client::{
 };
 use crate::tools::slots::HEAVY;
 use crate::tools::test_mesh::{TestMesh, expect_success, lab_recipe};
+use crate::tools::test_size::short_or_full;
 use attacked_mesh::AttackedMesh;
 
 pub(crate) use attacked_mesh::{StolenCredentials, load_identity, proposal, send_request};
@@ -393,6 +394,8 @@ fn floods_use_bounded_memory() {
     let mut scene = AttackedMesh::new();
     let agent = scene.steal("agent", "agent");
     let at = scene.victim_address;
+    let batches = short_or_full(40, 250);
+    let addresses: u8 = short_or_full(5, 20);
     scene.attack("20,000 packets of garbage", async |_| {
         tokio::task::spawn_blocking(move || send_garbage(at, 20_000)).await.unwrap();
     });
@@ -406,10 +409,10 @@ fn floods_use_bounded_memory() {
         }
         tokio::time::sleep(FLOOD_TIME).await;
     });
-    scene.attack("2,000 connections of one member", async |_| {
+    scene.attack(&format!("{} connections of one member", 8 * batches), async |_| {
         let rogue = agent.rogue();
         let mut last = Vec::new();
-        for _ in 0..250 {
+        for _ in 0..batches {
             let many: Vec<_> = (0..8).map(|_| rogue.connect(at)).collect();
             last.clear();
             for connecting in many {
@@ -421,9 +424,9 @@ fn floods_use_bounded_memory() {
             }
         }
     });
-    scene.attack("1,000 silent pre-auth clients from 20 addresses", async |_| {
+    scene.attack(&format!("50 silent pre-auth clients from each of {addresses} addresses"), async |_| {
         let mut held = Vec::new();
-        for from in 10..30 {
+        for from in 10..10 + addresses {
             let rogue = MaliciousPeer::new(Ipv4Addr::new(127, 0, 0, from).into(), None, PREAUTH_ALPN);
             for _ in 0..50 {
                 held.extend(rogue.connect(at).await);

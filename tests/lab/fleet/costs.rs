@@ -9,6 +9,7 @@ use crate::exchange_many_hosts::{cpu, private_kib};
 use crate::fleet::hosts::{ADMINS, Fleet, full_size};
 use crate::fleet::watchers::FleetWatchers;
 use crate::tools::requirements::print_result;
+use crate::tools::test_size::short_or_full;
 
 /// The parts of a [`Usage`].
 const PARTS: [&str; 5] =
@@ -53,8 +54,11 @@ pub(super) struct FleetCosts {
 
 impl FleetCosts {
     pub(super) fn measure(fleet: &Fleet) -> Self {
-        let (rest, writes) =
-            if full_size().is_some() { (Duration::from_secs(15), 100) } else { (Duration::from_millis(500), 5) };
+        let (rest, writes) = if full_size().is_some() {
+            (Duration::from_secs(15), 100)
+        } else {
+            (Duration::from_millis(500), short_or_full(2, 5))
+        };
         let mut costs = Self { agents: fleet.agents().count() as f64, rows: Vec::new() };
         delay_for(rest);
         let idle = Usage::during(fleet, || delay_for(4 * rest));

@@ -26,7 +26,8 @@ struct BusyFleet {
 impl BusyFleet {
     /// Holds a lock until the end of the test.
     fn lock(&mut self, host: usize) {
-        let (name, ttl) = (format!("lock{}", self.locks.len()), if full_size().is_some() { "5" } else { "10" });
+        let (name, ttl) =
+            (format!("lock{}", self.locks.len()), if full_size().is_some() { "5" } else { short_or_full("30", "10") });
         let mut lock = self.fleet.spawn(
             host,
             [&["lock"], &["--ttl", ttl, &name, "--", "sh", "-c", "echo; exec cat"]],

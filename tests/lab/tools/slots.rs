@@ -75,7 +75,7 @@ static FIRST_NICENESS: LazyLock<i32> = LazyLock::new(|| getpriority_process(None
 /// Lets this thread, and the processes that it starts, go before those of tests that only compute. A mesh whose
 /// heartbeats wait for a processor holds one election after another.
 pub(crate) fn raise_priority() {
-    setpriority_process(None, *FIRST_NICENESS - 10).expect("root may raise its priority");
+    setpriority_process(None, *FIRST_NICENESS - 5).expect("root may raise its priority");
 }
 
 /// The slots of a running test.

@@ -274,7 +274,8 @@ fn agents_are_found_and_selected_by_host_name() {
     for verb in ["status", "events"] {
         let none = bench.mgmt([verb]);
         assert_eq!(none.code, 69, "{none:?}");
-        assert!(none.err.contains("no agent runs"), "{}", none.err);
+        // The rest of the message depends on whether root runs an agent on this machine.
+        assert!(none.err.contains("mgmt: no agent "), "{}", none.err);
     }
     let one = bench.agent(["run", "--hostname", "one", "still.yaml"]);
     one.wait_for_log("converged after", 1);

@@ -343,7 +343,8 @@ fn commands_report_a_missing_agent_or_mesh() {
     for line in ["members", "kv get a", "kv put a b", "kv pipe", "token list", "cluster leave", "lock a -- true"] {
         let ended = bench.mgmt(line.split_whitespace());
         assert_eq!(ended.code, 69, "{line}: {ended:?}");
-        assert!(ended.err.contains("no agent runs"), "{line}: {ended:?}");
+        // The rest of the message depends on whether root runs an agent on this machine.
+        assert!(ended.err.contains("mgmt: no agent "), "{line}: {ended:?}");
     }
     bench.write("g.yaml", "graph: g\nresources:\n  noop:\n  - {name: n}\n");
     let agent = bench.agent(["run", "--hostname", "a", "g.yaml"]);

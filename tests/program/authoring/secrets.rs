@@ -113,7 +113,8 @@ fn errors_do_not_quote_a_secret_and_it_cannot_leave_the_host() {
 fn a_secret_stays_hidden_in_every_example() {
     let site = with_keys("", "");
     let words = format!("[{}]", (0..secret_count()).map(|n| format!("{MARK}{n}")).collect::<Vec<_>>().join(", "));
-    site.shell("cp -r \"$EXAMPLES\" modules; cp modules/site/site.yaml modules/site/graph.yaml; sed -i '/yaml.age/d' modules/application/graph.yaml");
+    site.shell("cp -r \"$EXAMPLES\" modules; cp modules/site/site.yaml modules/site/graph.yaml");
+    site.edit("modules/application/graph.yaml", r#"file: "secrets/{{ environment }}.yaml.age""#, "values: {}");
     // A plan for a package would ask the package manager of this machine, which takes seconds.
     site.shell(r"find modules -name graph.yaml -exec sed -i '/^  pkg:/,/^$/s/^  - name: .*/&\n    when: false/' {} +");
     for (example, host, given) in [

@@ -297,6 +297,18 @@ impl HostProcesses {
         })
     }
 
+    /// The same, and until no change of masters is under way. New masters are listed while the old ones are still
+    /// needed, so only after this may a test stop one.
+    #[track_caller]
+    pub fn wait_until_settled(&mut self, masters: usize, learners: usize) {
+        self.wait_until_formed(masters, learners);
+        for recipe in self.running_recipes() {
+            let status = || recipe.query_json(&["status", "--local"]).unwrap_or_default();
+            let waited = wait_within(WAIT_MAX, || status()["mesh"]["changing"] == false);
+            assert!(waited.is_some(), "the masters still change\n{}", self.describe());
+        }
+    }
+
     /// The members as any running host shows them, once there is a leader.
     #[track_caller]
     pub fn members(&mut self) -> MemberList {

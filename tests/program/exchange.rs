@@ -173,7 +173,7 @@ fn hosts_converge_in_any_start_order_and_after_a_kill() {
         stage.start(host);
     }
     stage.wait_for_files([8, 8, 8]);
-    stage.peers.wait_until_formed(3, 0);
+    stage.peers.wait_until_settled(3, 0);
     stage.peers.get("b").kill();
     stage.edit("c", "i am f4c, exported by c", "i am a new f4c");
     let path = stage.copy("a", "f4c");
@@ -277,7 +277,7 @@ fn exports_and_their_collectors_are_listed_and_forgotten() {
     // The exports of a dead host stay in force until an admin withdraws them.
     stage.start("c");
     stage.wait_for_files([8, 6, 8]);
-    stage.peers.wait_until_formed(3, 0);
+    stage.peers.wait_until_settled(3, 0);
     stage.peers.get("b").kill();
     let forgotten = recipe.run_command(["exports", "--forget", "b"]);
     assert_eq!((forgotten.code, forgotten.out.as_str()), (0, "2 exports of b withdrawn\n"), "{forgotten:?}");

@@ -37,7 +37,7 @@ fn status_shows_what_each_host_reports_and_needs_no_quorum() {
     for name in HOSTS {
         peers.start(host(scratch.path(), name, name == "c"));
     }
-    peers.wait_until_formed(3, 0);
+    peers.wait_until_settled(3, 0);
     let recipe = peers.get("a").recipe.clone();
     let mut seen = BTreeMap::new();
     let waited = wait_within(WAIT_MAX, || {
@@ -97,7 +97,7 @@ fn events_of_all_hosts_can_be_followed_on_any_host() {
     let scratch = tempfile::tempdir().unwrap();
     let mut peers = HostProcesses::default();
     let [a, b, _] = HOSTS.map(|name| peers.start(host(scratch.path(), name, false)).recipe.clone());
-    peers.wait_until_formed(3, 0);
+    peers.wait_until_settled(3, 0);
     let (all, own) = (EventFollower::start(&a, &[]), EventFollower::start(&a, &["--local"]));
     let changed = |line: &Value, host: &str| line["host"] == host && line["event"] == "changed";
     for name in HOSTS {

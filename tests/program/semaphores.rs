@@ -108,7 +108,7 @@ fn cluster_semaphores_limit_commands_across_hosts() {
     assert!((1..=2).contains(&overlaps(&root, "two").0));
 
     // With three masters, one host may stop.
-    peers.wait_until_formed(3, 0);
+    peers.wait_until_settled(3, 0);
     // A waiting resource names its semaphore. When its agent stops, the request ends too.
     let holder = LockHolder::start(&peers.0["a"].recipe, "1", &root);
     touch(&root, "one", "b", 99);

@@ -161,7 +161,7 @@ fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
     let mut fleet = LocalFleet::start(&[]);
     fleet.anna.run("cluster size 3").shows(0, &[]);
     fleet.join_all(&[("m2", "--role master"), ("m3", "--role master"), ("web1", ""), ("web2", "")]);
-    fleet.hosts.wait_until_formed(3, 2);
+    fleet.hosts.wait_until_settled(3, 2);
     fleet.anna.via = fleet.recipe("web2").clone();
     fleet.write_motd(&fleet.anna, "one");
     fleet.anna.run("deploy site --soak 2 --first web1 --no-wait").shows(0, &[]);

@@ -112,8 +112,8 @@ fn a_mesh_is_started_deployed_to_upgraded_repaired_and_restored() {
         reader.prepare(host, "mgmt setup");
     };
     for host in MEMBERS {
-        // The copy is the new program of the upgrade.
-        reader.prepare(host, "mgmt setup && cp /usr/local/bin/mgmt .");
+        // The copy is the new program of the upgrade. It has one more byte, because an equal one would not take over.
+        reader.prepare(host, "mgmt setup && cp /usr/local/bin/mgmt . && echo >>mgmt");
     }
     reader.prepare("laptop", "ssh-keygen -q -t ed25519 -N '' -C anna -f ~/.ssh/id_ed25519");
     allow_login(&mut reader);

@@ -157,32 +157,33 @@ impl Trie {
 
     /// The path of the node as the subscriber wrote it.
     pub(super) fn path(&self, id: NodeId) -> PathBuf {
-        self.path_through_links(id, 0)
-    }
-
-    /// The path of the node's directory with symbolic links resolved.
-    pub(super) fn real_path(&self, id: NodeId) -> PathBuf {
-        self.path_through_links(id, LINK_HOPS_MAX)
-    }
-
-    /// The path of the node, with up to this many symbolic links resolved.
-    fn path_through_links(&self, mut id: NodeId, mut hops: usize) -> PathBuf {
         let mut names = Vec::new();
-        while id != ROOT {
-            match self.nodes[id].links.last() {
-                Some(target) if hops > 0 => {
-                    id = *target;
-                    hops -= 1;
+        let mut current = id;
+        while current != ROOT {
+            names.push(&*self.nodes[current].name);
+            current = self.nodes[current].parent;
+        }
+        [OsStr::new("/")].into_iter().chain(names.into_iter().rev()).collect()
+    }
+
+    /// The path of the node's directory with symbolic links resolved. A loop of links stays unresolved: each round of
+    /// it may add names, and nodes for those would make the next round longer still.
+    pub(super) fn real_path(&self, id: NodeId) -> PathBuf {
+        let (mut current, mut hops, mut names) = (id, 0, Vec::new());
+        while current != ROOT {
+            match self.nodes[current].links.last() {
+                Some(_) if hops == LINK_HOPS_MAX => return self.path(id),
+                Some(target) => {
+                    current = *target;
+                    hops += 1;
                 }
-                _ => {
-                    names.push(&*self.nodes[id].name);
-                    id = self.nodes[id].parent;
+                None => {
+                    names.push(&*self.nodes[current].name);
+                    current = self.nodes[current].parent;
                 }
             }
         }
-        let mut path = PathBuf::from("/");
-        path.extend(names.into_iter().rev());
-        path
+        [OsStr::new("/")].into_iter().chain(names.into_iter().rev()).collect()
     }
 
     /// Whether the node is inside a subscribed tree. Trees do not extend through symbolic links below them.

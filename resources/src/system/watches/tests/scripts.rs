@@ -11,6 +11,8 @@ use super::*;
 /// The number of scripts, from the seed `MGMT_SEED` on.
 const SCRIPTS: u64 = 100;
 const SCRIPTS_SLOW: u64 = 2_000;
+/// Seeds that once failed. 87 makes three links into a loop through `..`.
+const FAILED_SEEDS: [u64; 1] = [87];
 
 fn random_path(random: &mut Random, directory: &Path) -> PathBuf {
     let mut path = directory.to_path_buf();
@@ -215,8 +217,8 @@ fn run(seed: u64) {
 
 #[test]
 fn every_last_change_of_a_random_sequence_is_seen() {
-    for number in 0..if mgmt_testkit::is_slow_run() { SCRIPTS_SLOW } else { SCRIPTS } {
-        let seed = first_seed().wrapping_add(number);
+    let count = if mgmt_testkit::is_slow_run() { SCRIPTS_SLOW } else { SCRIPTS };
+    for seed in (0..count).map(|number| first_seed().wrapping_add(number)).chain(FAILED_SEEDS) {
         // A reader thread that never ends its turn holds the lock, so the script would wait for it forever.
         let script = thread::spawn(move || run(seed));
         wait_until(&format!("the script of seed {seed} ends"), || script.is_finished());

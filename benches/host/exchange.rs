@@ -186,9 +186,8 @@ pub(crate) fn growth_with_hosts(bench: &BenchRun) -> Vec<Figure> {
     let [time, cpu] = [0, 1].map(|part| {
         bench.two_cases(bench.size_for(15, 3), |at, case| meshes[case][at].time_change()[part] / counts[case] as f64)
     });
-    let memory = bench.two_cases(1, |at, case| {
-        meshes[case][at].running.iter().map(memory_mib).sum::<f64>() / counts[case] as f64
-    });
+    let memory = bench
+        .two_cases(1, |at, case| meshes[case][at].running.iter().map(memory_mib).sum::<f64>() / counts[case] as f64);
     let parts = [
         ("an export changed, until all have it", FigureUnit::Millis, time),
         ("CPU for a changed export", FigureUnit::Millis, cpu),

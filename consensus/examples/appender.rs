@@ -5,7 +5,7 @@
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "it prints its results, and stops at the first error")]
 
-#[path = "../tests/log_support/mod.rs"]
+#[path = "../tests/consensus/log_support.rs"]
 mod log_support;
 
 use std::io::Write as _;

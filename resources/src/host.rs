@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::safety::Safeguards;
 use crate::system::accounts::Accounts;
 use crate::system::bus::{Bus, BusAddress};
-use crate::system::fsync::FsyncBatcher;
+use crate::system::files::fsync::FsyncBatcher;
 use crate::system::machine::SystemInfo;
 use crate::system::packages::Packages;
 use crate::system::saved_state::SavedState;

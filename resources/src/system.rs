@@ -6,7 +6,6 @@ pub mod bus;
 pub(crate) mod cgroup;
 pub mod checksum;
 pub mod files;
-pub mod fsync;
 pub(crate) mod getent;
 pub mod glob;
 pub mod hex;

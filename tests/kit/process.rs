@@ -77,9 +77,8 @@ impl ProgramOutput {
     pub fn run_within(most: Duration, command: &mut Command) -> Self {
         let mut process = TestProcess::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let pipes = [read_in_thread(process.take_stdout()), read_in_thread(process.take_stderr())];
-        let [out, err] = pipes.map(|text| {
-            text.recv_timeout(most).unwrap_or_else(|error| panic!("{command:?} has not ended: {error}"))
-        });
+        let [out, err] = pipes
+            .map(|text| text.recv_timeout(most).unwrap_or_else(|error| panic!("{command:?} has not ended: {error}")));
         Self { code: process.wait_for_exit(), out, err }
     }
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -31,12 +31,11 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const LOWER_AFTER_LINES: usize = 30;
 
 /// Files that may sleep, and why they have no condition to wait for.
-const SLEEP_EXCEPTIONS: [(&str, &str); 5] = [
+const SLEEP_EXCEPTIONS: [(&str, &str); 4] = [
     ("src/cli/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/cli/deploy/keys.rs", "the same, while it waits for hosts to report a new list"),
     ("resources/src/system/watches/reader.rs", "a delay after an internal error"),
-    ("tests/mesh_support/mod.rs", "the polling loop, and periods in which nothing may happen"),
-    ("tests/support/mod.rs", "the polling loop"),
+    ("tests/kit/wait.rs", "the polling loop, and periods in which nothing may happen"),
 ];
 
 fn repository_root() -> PathBuf {
@@ -155,7 +154,8 @@ fn a_script_runs_each_ignored_test() {
         let lines: Vec<_> = text.lines().collect();
         for pair in lines.windows(2).filter(|pair| pair[0].trim_start().starts_with("#[ignore")) {
             if path.starts_with("tests/lab/") {
-                let part = pair[0].strip_prefix("#[ignore = \"long: .ci/release ").and_then(|it| it.strip_suffix("\"]"));
+                let part =
+                    pair[0].strip_prefix("#[ignore = \"long: .ci/release ").and_then(|it| it.strip_suffix("\"]"));
                 let is_run = part.is_some_and(|part| release.contains(&format!("run_marked_tests {part}")));
                 assert!(is_run && pair[1].starts_with("fn "), "{path}: no part of .ci/release finds {pair:?}");
             } else {

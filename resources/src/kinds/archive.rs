@@ -31,7 +31,7 @@ use crate::kinds::file;
 use crate::safety::restore_point::PathChange;
 use crate::system::blocking::run_blocking;
 use crate::system::checksum::{Checksum, ChecksumCache, FileStamp};
-use crate::system::fsync::SyncDirectory;
+use crate::system::files::fsync::SyncDirectory;
 
 use format::read::ReadLimit;
 use member::MemberChecker;

@@ -73,7 +73,9 @@ resources:
     sha256: 7d865e959b2466918c9863afca942d0fb89d7c9ac0c99bafc3749504ded97730
     path: /var/cache/tool-1.4.tar.gz
     mode: '0644'
-    meta: {retry: 3, delay: 2000}
+    meta:
+      retry: 3
+      delay: 2000
 ",
     fields: FIELDS,
     build,

@@ -1,5 +1,7 @@
 //! Replaces files as a whole, and creates and removes what may exist or be missing.
 
+pub mod fsync;
+
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};

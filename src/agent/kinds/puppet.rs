@@ -34,8 +34,11 @@ Nothing is watched: set `poll` in `meta`. A refresh does what the type does in P
 resources:
   puppet:
   - name: Mailalias[root]
-    parameters: {ensure: present, recipient: '[\"anna\", \"bela\"]'}
-    meta: {poll: 1800}
+    parameters:
+      ensure: present
+      recipient: '[\"anna\", \"bela\"]'
+    meta:
+      poll: 1800
 ",
     fields: &[
         field("resource", ParamType::Text, "the name", "The type and the title, as `Type[title]`."),

@@ -13,6 +13,7 @@ mod derived;
 mod exports;
 mod read;
 mod registry;
+mod roles;
 mod shares;
 pub mod tables;
 
@@ -123,7 +124,7 @@ impl Keyspace {
         let is_limited = is_rate_limited(level, role, &request.body);
         let rate_refusal =
             if is_limited { self.available_units(&origin.host, at_ms.max(self.tables.now_ms)).err() } else { None };
-        rate_refusal.or_else(|| authority::check_role(level, role, origin, &request.body).err())
+        rate_refusal.or_else(|| roles::check_role(level, role, origin, &request.body).err())
     }
 
     /// Whether it admits a member again with a higher role. Below [`LEVEL_SHARES`] only the leader can refuse that.
@@ -144,7 +145,7 @@ impl Keyspace {
 
 impl CommandContext<'_> {
     fn execute(&mut self, body: CommandBody) -> Result<CommandEffect, CommandError> {
-        authority::check_role(self.level, self.role, self.origin, &body)?;
+        roles::check_role(self.level, self.role, self.origin, &body)?;
         match body {
             CommandBody::Put { key, value, lease } => self.put(key, value, lease),
             CommandBody::Delete { key } => self.delete(TxnOp::Delete { key }),
@@ -187,7 +188,7 @@ impl CommandContext<'_> {
 }
 
 fn is_rate_limited(level: u32, role: PeerRole, body: &CommandBody) -> bool {
-    level < LEVEL_SHARES && role < PeerRole::Admin && !authority::is_mesh_maintenance(body)
+    level < LEVEL_SHARES && role < PeerRole::Admin && !roles::is_mesh_maintenance(body)
 }
 
 /// A clock that returns a different time to each reader, for [`Mutant::ApplyReadsClock`].

@@ -27,7 +27,7 @@ use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
 use crate::kinds::file::{remove, stale_temp, steps};
 use crate::safety::restore_point::PathChange;
 use crate::safety::undo::UndoChange;
-use crate::system::fsync::SyncDirectory;
+use crate::system::files::fsync::SyncDirectory;
 
 /// Whether a repair may block a worker thread for too long.
 pub(super) fn may_block(drift: &FileDrift) -> bool {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use mgmt_testkit::random::Random;
+use mgmt_testkit::random::{Random, first_seed};
 
 use super::*;
 
@@ -369,13 +369,9 @@ impl Simulation {
     }
 }
 
-/// The seeds to run: 300 by default, `MGMT_SEEDS` for another number, `MGMT_SEED` for a single one.
+/// The seeds to run, from `MGMT_SEED` on.
 fn seeds() -> std::ops::Range<u64> {
-    let given = |name| std::env::var(name).ok().map(|number: String| number.parse::<u64>().unwrap());
-    match given("MGMT_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..given("MGMT_SEEDS").unwrap_or(300),
-    }
+    first_seed()..first_seed().saturating_add(if mgmt_testkit::is_slow_run() { 5_000 } else { 300 })
 }
 
 fn run(seed: u64, contested: bool) -> Option<u64> {

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::assemble::options::AssembleOptions;
 
 const VALID: &str = "
 graph: g

@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mgmt::graph::assemble::{AssembleOptions, KnownExports, parse_and_assemble};
-use mgmt::kinds::KINDS;
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{AssembleOptions, KnownExports, parse_and_assemble};
 use serde_json::json;
 
 const RUNS: usize = 9;

@@ -13,10 +13,10 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mgmt::graph::assemble::{self, AssembleOptions, KnownExports};
-use mgmt::kinds::KINDS;
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 const RUNS: usize = 21;
 

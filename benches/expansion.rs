@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mgmt::graph::assemble::{self, AssembleOptions, GraphSite, KnownExports};
-use mgmt::kinds::KINDS;
+use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
 use mgmt_resources::system::watches::FileWatches;
+use mgmt_site::assemble::{self, AssembleOptions, GraphSite, KnownExports};
 
 const RUNS: usize = 15;
 const SITE: &str = "values: {sites: [], root: /srv}

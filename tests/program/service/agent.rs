@@ -98,7 +98,7 @@ fn a_hup_during_a_restart_does_not_end_the_agent() {
         site("resources:\n  exec:\n  - {name: e, cmd: 'grep -q \"^SigBlk:.0*$\" /proc/self/status', ifcmd: 'true'}");
     let agent = host.service();
     for round in 1..=3 {
-        host.replace("agent.yaml", &format!("labels: {{round: {round}}}"));
+        host.replace("agent.yaml", format!("labels: {{round: {round}}}"));
         // The signals must be dense to hit the moment of the restart, and `wait_until` polls ever more slowly.
         let start = Instant::now();
         while host.read("state/h/history/current.jsonl").matches("\"started\"").count() <= round {

@@ -28,14 +28,14 @@ fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
                 while host.ok(&format!("pause {name}")).contains("still running") {
                     pauses += 1;
                 }
-                host.replace(&name, &step.to_string());
+                host.replace(&name, step.to_string());
                 by_hand.insert(name, step.to_string());
             }
             "resume" if by_hand.remove(&name).is_some() => drop(host.ok(&format!("resume {name}"))),
             "drift" if !by_hand.contains_key(&name) => drop(host.replace(&name, "drift")),
             _ => {
                 version += 1;
-                host.replace("graph.yaml", &graph(version));
+                host.replace("graph.yaml", graph(version));
             }
         }
         if random.chance(15) {
@@ -67,7 +67,7 @@ fn memory_and_descriptors_stay_flat() {
         while round < last_round || start.elapsed() < Duration::from_secs(seconds) / 4 {
             round += 1;
             host.ok("pause f0");
-            host.replace("graph.yaml", &graph(round));
+            host.replace("graph.yaml", graph(round));
             host.wait_for_file("f1", &format!("v{round}"));
             host.replace("f1", "drift");
             host.ok("resume");

@@ -396,7 +396,7 @@ fn many_candidates_never_found_two_clusters() {
     let all = seeds();
     let settled = all.clone().filter(|seed| run(*seed, true).is_some()).count();
     println!("{settled} of {} ended in a mesh", all.end - all.start);
-    assert!(settled > 0 || all.end - all.start == 1, "some runs must end in a mesh");
+    assert!(settled > 0, "some runs must end in a mesh");
 }
 
 fn host(peer: u128) -> BootstrapHost {

@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::event_log::EventRecord;
 
-/// A line of the answer to [`ControlRequest::Events`].
+/// A line of the answer to [`super::ControlRequest::Events`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventLine {

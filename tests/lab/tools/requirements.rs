@@ -28,7 +28,7 @@ pub(crate) const XFS_NEEDS: &[Requirement] = &[Requirement::Loop, XFS_IO];
 const INOTIFY_INSTANCES_MIN: u32 = 4096;
 
 impl Requirement {
-    /// What is missing, or `None` if nothing is.
+    /// Describes what this machine lacks. `None` means that the requirement is met.
     fn missing(self) -> Option<String> {
         match self {
             Self::Program(name, package) => (!in_path(name)).then(|| format!("{name} (apt-get install {package})")),

@@ -1,4 +1,4 @@
-//! Who may import whom inside a crate.
+//! The allowed imports between the modules of each crate.
 
 use crate::layers::rules::May::{ImportAbove, ImportOnly};
 use crate::layers::rules::Row;

@@ -292,7 +292,7 @@ fn other_hard_links_of_a_file_are_not_changed() {
 fn new_contents_lose_the_set_uid_bit_of_another_user() {
     let bench = bench();
     bench.write("p/a/f", "x");
-    // The bit is lost whoever owns the file, but only root can give it away.
+    // The test needs no other owner: the set-user-id bit is dropped for any owner, and changing the owner needs root.
     if rustix::process::geteuid().is_root() {
         chown(bench.path("p/a/f"), Some(1), Some(1)).unwrap();
     }

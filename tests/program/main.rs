@@ -1,7 +1,8 @@
 //! The tests that run the real program, and those that need several of its crates. They need no root.
 //!
-//! They share one process, so none may change its environment or its working directory, or use a fixed port. Hosts
-//! find each other only below a common `--prefix`, which each test has for itself.
+//! They share one process, so none may change its environment or its working directory, or use a fixed port; only
+//! the stored meshes of `stored_state` have their recorded ones. Hosts find each other only below a common `--prefix`,
+//! which each test has for itself.
 //!
 //! No test has an upper bound on real time: the benches measure speed. `MGMT_SLOW=1` selects the long forms.
 

@@ -83,7 +83,8 @@ impl SimClient {
 
     /// Runs one random operation.
     async fn run_operation(&mut self, mix: &OperationWeights) {
-        let weights = [mix.put, mix.swap, mix.delete, mix.transaction, mix.lease, mix.lock, mix.read, mix.read_local];
+        let OperationWeights { put, swap, delete, transaction, lease, lock, read, read_local, publish } = *mix;
+        let weights = [put, swap, delete, transaction, lease, lock, read, read_local, publish];
         let mut drawn: usize = self.random.below(weights.iter().sum());
         let kind = weights.iter().position(|weight| {
             let here = drawn < *weight;

@@ -8,8 +8,10 @@
 mod client;
 pub mod event_lines;
 pub mod host;
+pub mod members;
 pub mod mesh;
 pub mod pipe_ends;
+pub mod status;
 
 use std::io;
 use std::os::fd::AsRawFd as _;

@@ -9,6 +9,7 @@ pub mod hex;
 pub mod host_dir;
 pub mod host_name;
 pub mod journal;
+pub mod json;
 pub mod plural;
 pub mod time;
 pub mod time_window;

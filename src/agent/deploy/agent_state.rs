@@ -6,13 +6,14 @@ pub(crate) mod graph_choice;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use mgmt_base::control::status::DeployStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
+use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_resources::HostServices;
 use mgmt_site::assemble::GraphSite;
-use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
@@ -182,23 +183,23 @@ impl HostDeploys {
         self.update_or_log(|known| known.tried.clone_from(&state.tried));
     }
 
-    /// The part of `mgmt status`; null on a host that obeys no site.
-    pub(crate) fn status(&self) -> Value {
+    /// The part of `mgmt status`; `None` on a host that obeys no site.
+    pub(crate) fn status(&self) -> Option<DeployStatus> {
         let (site, state, offer) = (self.obedience(), self.state(), locked(&self.offer).clone());
         if site.is_none() && offer.is_none() {
-            return Value::Null;
+            return None;
         }
         let own = self.own_graph.source.file().filter(|_| self.takes_versions && state.active().is_some());
         let unread = own.map(|path| match GraphSite::open(path).directory() {
             Some(directory) => mgmt_site::site_files::list_directory(directory).unwrap_or_default(),
             None => Vec::from_iter(path.exists().then(|| path.to_owned())),
         });
-        json!({
-            "site": site,
-            "takes_versions": self.takes_versions,
-            "runs": state.runs.as_ref().map(|manifest| manifest.number),
-            "offer": offer.or(state.tried),
-            "unread_files": unread.unwrap_or_default().iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>(),
+        Some(DeployStatus {
+            site: site.map(String::from),
+            takes_versions: self.takes_versions,
+            runs: state.runs.as_ref().map(|manifest| manifest.number),
+            offer: offer.or(state.tried).map(to_json),
+            unread_files: unread.iter().flatten().map(|path| path.to_string_lossy().into_owned()).collect(),
         })
     }
 

@@ -79,7 +79,7 @@ impl AgentControlHandler {
             .collect();
         json!({
             "version": status.version,
-            "deployed": deploy["runs"],
+            "deployed": deploy.and_then(|deploy| deploy.runs),
             "converged": status.converged,
             "resources": status.vertices,
             "error": self.refusal().as_deref().map(printable),

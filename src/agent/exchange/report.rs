@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde_json::{Value, json};
-
+use mgmt_base::control::status::{ExchangeStatus, PublishStage};
 use mgmt_engine::Id;
 use mgmt_mesh::messages::peer_query::{CollectedExport, CollectedExports};
 use mgmt_site::assemble::{CollectedResource, GraphExchange, SkippedExport};
@@ -93,30 +92,30 @@ impl ExchangeReport {
     }
 
     /// The summary for `mgmt status`: counts, and the state of this host's exports.
-    pub fn status(&self) -> Value {
+    pub fn status(&self) -> ExchangeStatus {
         let exchange = self.graph_exchange();
         let status = self.state.status();
-        let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut hosts: BTreeMap<&str, u64> = BTreeMap::new();
         for collected in &exchange.collected {
             *hosts.entry(&collected.host).or_default() += 1;
         }
         let (publishing, why, revision) = match status.publish_state {
-            PublishState::Nothing => ("nothing", None, None),
-            PublishState::Pending(why) => ("pending", why, None),
-            PublishState::Published(revision) => ("published", None, Some(revision)),
-            PublishState::Refused(why) => ("refused", Some(why), None),
+            PublishState::Nothing => (PublishStage::Nothing, None, None),
+            PublishState::Pending(why) => (PublishStage::Pending, why, None),
+            PublishState::Published(revision) => (PublishStage::Published, None, Some(revision)),
+            PublishState::Refused(why) => (PublishStage::Refused, Some(why), None),
         };
-        json!({
-            "exports": exchange.exports.len(),
-            "publishing": publishing,
-            "why": why,
-            "published": revision,
-            "collected": exchange.collected.len(),
-            "hosts": hosts,
-            "skipped": exchange.skipped.len(),
-            "live": status.live,
-            "purges_waiting": exchange.waiting_purges.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        })
+        ExchangeStatus {
+            exports: exchange.exports.len() as u64,
+            publishing,
+            why,
+            published: revision,
+            collected: exchange.collected.len() as u64,
+            hosts: hosts.into_iter().map(|(host, count)| (host.to_owned(), count)).collect(),
+            skipped: exchange.skipped.len() as u64,
+            live: status.live,
+            purges_waiting: exchange.waiting_purges.iter().map(ToString::to_string).collect(),
+        }
     }
 
     /// The collected and skipped exports of this host, as reported to other hosts.

@@ -6,15 +6,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use mgmt_base::control::members::ResourceProblem;
+use mgmt_base::control::status::{AgentStatus, GraphStatus, ResourceStatus, WatchStatus};
 use mgmt_base::control::{ControlConnection, ControlRequest};
 use mgmt_base::event_log::EventHistory;
+use mgmt_base::json::to_json;
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::{Engine, EngineSnapshot};
-use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus, ResourceProblem};
+use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus};
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::queries::server::{HostConvergence, StatusProvider};
 use mgmt_resources::HostServices;
@@ -66,9 +69,9 @@ impl AgentControlHandler {
             ControlRequest::Status { all, local } => {
                 let mut status = self.host_status(all);
                 if !local {
-                    status["peers"] = self.mesh.peers().await;
+                    status.peers = Some(self.mesh.peers().await);
                 }
-                connection.send_line(&status).await
+                connection.send_line(&to_json(status)).await
             }
             ControlRequest::Events { last, follow, local } => {
                 let mesh_events = if local { None } else { self.mesh.stream_events(&self.events, last, follow) };
@@ -107,8 +110,8 @@ impl AgentControlHandler {
         problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
-    /// The full status of this host.
-    fn host_status(&self, all: bool) -> Value {
+    /// The status of this host, without that of other members.
+    fn host_status(&self, all: bool) -> AgentStatus {
         let snapshot = self.engine.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
         let waiting = &self.exchange_report.graph_exchange().waiting;
@@ -117,59 +120,56 @@ impl AgentControlHandler {
             .vertices
             .iter()
             .filter(|vertex| all || !vertex.state.is_right())
-            .map(|vertex| {
-                json!({
-                    "resource": vertex.id.to_string(),
-                    "standing": vertex.state.word(),
-                    "changes": vertex.changes,
-                    "fault": vertex.fault,
-                    "drift": vertex.deferred_drift,
-                    "at": index.get(&vertex.id).map(|resource| &resource.at),
-                    "awaits": waiting.get(&vertex.id).map(|reason| &**reason).or(vertex.waiting_for.as_deref()),
-                    "waits_for": vertex.waits_for.iter().map(ToString::to_string).collect::<Vec<_>>(),
-                    "running_ms": vertex.running_since.map(|moment| snapshot.now.since(moment).as_millis()),
-                })
+            .map(|vertex| ResourceStatus {
+                resource: vertex.id.to_string(),
+                standing: vertex.state.word().to_owned(),
+                changes: vertex.changes,
+                fault: vertex.fault.clone(),
+                drift: vertex.deferred_drift.clone(),
+                at: index.get(&vertex.id).map(|resource| resource.at.to_string()),
+                awaits: waiting.get(&vertex.id).map(ToString::to_string).or_else(|| vertex.waiting_for.clone()),
+                waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),
+                running_ms: vertex
+                    .running_since
+                    .and_then(|moment| snapshot.now.since(moment).as_millis().try_into().ok()),
             })
             .collect();
         let watches = self.host.watches.counts();
         let mut warnings = self.records.hooks.warnings();
         warnings.extend(self.warnings.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
+        let file = self.options().file;
+        let error = self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let pauses = self.pauses.state();
-        json!({
-            "format_version": 1,
-            "hostname": self.hostname,
-            "version": env!("CARGO_PKG_VERSION"),
-            "pid": std::process::id(),
-            "started": rfc3339(self.started),
-            "graph": {
-                "name": graph,
-                "file": self.options().file,
-                "vertices": vertices,
-                "edges": edges,
-                "error": *self.graph_error.lock().unwrap_or_else(PoisonError::into_inner),
+        AgentStatus {
+            format_version: 1,
+            hostname: self.hostname.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            started: rfc3339(self.started),
+            graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },
+            mesh: self.mesh.status(),
+            exchange: self.exchange_report.status(),
+            deploy: self.deploys.status(),
+            converged: snapshot.converged,
+            waiting_for_values: waiting.len() as u64,
+            in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
+            quiet_since: snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
+            changes: self.counters.changes(),
+            failures: self.counters.failures(),
+            counts: count_states(&snapshot),
+            resources,
+            pauses: pauses.in_force.iter().map(HostPause::status).collect(),
+            checks_only: pauses.problem(),
+            warnings,
+            watches: WatchStatus {
+                watches: watches.watches,
+                subscriptions: watches.subscriptions,
+                polled: watches.polled,
+                overflows: watches.overflows,
+                shortage: watches.shortage.map(str::to_owned),
             },
-            "mesh": self.mesh.status(),
-            "exchange": self.exchange_report.status(),
-            "deploy": self.deploys.status(),
-            "converged": snapshot.converged,
-            "waiting_for_values": waiting.len(),
-            "in_desired_state": snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
-            "quiet_since": snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
-            "changes": self.counters.changes(),
-            "failures": self.counters.failures(),
-            "counts": count_states(&snapshot),
-            "resources": resources,
-            "pauses": pauses.in_force.iter().map(HostPause::to_json).collect::<Value>(),
-            "checks_only": pauses.problem(),
-            "warnings": warnings,
-            "watches": {
-                "watches": watches.watches,
-                "subscriptions": watches.subscriptions,
-                "polled": watches.polled,
-                "overflows": watches.overflows,
-                "shortage": watches.shortage,
-            },
-        })
+            peers: None,
+        }
     }
 }
 

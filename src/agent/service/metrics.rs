@@ -163,7 +163,7 @@ pub(crate) fn count_in_state(kinds: &BTreeMap<Kind, KindCounts>, selects: impl F
 fn add_mesh(mesh: &MeshFigures, series: &mut SeriesSet) {
     series.gauge("mgmt_mesh_quorum", "1 if this host sees a leader with a quorum", mesh.has_quorum.into());
     let members = series.gauges("mgmt_mesh_members", "Members of the mesh", ["role", "state"]);
-    mesh.members.iter().for_each(|(labels, count)| members(*labels, *count));
+    mesh.members.iter().for_each(|(role, state, count)| members([role.word(), state.word()], *count));
     if let Some(end) = mesh.certificate_end_s {
         series.gauge("mgmt_certificate_expiry_timestamp_seconds", "When the certificate of this host ends", end);
     }

@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_base::control::status::PauseStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::{rfc3339_of_ms, time_after, unix_ms};
 use mgmt_engine::schedule::PausedVertices;
@@ -120,10 +121,10 @@ impl HostPause {
     }
 
     /// The pause as `--json` shows it.
-    pub fn to_json(&self) -> Value {
+    pub fn status(&self) -> PauseStatus {
         let until = mgmt_base::time::rfc3339(mgmt_engine::Clock::wall() + self.time_left(&BootMoment::now()));
         let (target, since) = (self.target.to_string(), rfc3339_of_ms(self.since.unix_ms));
-        json!({"target": target, "by": self.by, "message": self.message, "since": since, "until": until, "text": self.to_string()})
+        PauseStatus { target, by: self.by.clone(), message: self.message.clone(), since, until, text: self.to_string() }
     }
 }
 

@@ -5,10 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use crate::control::mesh::{MeshControlReply, MeshControlRequest};
+use crate::control::status::AgentStatus;
 use crate::control::{ANSWER_LINE_BYTES_MAX, ControlRequest, SOCKET_NAME, with_short_path};
 use crate::failure::{Exit, Failure};
 use crate::host_dir::{HostDir, HostDirArgs};
@@ -103,6 +104,11 @@ fn connection_failure(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Exit::Unavailable, format!("the connection to the agent broke: {error}"))
 }
 
+fn decode<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
+    serde_json::from_value(answer)
+        .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the answer of the agent: {error}")))
+}
+
 /// A connection for one request.
 #[derive(Debug)]
 pub struct ControlClient(UnixStream);
@@ -122,7 +128,7 @@ impl ControlClient {
     ///
     /// # Errors
     /// The connection broke, or the answer is invalid.
-    pub fn request<T: for<'de> Deserialize<'de>>(
+    pub fn request<T: DeserializeOwned>(
         mut self,
         request: &ControlRequest,
         mut handle_line: impl FnMut(T) -> Result<bool, Failure>,
@@ -137,23 +143,43 @@ impl ControlClient {
         Ok(())
     }
 
+    /// Asks for the [`AgentStatus`], with the options of [`ControlRequest::Status`].
+    ///
+    /// # Errors
+    /// As for [`ControlClient::request`].
+    pub fn status<T: DeserializeOwned>(mut self, all: bool, local: bool) -> Result<T, Failure> {
+        self.send(&ControlRequest::Status { all, local })?;
+        read_line(&mut BufReader::new(self.0))?.ok_or_else(|| connection_failure(&"no answer"))
+    }
+
+    fn status_in_time<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        // Monitoring systems give a plug-in 10 s.
+        const STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
+        self.0.set_read_timeout(Some(STATUS_TIMEOUT)).map_err(|e| connection_failure(&e))?;
+        self.status(false, true)
+    }
+
     /// Asks for the status of the agent's own host. An agent that hangs is a failure.
     ///
     /// # Errors
     /// As for [`ControlClient::request`], or there is no answer in time.
-    pub fn local_status(mut self) -> Result<Value, Failure> {
-        // Monitoring systems give a plug-in 10 s.
-        const STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
-        self.0.set_read_timeout(Some(STATUS_TIMEOUT)).map_err(|e| connection_failure(&e))?;
-        self.send(&ControlRequest::Status { all: false, local: true })?;
-        read_line(&mut BufReader::new(self.0))?.ok_or_else(|| connection_failure(&"no answer"))
+    pub fn local_status(self) -> Result<AgentStatus, Failure> {
+        self.status_in_time()
+    }
+
+    /// Checks that the agent answers, whatever the form of its status.
+    ///
+    /// # Errors
+    /// As for [`ControlClient::local_status`].
+    pub fn check_alive(self) -> Result<(), Failure> {
+        self.status_in_time().map(|IgnoredAny| ())
     }
 
     /// Sends a request about the agent's host.
     ///
     /// # Errors
     /// As for [`ControlClient::request`], or the agent reports a failure.
-    pub fn request_host<T: for<'de> Deserialize<'de>>(
+    pub fn request_host<T: DeserializeOwned>(
         mut self,
         question: super::host::HostControlRequest,
     ) -> Result<T, Failure> {
@@ -167,8 +193,8 @@ impl ControlClient {
     ///
     /// # Errors
     /// As for [`ControlClient::request`], or the agent reports a failure.
-    pub fn request_mesh(self, request: MeshControlRequest) -> Result<Value, Failure> {
-        self.request_single(&ControlRequest::Mesh { question: request })
+    pub fn request_mesh<T: DeserializeOwned>(self, request: MeshControlRequest) -> Result<T, Failure> {
+        decode(self.request_single(&ControlRequest::Mesh { question: request })?)
     }
 
     /// Sends any request whose answer is a single [`MeshControlReply`].
@@ -227,7 +253,7 @@ impl ControlStream {
     }
 }
 
-fn read_line<T: for<'de> Deserialize<'de>>(reader: &mut BufReader<UnixStream>) -> Result<Option<T>, Failure> {
+fn read_line<T: DeserializeOwned>(reader: &mut BufReader<UnixStream>) -> Result<Option<T>, Failure> {
     let mut line = String::new();
     if reader.by_ref().take(ANSWER_LINE_BYTES_MAX).read_line(&mut line).map_err(|e| connection_failure(&e))? == 0 {
         return Ok(None);

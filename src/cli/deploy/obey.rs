@@ -4,20 +4,19 @@ use mgmt_agent::deploy::host::directory::{DeployDirectory, save_versioned};
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::records::{HostStage, OfferReport};
 use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_base::control::status::DeployStatus;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::plural::some_of;
-use serde_json::Value;
+use serde::Deserialize as _;
 
 use crate::cli::args::{HostDirArgs, ObeyArgs};
 use crate::cli::operate::dialog::print_line;
 
 pub(in crate::cli) fn run(args: &ObeyArgs) -> Result<Exit, Failure> {
     let running = connect_to_agent(&args.host_dir).and_then(|agent| agent.local_status()).ok();
-    let hostname = running
-        .and_then(|status| status["hostname"].as_str().map(str::to_owned))
-        .or_else(|| args.host_dir.hostname.clone());
+    let hostname = running.map(|status| status.hostname).or_else(|| args.host_dir.hostname.clone());
     let host_dir = HostDir::from_args(&HostDirArgs { hostname, ..args.host_dir.clone() })?;
     let site = if args.site.is_some() || args.none {
         set(&host_dir, args.site.as_ref())?;
@@ -70,19 +69,19 @@ pub(super) fn describe_offer(offer: &OfferReport) -> String {
 }
 
 /// The lines about deploys in `mgmt status`.
-pub(in crate::cli) fn status_lines(deploy: &Value) -> Vec<String> {
-    let offer = serde_json::from_value::<OfferReport>(deploy["offer"].clone())
-        .ok()
-        .filter(|offer| offer.stage != HostStage::Good);
-    let Some((name, _)) = deploy["site"].as_str().and_then(|site| site.split_once(':')) else {
+pub(in crate::cli) fn status_lines(deploy: &DeployStatus) -> Vec<String> {
+    // A report with a stage of a newer agent is not shown.
+    let offer = deploy.offer.as_ref().and_then(|offer| OfferReport::deserialize(offer).ok());
+    let offer = offer.filter(|offer| offer.stage != HostStage::Good);
+    let Some((name, _)) = deploy.site.as_ref().and_then(|site| site.split_once(':')) else {
         return Vec::from_iter(offer.map(|offer| format!("deploys: {}", offer.why)));
     };
-    let runs = match deploy["runs"].as_u64() {
-        _ if deploy["takes_versions"] == false => "this run takes no versions".to_owned(),
+    let runs = match deploy.runs {
+        _ if !deploy.takes_versions => "this run takes no versions".to_owned(),
         Some(number) => format!("runs version {number}"),
         None => "runs no version yet".to_owned(),
     };
-    let unread = some_of(deploy["unread_files"].as_array().into_iter().flatten().filter_map(Value::as_str));
+    let unread = some_of(&deploy.unread_files);
     let first =
         format!("obeys {name}: {runs}{}", offer.map_or(String::new(), |offer| format!("; {}", describe_offer(&offer))));
     [first]

@@ -11,7 +11,8 @@ use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::run::RunOutcome;
 use mgmt_agent::settings::EventListener;
 use mgmt_agent::settings::RunSettings;
-use mgmt_base::control::{ControlRequest, connect_to_agent};
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
@@ -110,7 +111,7 @@ struct ApplyReport<'a> {
 
 /// An agent of this host that applies another graph file.
 struct OtherAgent {
-    process: u64,
+    process: u32,
     file: String,
     /// Resources that both graphs contain.
     common_resources: Vec<String>,
@@ -118,27 +119,12 @@ struct OtherAgent {
 
 /// Finds an agent of this host that applies another graph file, and may undo what this run has changed.
 fn other_agent(args: &HostDirArgs, outcome: &RunOutcome) -> Option<OtherAgent> {
-    let mut status = Value::Null;
-    let result = connect_to_agent(args).and_then(|agent| {
-        agent.request(&ControlRequest::Status { all: true, local: true }, |answer: Value| {
-            status = answer;
-            Ok(false)
-        })
-    });
-    if let Err(failure) = result {
-        tracing::debug!("{}", failure.message);
-        return None;
-    }
-    let file = status["graph"]["file"].as_str()?.to_owned();
-    let resources: BTreeSet<_> =
-        status["resources"].as_array()?.iter().filter_map(|resource| resource["resource"].as_str()).collect();
+    let status = connect_to_agent(args).and_then(|agent| agent.status::<AgentStatus>(true, true));
+    let status = status.inspect_err(|failure| tracing::debug!("{}", failure.message)).ok()?;
+    let resources: BTreeSet<_> = status.resources.iter().map(|resource| resource.resource.as_str()).collect();
     let ids = outcome.graph.vertices().iter().map(|vertex| vertex.id.to_string());
     let common_resources = ids.filter(|id| resources.contains(id.as_str())).collect();
-    (!resources.is_empty()).then(|| OtherAgent {
-        process: status["pid"].as_u64().unwrap_or_default(),
-        file,
-        common_resources,
-    })
+    (!resources.is_empty()).then_some(OtherAgent { process: status.pid, file: status.graph.file, common_resources })
 }
 
 impl OtherAgent {

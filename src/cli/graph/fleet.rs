@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
 use mgmt_base::failure::{Exit, Failure};
@@ -155,14 +156,15 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
             .map_err(|problem| Failure::new(Exit::Graph, problem.line(&path.display().to_string())));
     }
     let answer = connect_to_agent(&args.host_dir).and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
-    let answer = answer.map_err(|failure| {
+    let MeshFacts { hosts, silent } = answer.map_err(|failure| {
         Failure::new(
             failure.exit,
             format!("the hosts are unknown: {}. Or list them in a file: --mesh fleet.yaml", failure.message),
         )
     })?;
-    serde_json::from_value(answer)
-        .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the answer of the agent: {error}")))
+    let mut fleet = Fleet::default();
+    (fleet.hosts, fleet.silent) = (hosts, silent);
+    Ok(fleet)
 }
 
 /// Checks that a host is in a fleet.

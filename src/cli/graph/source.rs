@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
 use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
 use mgmt_agent::settings::GraphSource;
-use mgmt_base::control::ControlRequest;
+use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
@@ -164,16 +164,9 @@ pub fn load_known_exports(
     let Some(written_at) = cached.written_at else { return Ok((KnownExports::default(), None)) };
     // The agent writes the cache shortly after each change. While it follows the store, the cache is up to date.
     let args = args::HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.prefix.clone() };
-    let mut live = false;
-    let result = mgmt_base::control::connect_to_agent(&args).and_then(|agent| {
-        agent.request(&ControlRequest::Status { all: false, local: true }, |status: serde_json::Value| {
-            live = status["exchange"]["live"] == true;
-            Ok(false)
-        })
-    });
-    if let Err(failure) = result {
-        tracing::debug!("{}", failure.message);
-    }
+    let status = mgmt_base::control::connect_to_agent(&args).and_then(|agent| agent.status::<AgentStatus>(false, true));
+    let live =
+        status.inspect_err(|failure| tracing::debug!("{}", failure.message)).is_ok_and(|status| status.exchange.live);
     Ok((cached.known, Some(KnownExportsAge { written_at, live })))
 }
 

@@ -5,8 +5,9 @@ mod service;
 use std::io::Write;
 use std::net::SocketAddr;
 
-use serde_json::json;
+use serde::Serialize;
 
+use mgmt_base::control::members::MemberList;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
@@ -25,6 +26,13 @@ use crate::cli::print;
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;
 
+/// What `--json` prints.
+#[derive(Serialize)]
+struct DoctorRecord<'a> {
+    ok: bool,
+    findings: &'a [Finding],
+}
+
 /// Runs `mgmt doctor`.
 ///
 /// # Errors
@@ -37,7 +45,7 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
     };
     let has_problem = findings.iter().any(|finding| !finding.ok);
     if args.output.is_data() {
-        args.output.print(&print::versioned(json!({"ok": !has_problem, "findings": findings})), out)?;
+        args.output.print(&print::versioned(DoctorRecord { ok: !has_problem, findings: &findings }), out)?;
     } else {
         for Finding { check, ok, found, remedy } in &findings {
             let mark = match (ok, remedy) {
@@ -59,8 +67,8 @@ fn diagnose_own_host(args: &mesh::DoctorArgs, host_dir: &HostDir) -> Result<Vec<
     let status =
         connect_to_agent(&args.host_dir).and_then(ControlClient::local_status).map_err(|failure| failure.message);
     let mut findings = doctor::check_own_host(&host_dir.path(), &status);
-    findings.extend(service::check_service(&args.host_dir, status.as_ref().unwrap_or(&json!(null))));
-    if status.is_ok_and(|status| status["mesh"]["removed"] == false) {
+    findings.extend(service::check_service(&args.host_dir, status.as_ref().ok()));
+    if status.ok().and_then(|status| status.mesh?.node).is_some_and(|node| !node.removed) {
         findings.extend(doctor::check_members(
             &connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?,
         ));
@@ -134,7 +142,6 @@ async fn host_addresses(
 
 /// The address of a member as the running agent knows it.
 fn member_address(args: &mesh::DoctorArgs, host: &str) -> Option<SocketAddr> {
-    let members = connect_to_agent(&args.host_dir).ok()?.request_mesh(MeshControlRequest::Members).ok()?;
-    let member = members["members"].as_array()?.iter().find(|member| member["host"] == host)?;
-    member["address"].as_str()?.parse().ok()
+    let list: MemberList = connect_to_agent(&args.host_dir).ok()?.request_mesh(MeshControlRequest::Members).ok()?;
+    list.members.into_iter().find(|member| member.host == host)?.address?.parse().ok()
 }

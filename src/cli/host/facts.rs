@@ -3,9 +3,11 @@
 use std::io::Write;
 
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::Verbatim;
 use mgmt_site::facts::HostFacts;
 use serde::Serialize;
 
@@ -24,17 +26,12 @@ struct FactsRecord<'a> {
 /// Output cannot be written.
 pub fn run(args: &args::FactsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     if args.all_hosts {
-        let fleet = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Facts)?;
-        let silent = fleet["silent"].as_object().cloned().unwrap_or_default();
-        for (host, why) in &silent {
-            tracing::warn!(
-                "the facts of {} are missing: {}",
-                Printable(host),
-                Printable(why.as_str().unwrap_or_default())
-            );
+        let fleet: Verbatim<MeshFacts> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Facts)?;
+        for (host, why) in &fleet.silent {
+            tracing::warn!("the facts of {} are missing: {}", Printable(host), Printable(why));
         }
-        args.output.print(&print::versioned(fleet), out)?;
-        return Ok(if silent.is_empty() { Exit::Done } else { Exit::TryAgain });
+        args.output.print(&print::versioned(&fleet), out)?;
+        return Ok(if fleet.silent.is_empty() { Exit::Done } else { Exit::TryAgain });
     }
     let facts = HostFacts::collect(&args.facts.settings());
     if args.output.is_data() {

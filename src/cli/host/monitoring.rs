@@ -4,12 +4,13 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::control::status::{AgentStatus, MeshStage, ResourceStatus};
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
-use serde_json::Value;
+use mgmt_engine::report::VertexState;
 
 use crate::cli::print;
 
@@ -36,17 +37,18 @@ pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode
     let (result, text, figures) = match connect_to_agent(args).and_then(ControlClient::local_status) {
         Err(failure) => (PluginResult::Unknown, failure.message, String::new()),
         Ok(status) => {
-            let count = |state: &str| status["counts"][state].as_u64().unwrap_or(0);
-            let (right, all) = (count("clean") + count("changed"), &status["graph"]["vertices"]);
+            let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
+            let all = status.graph.vertices;
             let mut problems = agent_problems(&status);
-            if status["mesh"]["quorum"] == false && status["mesh"]["stage"] != "left" {
+            if status.mesh.as_ref().is_some_and(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
                 problems.push((PluginResult::Critical, "the mesh has no quorum, or this host is not in it".to_owned()));
             }
             let result = problems.iter().map(|(result, _)| *result).max().unwrap_or(PluginResult::Ok);
             let texts: Vec<_> =
                 problems.into_iter().map(|(_, text)| text).chain([format!("{right} of {all} right")]).collect();
-            let figures =
-                ["failed", "held", "paused", "contested"].map(|state| format!(" {state}={}", count(state))).concat();
+            let figures = [VertexState::Failed, VertexState::Held, VertexState::Paused, VertexState::Contested]
+                .map(|state| format!(" {}={}", state.word(), status.count(state)))
+                .concat();
             (result, texts.join("; "), format!(" | resources={all} right={right}{figures}"))
         }
     };
@@ -57,23 +59,18 @@ pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode
 }
 
 /// The problems of an agent and its resources, the worst first.
-pub(super) fn agent_problems(status: &Value) -> Vec<(PluginResult, String)> {
-    let list = |key: &str| status[key].as_array().into_iter().flatten();
-    let in_state = |state: &str| {
+pub(super) fn agent_problems(status: &AgentStatus) -> Vec<(PluginResult, String)> {
+    use VertexState::{Contested, Failed, Held, Paused, Retrying, Waiting, WouldChange};
+    let in_state = |state: VertexState| {
         // A resource that only waits for its turn is no problem.
         let has_state =
-            |resource: &&Value| resource["standing"] == state && (state != "waiting" || resource["awaits"].is_string());
-        let names: Vec<_> =
-            list("resources").filter(has_state).filter_map(|resource| resource["resource"].as_str()).collect();
-        (!names.is_empty()).then(|| format!("{} {state}: {}", names.len(), some_of(&names)))
+            |resource: &&ResourceStatus| resource.is(state) && (state != Waiting || resource.awaits.is_some());
+        let names: Vec<_> = status.resources.iter().filter(has_state).map(|resource| &resource.resource).collect();
+        (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state.word(), some_of(&names)))
     };
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let critical =
-        [text(&status["checks_only"]), text(&status["graph"]["error"]), in_state("failed"), in_state("held")];
-    let warnings = ["contested", "retrying", "paused", "would change", "waiting"]
-        .map(in_state)
-        .into_iter()
-        .chain(list("warnings").map(text));
+    let critical = [status.checks_only.clone(), status.graph.error.clone(), in_state(Failed), in_state(Held)];
+    let warnings = [Contested, Retrying, Paused, WouldChange, Waiting].into_iter().filter_map(in_state);
+    let warnings = warnings.chain(status.warnings.iter().cloned());
     let critical = critical.into_iter().flatten().map(|text| (PluginResult::Critical, text));
-    critical.chain(warnings.flatten().map(|text| (PluginResult::Warning, text))).collect()
+    critical.chain(warnings.map(|text| (PluginResult::Warning, text))).collect()
 }

@@ -31,7 +31,7 @@ struct HostPage {
 }
 
 pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    connect_to_agent(&args.host_dir)?.local_status()?;
+    connect_to_agent(&args.host_dir)?.check_alive()?;
     let failure = |error| {
         Failure::new(
             Exit::Unavailable,

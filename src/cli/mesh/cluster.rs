@@ -51,7 +51,7 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
             MeshControlRequest::Disallow { pattern: args.pattern.clone(), prefix: args.prefix.clone() },
         ),
     };
-    let answer = connect_to_agent(host_dir)?.request_mesh(request)?;
+    let answer = connect_to_agent(host_dir)?.request_mesh::<serde_json::Value>(request)?;
     // A finished change prints nothing, unless the user has to do something more.
     if let Some(advice) = answer["advice"].as_str() {
         print::text(&format!("{advice}\n"), out)?;
@@ -104,8 +104,8 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
 }
 
 fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let answer =
-        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
+    let answer = connect_to_agent(&args.host_dir)?
+        .request_mesh::<serde_json::Value>(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
     let message = match answer["others"].as_str().map(printable) {
         Some(others) => {
             format!("approved; within ten minutes, run the same command on {} of: {others}\n", answer["missing"])
@@ -154,7 +154,8 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let masters = args.masters.as_ref().and_then(|masters| masters.parse().ok());
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Size { masters })?;
+    let answer =
+        connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::Size { masters })?;
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;
     } else if masters.is_none() {
@@ -164,7 +165,7 @@ fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failu
 }
 
 fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let rules = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Rules)?;
+    let rules = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::Rules)?;
     if args.output.is_data() {
         args.output.print(&print::versioned(rules), out)?;
         return Ok(Exit::Done);

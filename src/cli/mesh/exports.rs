@@ -22,9 +22,9 @@ pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failur
     let agent = connect_to_agent(&args.host_dir)?;
     let forgotten_host = args.forget.as_deref();
     let answer = match forgotten_host {
-        Some(host) => agent.request_mesh(MeshControlRequest::Forget { host: host.to_owned() })?,
-        None if args.none => agent.request_mesh(MeshControlRequest::NoOtherExports)?,
-        None => agent.request_mesh(MeshControlRequest::Exports)?,
+        Some(host) => agent.request_mesh::<serde_json::Value>(MeshControlRequest::Forget { host: host.to_owned() })?,
+        None if args.none => agent.request_mesh::<serde_json::Value>(MeshControlRequest::NoOtherExports)?,
+        None => agent.request_mesh::<serde_json::Value>(MeshControlRequest::Exports)?,
     };
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;

@@ -41,7 +41,11 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     };
     let next_step = if let Ok(agent) = agent(&host_dir.hostname) {
         let limit_ms = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
-        let answer = agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
+        let answer = agent.request_mesh::<serde_json::Value>(MeshControlRequest::Join {
+            seeds: args.seeds.clone(),
+            token,
+            limit_ms,
+        })?;
         format!("its role is {}", answer["role"].as_str().unwrap_or_default())
     } else {
         join_without_agent(&instruction, &host_dir, args.patience, versions)?;

@@ -46,7 +46,7 @@ fn latest_timeout_ms(freshness: keys::FreshnessArgs) -> Option<u64> {
 
 fn get(args: &keys::KvGetArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = MeshControlRequest::Get { key: args.key.clone(), latest_ms: latest_timeout_ms(args.freshness) };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
     print_age(&answer);
     let value = value(&answer);
     if args.output.is_data() {
@@ -105,7 +105,7 @@ fn put(args: &keys::KvPutArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         lease_s,
         limit_ms: millis(args.timeout),
     };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
     print_result(args.output, answer, out)
 }
 
@@ -137,7 +137,7 @@ fn delete(args: &keys::KvDeleteArgs, out: &mut dyn Write) -> Result<Exit, Failur
         (None, start) => (start.clone().unwrap_or_default(), true),
     };
     let request = MeshControlRequest::Delete { key: key.clone(), all, limit_ms: millis(args.timeout) };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
     let is_missing = answer["deleted"] == 0 && !all;
     print_result(args.output, answer, out)?;
     if is_missing {

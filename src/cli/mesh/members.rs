@@ -3,19 +3,20 @@
 use std::io::Write;
 
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
-use serde_json::Value;
+use mgmt_base::json::Verbatim;
 
 use crate::cli::args::mesh;
-use crate::cli::print;
+use crate::cli::print::{self, cell};
 
 /// Runs `mgmt members`.
 ///
 /// # Errors
 /// There is no agent or mesh, or output cannot be written.
 pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let members = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?;
+    let members: Verbatim<MemberList> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?;
     if args.output.is_data() {
         args.output.print(&print::versioned(members), out)?;
     } else {
@@ -24,35 +25,30 @@ pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Fai
     Ok(Exit::Done)
 }
 
-fn text(members: &Value) -> String {
-    let cell = |value: &Value| match value {
-        Value::String(text) if !text.is_empty() => text.clone(),
-        Value::Number(number) => number.to_string(),
-        Value::Bool(true) => "admin".to_owned(),
-        _ => "-".to_owned(),
-    };
-    let columns = ["host", "role", "state", "address", "zone", "revision", "peer", "admin", "last_seen"];
-    let mut rows = vec![columns.map(|column| column.replace('_', " ")).to_vec()];
-    for member in members["members"].as_array().into_iter().flatten() {
-        let mut row: Vec<_> = columns.iter().map(|column| cell(&member[*column])).collect();
-        if member["host"] == members["leader"] && members["leader"].is_string() {
-            row[1] = "master, leads".to_owned();
-        }
-        if member["away"] == true {
-            row[2] += ", away";
-        }
-        if member["state"] == "up" {
-            row[columns.len() - 1] = "now".to_owned();
-        }
-        rows.push(row);
+fn text(list: &MemberList) -> String {
+    let header = ["host", "role", "state", "address", "zone", "revision", "peer", "admin", "last seen"];
+    let mut rows = vec![header.map(str::to_owned).to_vec()];
+    for member in &list.members {
+        let leads = list.leader.as_ref() == Some(&member.host);
+        rows.push(vec![
+            member.host.clone(),
+            if leads { "master, leads" } else { member.role.word() }.to_owned(),
+            format!("{}{}", member.state.word(), if member.away { ", away" } else { "" }),
+            cell(member.address.as_ref()),
+            cell(Some(&member.zone)),
+            cell(member.revision),
+            member.peer.clone(),
+            cell(member.admin.then_some("admin")),
+            if member.state == MemberState::Up { "now".to_owned() } else { cell(member.last_seen.as_ref()) },
+        ]);
     }
     let mut text = print::table(&rows);
-    if members["leader"].is_null() {
+    if list.leader.is_none() {
         text += "No leader is known: the hosts that are up have answered this one.\n";
-    } else if let Some(count) = members["may_fail"].as_u64() {
+    } else if let Some(count) = list.may_fail {
         text += &format!("{} may fail before writes stop.\n", mgmt_base::plural::counted(count, "master"));
     }
-    let admins = members["members"].as_array().into_iter().flatten().filter(|member| member["admin"] == true);
+    let admins = list.members.iter().filter(|member| member.admin);
     if admins.count() == 1 && rows.len() > 2 {
         text += "There is only one admin: see `mgmt doctor`.\n";
     }
@@ -79,8 +75,8 @@ mod tests {
             0 masters may fail before writes stop.
             There is only one admin: see `mgmt doctor`.
         "#]]
-        .assert_eq(&text(&members));
-        let alone = text(&json!({"leader": null, "members": []}));
+        .assert_eq(&text(&serde_json::from_value(members).unwrap()));
+        let alone = text(&MemberList::default());
         assert!(alone.contains("No leader is known"), "{alone}");
     }
 }

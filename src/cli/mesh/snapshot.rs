@@ -22,7 +22,8 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             // The agent has another working directory.
             let file = std::path::absolute(&args.file)
                 .map_err(|e| Failure::new(Exit::Usage, format!("{}: {e}", args.file.display())))?;
-            let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Save { file })?;
+            let answer = connect_to_agent(&args.host_dir)?
+                .request_mesh::<serde_json::Value>(MeshControlRequest::Save { file })?;
             print_summary(args.output, answer, "saved", out)
         }
         mesh::SnapshotCommand::Inspect(args) => {

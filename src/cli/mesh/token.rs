@@ -20,7 +20,8 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
     match verb {
         mesh::TokenCommand::Create(args) => create(args, out),
         mesh::TokenCommand::List(args) => {
-            let tokens = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::TokenList)?;
+            let tokens =
+                connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::TokenList)?;
             if args.output.is_data() {
                 args.output.print(&print::versioned(tokens), out)?;
             } else {
@@ -29,7 +30,8 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
             Ok(Exit::Done)
         }
         mesh::TokenCommand::Revoke(args) => {
-            connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::TokenRevoke { id: args.id.clone() })?;
+            connect_to_agent(&args.host_dir)?
+                .request_mesh::<serde_json::Value>(MeshControlRequest::TokenRevoke { id: args.id.clone() })?;
             Ok(Exit::Done)
         }
     }

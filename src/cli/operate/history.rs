@@ -109,7 +109,7 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
             .iter()
             .map(|resource| json!({"resource": resource.id, "at": resource.at, "paths": resource.paths}))
             .collect();
-        let pauses: Value = pauses.iter().map(HostPause::to_json).collect();
+        let pauses: Vec<_> = pauses.iter().map(HostPause::status).collect();
         args.output.print(
             &print::versioned(json!({"resources": resources, "pauses": pauses, "changes": changes})),
             &mut stdout(),

@@ -10,7 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
 use mgmt_resources::system::paths::RealPaths;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::args::{PauseArgs, ResumeArgs};
 use crate::cli::print::{self, ResultStyle};
@@ -39,8 +39,8 @@ pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
     pauses.iter().try_for_each(|pause| host.record_pause(pause))?;
     let covered: Vec<_> = pauses.iter().flat_map(|pause| pause.covered(&index)).collect();
     if args.output.is_data() {
-        let (pauses, ids): (Value, BTreeSet<_>) =
-            (pauses.iter().map(HostPause::to_json).collect(), covered.iter().map(|resource| &resource.id).collect());
+        let (pauses, ids): (Vec<_>, BTreeSet<_>) =
+            (pauses.iter().map(HostPause::status).collect(), covered.iter().map(|resource| &resource.id).collect());
         let record = print::versioned(json!({"pauses": pauses, "resources": ids, "still_running": begun}));
         return args.output.print(&record, &mut std::io::stdout()).map(|()| Exit::Done);
     }

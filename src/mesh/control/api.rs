@@ -23,10 +23,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use mgmt_base::control::members::{MemberRole, MemberState, PeerStatus};
 use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::control::status::{MeshStage, MeshStatus};
 use mgmt_base::control::{ControlConnection, EventLines};
 use mgmt_base::event_log::EventHistory;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
 use mgmt_store::StoreHandle;
 
 use crate::control::event_stream::stream_all_events;
@@ -78,17 +81,17 @@ impl MeshControl {
         self.mesh_handle.mesh().as_ref().map(|mesh| stream_all_events(mesh, events, last, follow))
     }
 
-    /// The status of the mesh as this host sees it; null without a mesh.
+    /// The status of the mesh as this host sees it; `None` without a mesh.
     #[must_use]
-    pub fn status(&self) -> Value {
-        self.mesh_handle.mesh().as_ref().map_or(Value::Null, mesh_status)
+    pub fn status(&self) -> Option<MeshStatus> {
+        self.mesh_handle.mesh().as_ref().map(mesh_status)
     }
 
     /// The status of all members, as each reports it; an empty list without a mesh.
-    pub async fn peers(&self) -> Value {
+    pub async fn peers(&self) -> Vec<PeerStatus> {
         match self.mesh_handle.mesh() {
             Some(mesh) => peers::list_peers(&mesh).await,
-            None => json!([]),
+            None => Vec::new(),
         }
     }
 
@@ -133,8 +136,8 @@ impl MeshControl {
 
     async fn answer_single(&self, request: MeshControlRequest) -> Result<Value, Failure> {
         match request {
-            MeshControlRequest::Members => Ok(members::list_members(&self.mesh()?, self.node().ok()).await),
-            MeshControlRequest::Facts => Ok(peers::list_facts(&self.mesh()?, &*self.node()?).await),
+            MeshControlRequest::Members => Ok(to_json(members::list_members(&self.mesh()?, self.node().ok()).await)),
+            MeshControlRequest::Facts => Ok(to_json(peers::list_facts(&self.mesh()?, &*self.node()?).await)),
             MeshControlRequest::Get { key, latest_ms } => {
                 keys::get(&self.mesh()?, self.node().ok(), &key, latest_ms).await
             }
@@ -276,7 +279,7 @@ pub struct MeshFigures {
     /// Whether a majority of the masters can be reached.
     pub has_quorum: bool,
     /// The number of members with each role and state; empty on an attached host.
-    pub members: Vec<([&'static str; 2], u64)>,
+    pub members: Vec<(MemberRole, MemberState, u64)>,
     /// When this host's certificate ends, in Unix seconds.
     pub certificate_end_s: Option<u64>,
 }
@@ -285,16 +288,21 @@ impl MeshControl {
     /// `None` if this host is in no mesh.
     pub async fn figures(&self) -> Option<MeshFigures> {
         let mesh = self.mesh_handle.mesh()?;
-        let status = Some(mesh_status(&mesh)).filter(|status| status["stage"] != "left")?;
+        let status = Some(mesh_status(&mesh)).filter(|status| status.stage != MeshStage::Left)?;
         // Every host is scraped, and the leader cannot send each of thousands the list of all.
-        let is_attached = status["feed"].is_object();
-        let list = if is_attached { json!({"members": []}) } else { members::list_members(&mesh, mesh.node()).await };
-        let rows = list["members"].as_array()?;
-        let count = |role, state| rows.iter().filter(|row| row["role"] == role && row["state"] == state).count() as u64;
-        let of_role = |role| ["up", "suspect", "down"].map(|state| ([role, state], count(role, state)));
+        let mut counts = Vec::new();
+        if status.feed().is_none() {
+            let members = members::list_members(&mesh, mesh.node()).await.members;
+            for role in [MemberRole::Master, MemberRole::Learner] {
+                for state in [MemberState::Up, MemberState::Suspect, MemberState::Down] {
+                    let count = members.iter().filter(|member| member.role == role && member.state == state).count();
+                    counts.push((role.clone(), state, count as u64));
+                }
+            }
+        }
         Some(MeshFigures {
-            has_quorum: status["quorum"] == true,
-            members: ["master", "learner"].into_iter().filter(|_| !is_attached).flat_map(of_role).collect(),
+            has_quorum: status.quorum,
+            members: counts,
             certificate_end_s: mesh.node().map(|node| node.keyring.credentials().certificate.not_after_s()),
         })
     }

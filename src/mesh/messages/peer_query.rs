@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::event_log::{EventPage, EventPosition};
 use serde::{Deserialize, Serialize};
 
@@ -160,18 +161,6 @@ pub struct CollectedExport {
     pub name: String,
     /// Which parts are ignored, or why the export is skipped.
     pub why: String,
-}
-
-/// A resource that is not in the desired state.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ResourceProblem {
-    /// The resource.
-    pub resource: String,
-    /// Its state.
-    pub standing: String,
-    /// The last error.
-    pub fault: Option<String>,
 }
 
 impl PeerQueryAnswer {

@@ -168,7 +168,7 @@ impl RescuedService {
         while tokio::time::Instant::now() < deadline {
             if directory.state().is_ok_and(|state| state.trial.is_none()) {
                 return self.disarm().await;
-            } else if connect_to_agent(&agent).and_then(|agent| agent.local_status()).is_ok() {
+            } else if connect_to_agent(&agent).and_then(|agent| agent.check_alive()).is_ok() {
                 return Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use mgmt_base::control::host::{HostControlRequest, PendingWork};
+use mgmt_base::control::status::HostOverview;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
 use mgmt_engine::Id;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::run::plan::{PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest};
@@ -31,10 +33,10 @@ impl AgentControlHandler {
                 self.pauses.review();
                 self.pauses.announced.notify_one();
                 self.pauses.recheck_held();
-                json!(self.pauses.begun_work())
+                to_json(self.pauses.begun_work())
             }),
             HostControlRequest::Preview { resources, validate } => {
-                json!(self.preview(&parse_ids(&resources), validate).await)
+                to_json(self.preview(&parse_ids(&resources), validate).await)
             }
             HostControlRequest::Refresh(resources) => {
                 let ids = parse_ids(&resources);
@@ -42,22 +44,18 @@ impl AgentControlHandler {
                 Value::Null
             }
             HostControlRequest::Metrics => self.metrics().await?.into(),
-            HostControlRequest::Overview => {
-                let (mut overview, graph) = (self.host_status(true), self.engine.graph());
-                let name = |number: usize| graph.vertices()[number].id.to_string();
-                overview["edges"] =
-                    graph.edges().iter().map(|edge| json!([name(edge.from), name(edge.to), edge.notify])).collect();
-                overview["events"] = self
-                    .events
-                    .follow(OVERVIEW_EVENTS)
-                    .0
-                    .iter()
-                    .map(|event| json!([event.time, event.shortened().to_string()]))
-                    .collect();
-                overview["peers"] = self.mesh.peers().await;
-                overview
-            }
+            HostControlRequest::Overview => to_json(self.overview().await),
         })
+    }
+
+    async fn overview(&self) -> HostOverview {
+        let (mut status, graph) = (self.host_status(true), self.engine.graph());
+        let name = |number: usize| graph.vertices()[number].id.to_string();
+        let edges = graph.edges().iter().map(|edge| (name(edge.from), name(edge.to), edge.notify)).collect();
+        let events = self.events.follow(OVERVIEW_EVENTS).0;
+        let events = events.iter().map(|event| (event.time.clone(), event.shortened().to_string())).collect();
+        status.peers = Some(self.mesh.peers().await);
+        HostOverview { status, edges, events }
     }
 
     async fn preview(&self, ids: &BTreeSet<Id>, validate: bool) -> Vec<PendingWork> {

@@ -8,24 +8,24 @@ use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
 use mgmt_agent::service::trust::untrusted_file;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives, sandbox_directives};
+use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_mesh::admin::doctor::Finding;
 use mgmt_resources::system::files::paths_in;
 use mgmt_site::site_files::is_graph_member;
-use serde_json::Value;
 
 use crate::cli::host::monitoring::{PluginResult, agent_problems};
 use crate::cli::operate::local::OperatedHost;
 
-/// `status` is null if no agent answers.
-pub(super) fn check_service(args: &HostDirArgs, status: &Value) -> Vec<Finding> {
-    let is_refused = status["checks_only"].is_string() || status["graph"]["error"].is_string();
+/// `status` is `None` if no agent answers.
+pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) -> Vec<Finding> {
+    let is_refused = status.is_some_and(|status| status.checks_only.is_some() || status.graph.error.is_some());
     let to_finding = |(result, text)| Finding {
         ok: !(is_refused && result == PluginResult::Critical),
         ..Finding::warning("resources", text, "see mgmt status")
     };
-    let mut findings: Vec<_> = agent_problems(status).into_iter().map(to_finding).collect();
+    let mut findings: Vec<_> = status.into_iter().flat_map(agent_problems).map(to_finding).collect();
     let results = [
         ("unit", check_unit(&mut findings)),
         ("graph", check_files(status, &mut findings)),
@@ -84,16 +84,16 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_files(status: &Value, findings: &mut Vec<Finding>) -> Result<(), Failure> {
+fn check_files(status: Option<&AgentStatus>, findings: &mut Vec<Finding>) -> Result<(), Failure> {
     let loaded = SettingsSource { file: SETTINGS_FILE.into(), options: Vec::new() }.load();
-    if status.is_null() {
+    if status.is_none() {
         findings.extend(
             loaded.problems.iter().map(|problem| {
                 Finding::bad("settings", problem, "the service changes nothing until this is corrected")
             }),
         );
     }
-    let graph = status["graph"]["file"].as_str().map_or(loaded.settings().graph, Into::into);
+    let graph = status.map_or(loaded.settings().graph, |status| PathBuf::from(&status.graph.file));
     let files = if graph.is_dir() { members(&graph)? } else { Vec::new() };
     let files = std::iter::once(&graph).chain(files.iter().filter(|path| is_graph_member(path)));
     findings

@@ -1,48 +1,48 @@
 //! Checks of the mesh as a whole: what is down, and what the next failure would cost.
 
+use mgmt_base::control::members::{Member, MemberList, MemberRole, MemberState};
 use mgmt_base::plural::counted;
-use serde_json::Value;
 
 use crate::admin::doctor::Finding;
 
 /// The findings in the output of `mgmt members`. A mesh of one host has none.
 #[must_use]
-pub fn check_members(output: &Value) -> Vec<Finding> {
-    let members: Vec<&Value> = output["members"].as_array().into_iter().flatten().collect();
+pub fn check_members(list: &MemberList) -> Vec<Finding> {
+    let members: Vec<_> = list.members.iter().collect();
     if members.len() < 2 {
         return Vec::new();
     }
-    vec![hosts_finding(&members, output["may_fail"].as_u64()), admins_finding(&members)]
+    vec![hosts_finding(&members, list.may_fail), admins_finding(&members)]
 }
 
-fn names(members: &[&Value]) -> String {
-    members.iter().filter_map(|member| member["host"].as_str()).collect::<Vec<_>>().join(", ")
+fn names(members: &[&Member]) -> String {
+    members.iter().map(|member| member.host.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn hosts_finding(members: &[&Value], may_fail: Option<u64>) -> Finding {
+fn hosts_finding(members: &[&Member], may_fail: Option<u64>) -> Finding {
     let margin = match may_fail {
         None => "writes wait for more masters".to_owned(),
         Some(0) => "one more master lost ends all writes".to_owned(),
         Some(count) => format!("{} may fail", counted(count, "master")),
     };
-    let down: Vec<_> = members.iter().copied().filter(|member| member["state"] != "up").collect();
+    let down: Vec<_> = members.iter().copied().filter(|member| member.state != MemberState::Up).collect();
     if down.is_empty() {
         return Finding::good("hosts", format!("all {} are up; {margin}", members.len()));
     }
-    let last_seen = down.iter().filter_map(|member| member["last_seen"].as_str()).min();
+    let last_seen = down.iter().filter_map(|member| member.last_seen.as_deref()).min();
     let since = last_seen.map(|time| format!(" since {time}")).unwrap_or_default();
     let found = format!("{} of {} hosts down{since}: {}; {margin}", down.len(), members.len(), names(&down));
     let remedy = "see mgmt doctor HOST; for a host that is lost for good: mgmt cluster remove HOST";
     // Learners that the leader does not expect may be hosts between two batch runs.
-    if last_seen.is_none() && down.iter().all(|member| member["role"] != "master") {
+    if last_seen.is_none() && down.iter().all(|member| member.role != MemberRole::Master) {
         return Finding::warning("hosts", found, remedy);
     }
     Finding::bad("hosts", found, remedy)
 }
 
-fn admins_finding(members: &[&Value]) -> Finding {
-    let admins: Vec<_> = members.iter().copied().filter(|member| member["admin"] == true).collect();
-    if admins.iter().all(|admin| admin["state"] != "up") {
+fn admins_finding(members: &[&Member]) -> Finding {
+    let admins: Vec<_> = members.iter().copied().filter(|member| member.admin).collect();
+    if admins.iter().all(|admin| admin.state != MemberState::Up) {
         let remedy = "start one, or run on most masters: mgmt cluster grant-admin HOST";
         Finding::warning("admins", format!("no admin is up: {}", names(&admins)), remedy)
     } else if admins.len() == 1 {

@@ -3,8 +3,9 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use mgmt_base::control::members::MemberRole;
+use mgmt_base::control::status::{AgentStatus, MeshStage, MeshStatus};
 use mgmt_base::time::unix_ms;
-use serde_json::Value;
 
 use crate::admin::doctor::Finding;
 use crate::credentials::member_credentials::MemberCredentials;
@@ -21,7 +22,7 @@ const CLOCK_MS_MIN: u64 = 1_735_689_600_000;
 
 /// Runs all checks. `status` is the status of the agent, or the reason why there is none.
 #[must_use]
-pub fn check_own_host(state_dir: &Path, status: &Result<Value, String>) -> Vec<Finding> {
+pub fn check_own_host(state_dir: &Path, status: &Result<AgentStatus, String>) -> Vec<Finding> {
     let mut findings = vec![state_dir_finding(state_dir), disk_finding(state_dir)];
     findings.extend(certificate_finding(state_dir));
     findings.push(local_clock_finding());
@@ -130,7 +131,7 @@ fn inotify_finding() -> Finding {
     }
 }
 
-fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
+fn agent_findings(status: &Result<AgentStatus, String>) -> Vec<Finding> {
     let status = match status {
         Ok(status) => status,
         Err(why) => {
@@ -139,43 +140,40 @@ fn agent_findings(status: &Result<Value, String>) -> Vec<Finding> {
             return vec![Finding::bad("agent", what.to_owned(), remedy.to_owned())];
         }
     };
-    let text = |value: &Value| value.as_str().unwrap_or("?").to_owned();
-    let mut findings =
-        vec![Finding::good("agent", format!("process {} runs mgmt {}", status["pid"], text(&status["version"])))];
-    let mesh = &status["mesh"];
-    findings.push(match mesh["stage"].as_str() {
-        None => Finding::good("mesh", "this host takes part in none"),
-        Some("coming") => Finding::bad(
+    vec![
+        Finding::good("agent", format!("process {} runs mgmt {}", status.pid, status.version)),
+        status.mesh.as_ref().map_or_else(|| Finding::good("mesh", "this host takes part in none"), mesh_finding),
+    ]
+}
+
+fn mesh_finding(mesh: &MeshStatus) -> Finding {
+    let why = mesh.why.as_deref().unwrap_or("?");
+    match mesh.stage {
+        MeshStage::Joining => {
+            Finding::bad("mesh", format!("this host is joining: {why}"), "run mgmt doctor SEED to find the obstacle")
+        }
+        MeshStage::Left => Finding::good("mesh", "this host has left it"),
+        _ if mesh.is_removed() => Finding::bad(
             "mesh",
-            format!("this host is joining: {}", text(&mesh["why"])),
-            "run mgmt doctor SEED to find the obstacle",
-        ),
-        Some("left") => Finding::good("mesh", "this host has left it"),
-        Some(_) if mesh["removed"] == true => Finding::bad(
-            "mesh",
-            mesh["why"].as_str().unwrap_or("this host was removed from the mesh"),
+            mesh.why.as_deref().unwrap_or("this host was removed from the mesh"),
             "run mgmt token create on an admin, and the line that it prints here",
         ),
-        Some("stopped") => {
-            Finding::bad("mesh", text(&mesh["why"]), "see the manual: docs/reference/mesh.md, section Repair")
+        MeshStage::Stopped => Finding::bad("mesh", why, "see the manual: docs/reference/mesh.md, section Repair"),
+        _ if mesh.why.is_some() && mesh.feed().is_some() => {
+            Finding::bad("mesh", why, "see the manual: docs/reference/mesh.md, section Attached hosts")
         }
-        Some(_) if !mesh["why"].is_null() && mesh["feed"].is_object() => {
-            Finding::bad("mesh", text(&mesh["why"]), "see the manual: docs/reference/mesh.md, section Attached hosts")
+        _ if mesh.why.is_some() => {
+            Finding::bad("mesh", why, "check the disk, and see the manual: docs/reference/mesh.md, section Repair")
         }
-        Some(_) if !mesh["why"].is_null() => Finding::bad(
-            "mesh",
-            text(&mesh["why"]),
-            "check the disk, and see the manual: docs/reference/mesh.md, section Repair",
-        ),
-        Some(_) if mesh["quorum"] != true => Finding::bad(
+        _ if !mesh.quorum => Finding::bad(
             "mesh",
             "there is no quorum: most masters are down or cannot be reached",
             "see mgmt members and mgmt doctor HOST; if most are lost for good: mgmt cluster recover",
         ),
-        Some(_) => Finding::good(
-            "mesh",
-            format!("{} of cluster {}, with a quorum", text(&mesh["role"]), text(&mesh["cluster"])),
-        ),
-    });
-    findings
+        _ => {
+            let role = mesh.role.as_ref().map_or("?", MemberRole::word);
+            let cluster = mesh.node.as_ref().map_or("?", |node| node.cluster.as_str());
+            Finding::good("mesh", format!("{role} of cluster {cluster}, with a quorum"))
+        }
+    }
 }

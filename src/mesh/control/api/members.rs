@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mgmt_base::control::members::{Member, MemberList, MemberRole, MemberState};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::PeerId;
 use mgmt_consensus::identity::RaftId;
 use mgmt_consensus::replica::ReplicaStatus;
 use mgmt_store::HostName;
 use mgmt_store::StoreHandle;
-use serde_json::{Value, json};
 
 use crate::members::member_health::{DOWN_MS, QUORUM_LOSS_MS, UP_MS};
 use crate::members::own_host::OwnHost;
@@ -85,7 +85,7 @@ pub(super) fn leader_index(replica: &StoreReplica, store: &StoreHandle) -> i64 {
 }
 
 /// The output of `mgmt members`.
-pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> Value {
+pub(super) async fn list_members(mesh: &Mesh, node: Option<Arc<Node>>) -> MemberList {
     let Some(node) = node else {
         // This host is not a member now, so the last known members are shown.
         let members = registered_rows(mesh, &BTreeSet::new());
@@ -163,40 +163,41 @@ fn members_output(
     leader: Option<&str>,
     views: &BTreeMap<String, LeaderMemberView>,
     own: Option<(&OwnHost, u64)>,
-) -> Value {
+) -> MemberList {
     let member = |member: &MemberRow| {
         let own_revision = own.filter(|(host, _)| host.name.as_str() == member.host).map(|(_, revision)| revision);
         let view = views.get(&member.host);
         let leads = leader == Some(member.host.as_str());
         let state = match view.map(|view| view.silent_ms) {
-            _ if own_revision.is_some() || leads => "up",
-            Some(0..=UP_MS) => "up",
-            Some(..=DOWN_MS) => "suspect",
-            Some(_) => "down",
+            _ if own_revision.is_some() || leads => MemberState::Up,
+            Some(0..=UP_MS) => MemberState::Up,
+            Some(..=DOWN_MS) => MemberState::Suspect,
+            Some(_) => MemberState::Down,
             // The leader has not checked yet, there is no leader, or the member is not in the Raft group yet.
-            None => "suspect",
+            None => MemberState::Suspect,
         };
         let revision = own_revision.or_else(|| view.and_then(|view| view.revision));
         // For a member that a new leader has never heard, this is the time of its election.
         let silent_ms = if own_revision.is_some() || leads { Some(0) } else { view.map(|view| view.silent_ms) };
-        json!({
-            "host": member.host,
-            "peer": member.peer.to_string(),
-            "role": if member.is_master { "master" } else { "learner" },
-            "state": state,
-            "address": member.address,
-            "zone": member.zone,
-            "revision": revision,
-            "admin": member.is_admin,
-            "attached": member.is_attached,
-            "away": member.is_away,
-            "last_seen": silent_ms.map(|ms| rfc3339_of_ms(unix_ms().saturating_sub(ms))),
-        })
+        Member {
+            host: member.host.clone(),
+            peer: member.peer.to_string(),
+            role: MemberRole::new(member.is_master),
+            state,
+            address: member.address.clone(),
+            zone: member.zone.clone(),
+            revision,
+            admin: member.is_admin,
+            attached: member.is_attached,
+            away: member.is_away,
+            last_seen: silent_ms.map(|ms| rfc3339_of_ms(unix_ms().saturating_sub(ms))),
+        }
     };
-    let rows: Vec<_> = members.iter().map(member).collect();
-    let masters = || rows.iter().filter(|row| row["role"] == "master");
-    let may_fail = masters().filter(|row| row["state"] == "up").count().checked_sub(masters().count() / 2 + 1);
-    json!({"leader": leader, "may_fail": may_fail, "members": rows})
+    let members: Vec<_> = members.iter().map(member).collect();
+    let masters = || members.iter().filter(|member| member.role == MemberRole::Master);
+    let up = masters().filter(|master| master.state == MemberState::Up).count();
+    let may_fail = up.checked_sub(masters().count() / 2 + 1).map(|count| count as u64);
+    MemberList { leader: leader.map(str::to_owned), may_fail, members }
 }
 
 #[cfg(test)]
@@ -218,9 +219,8 @@ mod tests {
         }
     }
 
-    fn states(output: &Value) -> Vec<(&str, &str)> {
-        let members = output["members"].as_array().unwrap();
-        members.iter().map(|m| (m["host"].as_str().unwrap(), m["state"].as_str().unwrap())).collect()
+    fn states(output: &MemberList) -> Vec<(&str, &str)> {
+        output.members.iter().map(|member| (member.host.as_str(), member.state.word())).collect()
     }
 
     #[test]
@@ -233,15 +233,11 @@ mod tests {
         let own = OwnHost::in_test(ClusterId(1), PeerId(1), "a");
         let with_leader = members_output(&members, Some("a"), &views, Some((&own, 9)));
         assert_eq!(states(&with_leader), [("a", "up"), ("b", "up"), ("c", "suspect"), ("d", "down")]);
-        assert_eq!(
-            (&with_leader["members"][0]["revision"], &with_leader["members"][1]["revision"]),
-            (&json!(9), &json!(7))
-        );
-        assert_eq!((&with_leader["leader"], &with_leader["members"][3]["role"]), (&json!("a"), &json!("learner")));
-        assert_eq!(with_leader["may_fail"], 0);
+        assert_eq!((with_leader.members[0].revision, with_leader.members[1].revision), (Some(9), Some(7)));
+        assert_eq!((with_leader.leader.as_deref(), &with_leader.members[3].role), (Some("a"), &MemberRole::Learner));
+        assert_eq!(with_leader.may_fail, Some(0));
         let without_leader = members_output(&members, None, &BTreeMap::from([view("d", 0)]), Some((&own, 9)));
         assert_eq!(states(&without_leader), [("a", "up"), ("b", "suspect"), ("c", "suspect"), ("d", "up")]);
-        assert!(without_leader["may_fail"].is_null());
-        assert!(without_leader["leader"].is_null());
+        assert_eq!((without_leader.may_fail, without_leader.leader), (None, None));
     }
 }

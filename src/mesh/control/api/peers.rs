@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use mgmt_base::control::members::{Member, MemberList, MemberState, MeshFacts, PeerGraph, PeerStatus};
 
 use crate::control::api::members;
 use crate::messages::peer_query::{HostStatus, PeerQuery, PeerQueryAnswer};
@@ -19,15 +19,15 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 type StatusResult = Result<HostStatus, String>;
 
 /// The members in the output of `mgmt status`; none if this host is not a member now.
-pub(super) async fn list_peers(mesh: &Mesh) -> Value {
-    let Some(node) = mesh.node() else { return json!([]) };
+pub(super) async fn list_peers(mesh: &Mesh) -> Vec<PeerStatus> {
+    let Some(node) = mesh.node() else { return Vec::new() };
     let queries = query_all_members(mesh.runtime(), node.members(), &PeerQuery::Status {}, STATUS_TIMEOUT);
     let (members, results) = tokio::join!(members::list_members(mesh, Some(node.clone())), queries);
-    peers_output(&members, &statuses_by_host(results))
+    peers_output(members, statuses_by_host(results))
 }
 
 /// The facts of all registered hosts. Those that do not answer are listed as `silent`.
-pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> Value {
+pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> MeshFacts {
     let is_registered = |_, member: &_| node.is_registered(member);
     let results =
         query_members(mesh.runtime(), node.members(), is_registered, &PeerQuery::Facts {}, 3 * STATUS_TIMEOUT).await;
@@ -42,7 +42,7 @@ pub(super) async fn list_facts(mesh: &Mesh, node: &Node) -> Value {
         }
     }
     silent.retain(|host, _| !hosts.contains_key(host));
-    json!({"hosts": hosts, "silent": silent})
+    MeshFacts { hosts, silent }
 }
 
 /// The answers by host. A host that has joined again may be listed twice; then the id that answers counts.
@@ -61,64 +61,52 @@ fn statuses_by_host(results: Vec<MemberQueryResult>) -> BTreeMap<String, StatusR
     statuses
 }
 
-fn peers_output(members: &Value, statuses: &BTreeMap<String, StatusResult>) -> Value {
-    let leader = &members["leader"];
-    let rows = members["members"].as_array().into_iter().flatten();
-    let peer = |member: &Value| {
-        let mut peer = member.clone();
-        peer["leads"] = (leader.is_string() && member["host"] == *leader).into();
-        match member["host"].as_str().and_then(|host| statuses.get(host)) {
-            Some(Ok(status)) => add_status(&mut peer, status),
-            Some(Err(why)) => add_missing_status(&mut peer, why),
-            None => add_missing_status(&mut peer, "it is in the registry, but not in the Raft group yet"),
-        }
-        peer
+fn peers_output(list: MemberList, statuses: BTreeMap<String, StatusResult>) -> Vec<PeerStatus> {
+    let silent = |member: Member, why: &str| PeerStatus {
+        leads: list.leader.as_ref() == Some(&member.host),
+        why: Some(why.to_owned()),
+        member,
+        ..PeerStatus::default()
     };
-    rows.map(peer).collect::<Vec<_>>().into()
+    let peer = |member: Member| match statuses.get(&member.host) {
+        Some(Ok(status)) => answering_peer(member, status.clone()),
+        Some(Err(why)) => silent(member, why),
+        None => silent(member, "it is in the registry, but not in the Raft group yet"),
+    };
+    list.members.into_iter().map(peer).collect()
 }
 
-fn add_missing_status(peer: &mut Value, why: &str) {
-    peer["answered"] = false.into();
-    peer["why"] = why.into();
-    for field in ["version", "started", "graph", "settled", "converged", "converged_since", "changes", "failures"] {
-        peer[field] = Value::Null;
+fn answering_peer(member: Member, status: HostStatus) -> PeerStatus {
+    PeerStatus {
+        member: Member { state: MemberState::Up, revision: Some(status.revision), ..member },
+        leads: status.leads,
+        answered: true,
+        why: None,
+        version: Some(status.version),
+        started: Some(status.started),
+        graph: Some(PeerGraph {
+            name: status.graph,
+            vertices: status.vertices,
+            edges: status.edges,
+            error: status.graph_error,
+        }),
+        settled: Some(status.settled),
+        converged: Some(status.converged),
+        converged_since: status.converged_since,
+        changes: Some(status.changes),
+        failures: Some(status.failures),
+        counts: status.counts,
+        resources: status.troubles,
+        more_resources: status.more_troubles,
     }
-    peer["counts"] = json!({});
-    peer["resources"] = json!([]);
-    peer["more_resources"] = 0.into();
-}
-
-fn add_status(peer: &mut Value, status: &HostStatus) {
-    let HostStatus { version, started, role: _, leads, revision, settled, converged, changes, failures, .. } = status;
-    peer["state"] = "up".into();
-    peer["answered"] = true.into();
-    peer["why"] = Value::Null;
-    peer["version"] = json!(version);
-    peer["started"] = json!(started);
-    peer["leads"] = (*leads).into();
-    peer["revision"] = json!(revision);
-    peer["settled"] = json!(settled);
-    peer["graph"] = json!({
-        "name": status.graph,
-        "vertices": status.vertices,
-        "edges": status.edges,
-        "error": status.graph_error,
-    });
-    peer["converged"] = json!(converged);
-    peer["converged_since"] = json!(status.converged_since);
-    peer["changes"] = json!(changes);
-    peer["failures"] = json!(failures);
-    peer["counts"] = json!(status.counts);
-    peer["resources"] = json!(status.troubles);
-    peer["more_resources"] = json!(status.more_troubles);
 }
 
 #[cfg(test)]
 mod tests {
+    use mgmt_base::control::members::ResourceProblem;
     use mgmt_consensus::{Incarnation, PeerId};
 
     use super::*;
-    use crate::messages::peer_query::ResourceProblem;
 
     fn result(host: &str, id: u64, answer: Result<PeerQueryAnswer, QueryError>) -> MemberQueryResult {
         let member = mgmt_consensus::RaftMember {
@@ -141,21 +129,23 @@ mod tests {
             result("b", 2, silent()),
             result("c", 3, Ok(PeerQueryAnswer::Noted {})),
         ]);
-        let row = |host: &str, state: &str| json!({"host": host, "state": state, "role": "master", "revision": 3});
-        let members = json!({"leader": null, "members": [
-            row("a", "suspect"), row("b", "down"), row("c", "up"), row("d", "suspect")]});
-        let output = peers_output(&members, &statuses);
-        let states: Vec<_> = (0..4).map(|n| (&output[n]["answered"], &output[n]["state"])).collect();
-        let row_state = |answered: bool, state: &str| (json!(answered), json!(state));
-        let expected =
-            [row_state(true, "up"), row_state(false, "down"), row_state(false, "up"), row_state(false, "suspect")];
-        assert_eq!(states, expected.iter().map(|(a, s)| (a, s)).collect::<Vec<_>>());
-        assert_eq!((&output[0]["revision"], &output[0]["leads"]), (&json!(12), &json!(true)));
-        assert_eq!(output[0]["resources"][0]["resource"], "file[x]");
-        assert_eq!((&output[1]["revision"], &output[1]["converged"]), (&json!(3), &Value::Null));
-        assert!(output[3]["why"].as_str().unwrap().contains("registry"));
+        let row = |host: &str, state| Member { host: host.to_owned(), state, revision: Some(3), ..Member::default() };
+        let members = vec![
+            row("a", MemberState::Suspect),
+            row("b", MemberState::Down),
+            row("c", MemberState::Up),
+            row("d", MemberState::Suspect),
+        ];
+        let output = peers_output(MemberList { members, ..MemberList::default() }, statuses);
+        let states: Vec<_> = output.iter().map(|peer| (peer.answered, peer.member.state.word())).collect();
+        assert_eq!(states, [(true, "up"), (false, "down"), (false, "up"), (false, "suspect")]);
+        assert_eq!((output[0].member.revision, output[0].leads), (Some(12), true));
+        assert_eq!(output[0].resources[0].resource, "file[x]");
+        assert_eq!((output[1].member.revision, output[1].converged), (Some(3), None));
+        assert!(output[3].why.as_ref().unwrap().contains("registry"));
         // Both kinds have the same fields, so that a program can treat them alike.
-        let keys = |n: usize| output[n].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+        let keys =
+            |n: usize| mgmt_base::json::to_json(&output[n]).as_object().unwrap().keys().cloned().collect::<Vec<_>>();
         assert_eq!(keys(0), keys(1));
     }
 }

@@ -1,7 +1,9 @@
 //! The status of the mesh as this host sees it. Other hosts are not asked, so it works without a quorum.
 
-use serde_json::{Value, json};
-
+use mgmt_base::control::members::MemberRole;
+use mgmt_base::control::status::{
+    FeederStatus, HostUsage, MembershipStep, MeshStage, MeshStatus, NodeStatus, StoreUsage,
+};
 use mgmt_base::time::rfc3339_of_ms;
 use mgmt_store::Keyspace;
 use mgmt_store::model::limits::{HOST_BYTES_MAX, STORE_BYTES_MAX};
@@ -14,94 +16,90 @@ use crate::state::{Mesh, MeshState};
 
 /// The mesh part of the output of `mgmt status`.
 #[must_use]
-pub fn mesh_status(mesh: &Mesh) -> Value {
-    let (state, why) = match mesh.state() {
-        MeshState::Joining(why) => ("coming", Some(why)),
-        MeshState::Member => ("member", None),
-        MeshState::Left => ("left", None),
-        MeshState::Stopped(why) => ("stopped", Some(why)),
-        MeshState::Outdated(why) => ("outdated", Some(why)),
+pub fn mesh_status(mesh: &Mesh) -> MeshStatus {
+    let (stage, why) = match mesh.state() {
+        MeshState::Joining(why) => (MeshStage::Joining, Some(why)),
+        MeshState::Member => (MeshStage::Member, None),
+        MeshState::Left => (MeshStage::Left, None),
+        MeshState::Stopped(why) => (MeshStage::Stopped, Some(why)),
+        MeshState::Outdated(why) => (MeshStage::Outdated, Some(why)),
     };
-    let (revision, ideal) = (mesh.store().revision().0, mesh.store().read(Keyspace::ideal_size));
-    let mut status = json!({
-        "stage": state,
-        "why": why,
-        "revision": revision,
-        "ideal": ideal,
-        "level": mesh.store().read(Keyspace::feature_level),
-        "role": null,
-        "leads": false,
-        "leader": null,
-        "term": null,
-        "quorum": false,
-        "age_ms": null,
-        "masters": [],
-        "changing": false,
-        "learners": 0,
-    });
-    if let Some(node) = mesh.node() {
-        add_node_status(&mut status, &node);
+    let status = MeshStatus {
+        stage,
+        why,
+        revision: mesh.store().revision().0,
+        ideal: mesh.store().read(Keyspace::ideal_size),
+        level: mesh.store().read(Keyspace::feature_level),
+        ..MeshStatus::default()
+    };
+    match mesh.node() {
+        Some(node) => with_node(status, &node),
+        None => status,
     }
-    status
 }
 
 /// How much of the store is used, and by which hosts.
-fn store_usage(keyspace: &Keyspace) -> Value {
-    let hosts = keyspace.shares().into_iter().map(|(host, share)| {
-        json!({"host": host.as_str(), "bytes": share.bytes, "export_bytes": share.export_bytes, "waiters": share.waiters})
+fn store_usage(keyspace: &Keyspace) -> StoreUsage {
+    let hosts = keyspace.shares().into_iter().map(|(host, share)| HostUsage {
+        host: host.as_str().to_owned(),
+        bytes: share.bytes,
+        export_bytes: share.export_bytes,
+        waiters: share.waiters as u64,
     });
-    let hosts: Vec<_> = hosts.collect();
-    json!({"bytes": keyspace.bytes(), "bytes_max": STORE_BYTES_MAX, "host_bytes_max": HOST_BYTES_MAX, "hosts": hosts})
+    StoreUsage {
+        bytes: keyspace.bytes(),
+        bytes_max: STORE_BYTES_MAX,
+        host_bytes_max: HOST_BYTES_MAX,
+        hosts: hosts.collect(),
+    }
 }
 
-fn add_node_status(status: &mut Value, node: &Node) {
-    let replica_status = node.replica.status();
+fn with_node(status: MeshStatus, node: &Node) -> MeshStatus {
+    let (replica_status, feed) = (node.replica.status(), node.replica.feed());
     let age_ms = state_age_ms(node);
     let masters = members::masters(&replica_status);
-    let has_quorum = replica_status.leader.is_some()
-        && age_ms.is_some_and(|ms| ms <= QUORUM_LOSS_MS)
-        && replica_status.fault.is_none();
-    status["cluster"] = node.host.cluster.to_string().into();
-    status["peer"] = node.host.peer.to_string().into();
-    status["raft_id"] = replica_status.id.into();
-    status["may"] = node.role.name().into();
-    status["address"] = node.setup.endpoint.local_address().to_string().into();
-    // Looks for this member's own Raft id: an earlier id of this host may still be a voter.
-    status["role"] = if node.is_master() { "master" } else { "learner" }.into();
-    status["leads"] = node.replica.leading_term().is_some().into();
-    status["leader"] = members::leader(&replica_status).into();
-    status["term"] = replica_status.term.into();
-    status["quorum"] = has_quorum.into();
-    let feed = node.replica.feed();
-    status["age_ms"] = feed
-        .map_or(age_ms.map(u128::from), |feed| feed.age.map(|age| age.as_millis()))
-        .map_or(Value::Null, |ms| json!(ms));
-    status["feed"] = feed.map_or(Value::Null, |feed| {
-        let feeder = node.store.read(|keyspace| Some(keyspace.host_of(feed.feeder?)?.0.to_string()));
-        json!({"from": feeder, "moves": feed.moves, "snapshots": feed.snapshots_fetched})
-    });
     let attached = attached_hosts(&node.replica, &node.store);
     let attached = attached
         .iter()
         .filter(|(.., absence)| absence.is_none_or(|absence| !absence.is_planned && !absence.is_away))
         .count();
-    status["learners"] = (replica_status.members().count().saturating_sub(masters.len()) + attached).into();
-    status["masters"] = masters.into();
-    // During a change of masters, both the old and the new set must agree to every write.
-    status["changing"] = (replica_status.voters().len() > 1).into();
-    status["removed"] = (replica_status.removed
-        || (node.rejection().is_some() && feed.is_none_or(|feed| feed.refusal.is_none())))
-    .into();
-    status["why"] = replica_status.fault.or_else(|| node.rejection()).into();
-    status["usage"] = node.store.read(store_usage);
-    // The membership changes of the autopilot while this host led, the latest last.
-    let steps = node.member_health.recent_changes().into_iter().map(|step| {
-        let (done, error) = match step.result {
-            None => (None, None),
-            Some(Ok(())) => (Some(true), None),
-            Some(Err(why)) => (Some(false), Some(why)),
-        };
-        json!({"at": rfc3339_of_ms(step.at_ms), "step": step.sentence, "done": done, "error": error})
+    let steps = node.member_health.recent_changes().into_iter().map(|step| MembershipStep {
+        at: rfc3339_of_ms(step.at_ms),
+        step: step.sentence,
+        done: step.result.as_ref().map(Result::is_ok),
+        error: step.result.and_then(Result::err),
     });
-    status["steps"] = steps.collect::<Vec<_>>().into();
+    let node_status = NodeStatus {
+        cluster: node.host.cluster.to_string(),
+        peer: node.host.peer.to_string(),
+        raft_id: replica_status.id,
+        may: node.role.name().to_owned(),
+        address: node.setup.endpoint.local_address().to_string(),
+        feed: feed.map(|feed| FeederStatus {
+            from: node.store.read(|keyspace| Some(keyspace.host_of(feed.feeder?)?.0.to_string())),
+            moves: feed.moves,
+            snapshots: feed.snapshots_fetched,
+        }),
+        removed: replica_status.removed
+            || (node.rejection().is_some() && feed.is_none_or(|feed| feed.refusal.is_none())),
+        usage: node.store.read(store_usage),
+        steps: steps.collect(),
+    };
+    MeshStatus {
+        // Looks for this member's own Raft id: an earlier id of this host may still be a voter.
+        role: Some(MemberRole::new(node.is_master())),
+        leads: node.replica.leading_term().is_some(),
+        leader: members::leader(&replica_status),
+        term: Some(replica_status.term),
+        quorum: replica_status.leader.is_some()
+            && age_ms.is_some_and(|ms| ms <= QUORUM_LOSS_MS)
+            && replica_status.fault.is_none(),
+        age_ms: feed.map_or(age_ms, |feed| u64::try_from(feed.age?.as_millis()).ok()),
+        learners: replica_status.members().count().saturating_sub(masters.len()) + attached,
+        masters,
+        changing: replica_status.voters().len() > 1,
+        why: replica_status.fault.or_else(|| node.rejection()),
+        node: Some(node_status),
+        ..status
+    }
 }

@@ -1,0 +1,141 @@
+//! The answers about the members of a mesh. The names of the fields are the keys that `--json` prints.
+#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberList {
+    pub leader: Option<String>,
+    /// How many more masters may fail before writes stop; `None` if too few are up already.
+    pub may_fail: Option<u64>,
+    pub members: Vec<Member>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    pub host: String,
+    pub peer: String,
+    pub role: MemberRole,
+    pub state: MemberState,
+    pub address: Option<String>,
+    /// Empty without one.
+    pub zone: String,
+    /// The store revision that it has applied.
+    pub revision: Option<u64>,
+    pub admin: bool,
+    pub attached: bool,
+    pub away: bool,
+    /// In RFC 3339.
+    pub last_seen: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberRole {
+    Master,
+    #[default]
+    Learner,
+    /// A role of a newer agent.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl MemberRole {
+    pub const fn new(is_master: bool) -> Self {
+        if is_master { Self::Master } else { Self::Learner }
+    }
+
+    /// As in JSON.
+    pub fn word(&self) -> &str {
+        match self {
+            Self::Master => "master",
+            Self::Learner => "learner",
+            Self::Other(word) => word,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberState {
+    Up,
+    #[default]
+    Suspect,
+    Down,
+    /// A state of a newer agent.
+    #[serde(untagged)]
+    Other(String),
+}
+
+impl MemberState {
+    /// As in JSON.
+    pub fn word(&self) -> &str {
+        match self {
+            Self::Up => "up",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Other(word) => word,
+        }
+    }
+}
+
+/// A member with the status that it reports. If it has not answered, the same fields are null or empty, so that a
+/// program can treat both cases alike.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerStatus {
+    #[serde(flatten)]
+    pub member: Member,
+    pub leads: bool,
+    pub answered: bool,
+    /// Why it has not answered.
+    pub why: Option<String>,
+    pub version: Option<String>,
+    pub started: Option<String>,
+    pub graph: Option<PeerGraph>,
+    /// The store revision that its graph reflects.
+    pub settled: Option<u64>,
+    pub converged: Option<bool>,
+    pub converged_since: Option<String>,
+    pub changes: Option<u64>,
+    pub failures: Option<u64>,
+    /// The number of resources by the word of their state.
+    pub counts: BTreeMap<String, u64>,
+    /// Those with problems, up to a limit.
+    pub resources: Vec<ResourceProblem>,
+    pub more_resources: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerGraph {
+    pub name: String,
+    pub vertices: u64,
+    pub edges: u64,
+    /// Why the current graph file is not in use.
+    pub error: Option<String>,
+}
+
+/// A resource that is not in the desired state. Members also send it to each other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceProblem {
+    pub resource: String,
+    /// The word of its state.
+    pub standing: String,
+    /// The last error.
+    pub fault: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshFacts {
+    /// The facts of each host that has answered.
+    pub hosts: BTreeMap<String, serde_json::Value>,
+    /// The other hosts, each with the reason.
+    pub silent: BTreeMap<String, String>,
+}

@@ -1,0 +1,317 @@
+//! The status of an agent: the answer to [`super::ControlRequest::Status`], which `mgmt status --json` prints.
+//!
+//! The names of the fields are its keys, and scripts depend on them. Fields that an older agent lacks have defaults.
+//! Times are in RFC 3339.
+#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
+
+use std::collections::BTreeMap;
+
+use mgmt_engine::report::VertexState;
+use serde::{Deserialize, Serialize};
+
+use super::members::{MemberRole, PeerStatus};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentStatus {
+    pub format_version: u32,
+    pub hostname: String,
+    /// The version of the program.
+    pub version: String,
+    pub pid: u32,
+    pub started: String,
+    pub graph: GraphStatus,
+    pub mesh: Option<MeshStatus>,
+    pub exchange: ExchangeStatus,
+    /// `None` on a host that obeys no site.
+    pub deploy: Option<DeployStatus>,
+    /// The engine has nothing left to do. Resources may have failed.
+    pub converged: bool,
+    /// The number of resources that wait for a value of another host.
+    pub waiting_for_values: u64,
+    pub in_desired_state: bool,
+    /// `None` while the agent is working.
+    pub quiet_since: Option<String>,
+    /// Repairs since the start.
+    pub changes: u64,
+    /// Failures since the start, including those that were retried.
+    pub failures: u64,
+    /// The number of resources by the word of their state. States without resources are omitted.
+    pub counts: BTreeMap<String, u64>,
+    /// Those that are not in the desired state, unless all were requested.
+    pub resources: Vec<ResourceStatus>,
+    pub pauses: Vec<PauseStatus>,
+    /// Why the agent changes nothing.
+    pub checks_only: Option<String>,
+    pub warnings: Vec<String>,
+    pub watches: WatchStatus,
+    /// Absent if other hosts were not to be asked; empty without a mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<Vec<PeerStatus>>,
+}
+
+impl AgentStatus {
+    /// The number of resources in a state.
+    pub fn count(&self, state: VertexState) -> u64 {
+        self.counts.get(state.word()).copied().unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GraphStatus {
+    pub name: String,
+    pub file: String,
+    pub vertices: u64,
+    pub edges: u64,
+    /// Why the current graph file is not in use.
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceStatus {
+    pub resource: String,
+    /// The word of its [`VertexState`]. A newer agent may have further ones.
+    pub standing: String,
+    pub changes: u64,
+    pub fault: Option<String>,
+    /// The difference that a pause keeps from being repaired.
+    pub drift: Option<String>,
+    /// The file and line that declare it.
+    pub at: Option<String>,
+    /// What it waits for besides other resources, such as a value or a cluster semaphore.
+    pub awaits: Option<String>,
+    /// Some predecessors that are not clean.
+    pub waits_for: Vec<String>,
+    pub running_ms: Option<u64>,
+}
+
+impl ResourceStatus {
+    pub fn is(&self, state: VertexState) -> bool {
+        self.standing == state.word()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PauseStatus {
+    pub target: String,
+    pub by: String,
+    pub message: Option<String>,
+    pub since: String,
+    pub until: String,
+    /// The end, the operator and the message, for people.
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WatchStatus {
+    /// Those of the kernel.
+    pub watches: usize,
+    pub subscriptions: usize,
+    /// Subscriptions that are also checked at intervals.
+    pub polled: usize,
+    pub overflows: u64,
+    /// Why the kernel watches fewer directories than needed, with the remedy.
+    pub shortage: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExchangeStatus {
+    pub exports: u64,
+    pub publishing: PublishStage,
+    /// Why publishing is pending or refused.
+    pub why: Option<String>,
+    /// The revision at which the exports were published.
+    pub published: Option<u64>,
+    pub collected: u64,
+    /// The number of collected resources by exporting host.
+    pub hosts: BTreeMap<String, u64>,
+    pub skipped: u64,
+    /// The exports of other hosts come from the store, not from the cache.
+    pub live: bool,
+    /// Resources whose purge waits until the exports of other hosts are known.
+    pub purges_waiting: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PublishStage {
+    #[default]
+    Nothing,
+    Pending,
+    Published,
+    Refused,
+    /// A stage of a newer agent.
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeployStatus {
+    /// The site that the host obeys, as `mgmt obey` takes it.
+    pub site: Option<String>,
+    pub takes_versions: bool,
+    /// The number of the last good version.
+    pub runs: Option<u64>,
+    /// The host's report on the newest version, as in the store. The agent's crate has its type, `OfferReport`.
+    pub offer: Option<serde_json::Value>,
+    /// The files of the host's own graph, which are not read while a version is deployed.
+    pub unread_files: Vec<String>,
+}
+
+/// The mesh as one host sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeshStatus {
+    pub stage: MeshStage,
+    /// What keeps the host from taking part.
+    pub why: Option<String>,
+    pub revision: u64,
+    /// The target number of masters.
+    pub ideal: u8,
+    /// The feature level.
+    pub level: u32,
+    pub role: Option<MemberRole>,
+    pub leads: bool,
+    pub leader: Option<String>,
+    pub term: Option<u64>,
+    pub quorum: bool,
+    /// How old the local state may be; `None` if no host with a quorum was ever heard.
+    pub age_ms: Option<u64>,
+    pub masters: Vec<String>,
+    /// The masters are changing: both the old and the new set must agree to every write.
+    pub changing: bool,
+    pub learners: usize,
+    /// Its fields are absent while no node runs.
+    #[serde(flatten)]
+    pub node: Option<NodeStatus>,
+}
+
+impl MeshStatus {
+    pub fn is_removed(&self) -> bool {
+        self.node.as_ref().is_some_and(|node| node.removed)
+    }
+
+    /// `None` unless the host is attached.
+    pub fn feed(&self) -> Option<&FeederStatus> {
+        self.node.as_ref()?.feed.as_ref()
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MeshStage {
+    #[default]
+    #[serde(rename = "coming")]
+    Joining,
+    Member,
+    Left,
+    Stopped,
+    Outdated,
+    /// A stage of a newer agent.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A reader finds a node only if all fields without a default are there, so each new field needs one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub cluster: String,
+    pub peer: String,
+    pub raft_id: u64,
+    /// The role in the host's certificate: `agent`, `master` or `admin`.
+    pub may: String,
+    pub address: String,
+    pub feed: Option<FeederStatus>,
+    pub removed: bool,
+    #[serde(default)]
+    pub usage: StoreUsage,
+    /// The membership changes of the autopilot while this host led, the latest last.
+    pub steps: Vec<MembershipStep>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FeederStatus {
+    /// The member that feeds this host.
+    pub from: Option<String>,
+    /// How often the host has changed its feeder.
+    pub moves: u64,
+    /// How many snapshots it has fetched.
+    pub snapshots: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreUsage {
+    pub bytes: u64,
+    pub bytes_max: u64,
+    pub host_bytes_max: u64,
+    pub hosts: Vec<HostUsage>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostUsage {
+    pub host: String,
+    /// Without its exports.
+    pub bytes: u64,
+    pub export_bytes: u64,
+    pub waiters: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MembershipStep {
+    pub at: String,
+    pub step: String,
+    /// Whether it has succeeded; `None` while it is in progress.
+    pub done: Option<bool>,
+    pub error: Option<String>,
+}
+
+/// The answer to [`super::host::HostControlRequest::Overview`], which the script of the page reads.
+#[derive(Debug, Serialize)]
+pub struct HostOverview {
+    #[serde(flatten)]
+    pub status: AgentStatus,
+    /// From, to, and whether the edge notifies.
+    pub edges: Vec<(String, String, bool)>,
+    /// Time and text.
+    pub events: Vec<(String, String)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::json::to_json;
+
+    #[test]
+    fn a_mesh_without_a_node_lacks_its_fields() {
+        let json = json!({"stage": "coming", "why": null, "revision": 0, "ideal": 0, "level": 0, "role": null,
+            "leads": false, "leader": null, "term": null, "quorum": false, "age_ms": null, "masters": [],
+            "changing": false, "learners": 0});
+        assert_eq!(to_json(MeshStatus::default()), json);
+        assert_eq!(MeshStatus::deserialize(json).unwrap(), MeshStatus::default());
+    }
+
+    #[test]
+    fn older_and_newer_agents_are_understood() {
+        let first_release = json!({"mesh": {"stage": "member", "role": "master", "cluster": "c", "peer": "p",
+            "raft_id": 1, "may": "admin", "address": "127.0.0.1:1", "removed": true, "steps": []}});
+        assert!(AgentStatus::deserialize(first_release).unwrap().mesh.unwrap().is_removed());
+        let newer = json!({"new": 1, "exchange": {"publishing": "new"}, "mesh": {"stage": "new", "role": "witness"},
+            "peers": [{"host": "a", "state": "asleep", "new": 1}]});
+        let status = AgentStatus::deserialize(newer).unwrap();
+        let mesh = status.mesh.unwrap();
+        assert_eq!((mesh.stage, status.exchange.publishing), (MeshStage::Unknown, PublishStage::Unknown));
+        assert_eq!((mesh.role.unwrap().word(), status.peers.unwrap()[0].member.state.word()), ("witness", "asleep"));
+    }
+}

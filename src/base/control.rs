@@ -5,9 +5,12 @@
 //! the connection into a pipe of lines in both directions. Short requests and lasting ones (followers, locks, pipes)
 //! have separate limits, so that lasting ones cannot block short ones. Must not know what an answer means.
 
+pub mod admin;
 mod client;
 pub mod event_lines;
+pub mod exports;
 pub mod host;
+pub mod keys;
 pub mod members;
 pub mod mesh;
 pub mod pipe_ends;

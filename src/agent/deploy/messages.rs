@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::plural::{counted, some_of};
 
 use super::files::blobs::BlobPart;
@@ -59,7 +60,8 @@ impl FleetQuestion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FleetAnswer {
-    /// Its answer.
+    /// Its answer. The question decides what it is: a [`BriefStatus`], facts, a [`HostPlan`], [`PausesBegun`] or
+    /// [`PausesEnded`].
     Answer(Value),
     /// Why it does not do it.
     Refused(String),
@@ -69,6 +71,60 @@ pub enum FleetAnswer {
     Pending,
     /// It has not answered, for this reason.
     Silent(String),
+}
+
+/// The status of a host without times, so that those of like hosts are equal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BriefStatus {
+    /// The version of the program.
+    pub version: String,
+    /// The number of the last good version of its site.
+    pub deployed: Option<u64>,
+    /// The engine has nothing left to do. Resources may have failed.
+    pub converged: bool,
+    /// The number of resources.
+    pub resources: u64,
+    /// Why the settings, the pauses or the graph are refused.
+    pub error: Option<String>,
+    /// Up to a limit.
+    pub problems: Vec<ResourceProblem>,
+    /// The number of further ones.
+    pub more_problems: u64,
+    /// Those in force.
+    pub pauses: Vec<BriefPause>,
+}
+
+/// A pause without its times.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BriefPause {
+    /// A name, a pattern or a path.
+    pub target: String,
+    /// The operator.
+    pub by: String,
+}
+
+/// The result of a signed command to pause.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PausesBegun {
+    /// The targets of the new pauses.
+    pub paused: Vec<String>,
+    /// Descriptions of the pauses of these targets that were made on the host itself, and so stay.
+    pub kept: Vec<String>,
+    /// The operator that has signed.
+    pub by: String,
+}
+
+/// The result of a signed command to resume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PausesEnded {
+    /// The targets of the pauses that have ended.
+    pub resumed: Vec<String>,
+    /// As [`PausesBegun::kept`].
+    pub kept: Vec<String>,
 }
 
 /// A request from one member to another.

@@ -3,18 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::queries::server::StatusProvider;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::command_results::CommandResult;
 use crate::deploy::agent_state::locked;
-use crate::deploy::messages::{FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX};
+use crate::deploy::messages::{
+    BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, PausesBegun, PausesEnded,
+};
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
@@ -43,7 +46,7 @@ impl AgentControlHandler {
             return FleetAnswer::NotMeant;
         }
         let answer = match question {
-            FleetQuestion::Status(_) => FleetAnswer::Answer(block_in_place(|| self.brief_status())),
+            FleetQuestion::Status(_) => FleetAnswer::Answer(to_json(block_in_place(|| self.brief_status()))),
             FleetQuestion::Facts(..) if !node.setup.query_server.is_admin(from) => {
                 FleetAnswer::Refused("only an admin of the mesh may ask this: name one with --via".to_owned())
             }
@@ -58,7 +61,7 @@ impl AgentControlHandler {
                 self.answer_command(node, command).await.unwrap_or_else(FleetAnswer::Refused)
             }
         };
-        match json!(answer).to_string().len() {
+        match to_json(&answer).to_string().len() {
             ..=HOST_ANSWER_BYTES_MAX => answer,
             _ => FleetAnswer::Refused(format!(
                 "the answer has more than {} KiB: ask on the host",
@@ -67,26 +70,20 @@ impl AgentControlHandler {
         }
     }
 
-    /// A status without times, so that those of like hosts are equal.
-    fn brief_status(&self) -> Value {
-        let (status, deploy) = (self.status(), self.deploys.status());
-        let pauses: Vec<_> = self
-            .pauses
-            .state()
-            .in_force
-            .iter()
-            .map(|pause| json!({"target": pause.target.to_string(), "by": pause.by}))
-            .collect();
-        json!({
-            "version": status.version,
-            "deployed": deploy.and_then(|deploy| deploy.runs),
-            "converged": status.converged,
-            "resources": status.vertices,
-            "error": self.refusal().as_deref().map(printable),
-            "problems": status.troubles,
-            "more_problems": status.more_troubles,
-            "pauses": pauses,
-        })
+    fn brief_status(&self) -> BriefStatus {
+        let status = self.status();
+        let brief = |pause: &HostPause| BriefPause { target: pause.target.to_string(), by: pause.by.clone() };
+        let pauses = self.pauses.state().in_force.iter().map(brief).collect();
+        BriefStatus {
+            version: status.version,
+            deployed: self.deploys.status().and_then(|deploy| deploy.runs),
+            converged: status.converged,
+            resources: status.vertices,
+            error: self.refusal().as_deref().map(printable),
+            problems: status.troubles,
+            more_problems: status.more_troubles,
+            pauses,
+        }
     }
 
     async fn answer_command(
@@ -135,12 +132,12 @@ impl AgentControlHandler {
 
     async fn carry_out(&self, node: &Node, command: &Signed<OperatorCommand>, by: String) -> Result<Value, String> {
         match &command.action {
-            OperatorAction::Plan { files: None, .. } => Ok(json!(self.plan_present().await)),
+            OperatorAction::Plan { files: None, .. } => Ok(to_json(self.plan_present().await)),
             OperatorAction::Plan { files: Some(bundle), guards } => {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
                 let plan = self.plan_version(*bundle, *guards).await.map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
-                plan.map(|plan| json!(plan))
+                plan.map(to_json)
             }
             OperatorAction::Pause { targets, length_ms, message } => {
                 let index = self.records.index();
@@ -158,17 +155,17 @@ impl AgentControlHandler {
                 };
                 let pauses = parse_targets(targets)?.into_iter().map(pause).collect::<Result<Vec<_>, _>>()?;
                 let targets: Vec<_> = pauses.iter().map(|pause| pause.target.clone()).collect();
-                let changed =
+                let (paused, kept) =
                     self.change_pauses(command, &by, "paused", |pause| targets.contains(&pause.target), pauses)?;
-                Ok(json!({"paused": changed.0, "kept": changed.1, "by": by}))
+                Ok(to_json(PausesBegun { paused, kept, by }))
             }
             OperatorAction::Resume { targets } => {
                 let targets = parse_targets(targets)?;
                 let is_meant = |pause: &HostPause| {
                     targets.contains(&ResourceSelector::Everything) || targets.contains(&pause.target)
                 };
-                let changed = self.change_pauses(command, &by, "resumed", is_meant, Vec::new())?;
-                Ok(json!({"resumed": changed.0, "kept": changed.1}))
+                let (resumed, kept) = self.change_pauses(command, &by, "resumed", is_meant, Vec::new())?;
+                Ok(to_json(PausesEnded { resumed, kept }))
             }
             OperatorAction::Decide { .. } => Err("this signed command is for the leader".to_owned()),
         }

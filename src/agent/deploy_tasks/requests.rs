@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::RaftMember;
 use mgmt_mesh::messages::printable;
@@ -13,7 +14,7 @@ use mgmt_mesh::node::Node;
 use mgmt_mesh::queries::server::FleetResponder;
 use mgmt_store::PeerRole;
 use mgmt_store::client::ReadConsistency;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::runtime::Handle;
 
 use crate::deploy::agent_state::locked;
@@ -68,18 +69,18 @@ impl AgentControlHandler {
         text: &str,
     ) -> Result<Value, Failure> {
         Ok(match serde_json::from_str(text).map_err(|error| unknown_request(&error))? {
-            FleetRequest::Fetch(parts) => json!(with_blobs(&self.deploys.blobs, |blobs| blobs.serve(parts)).await?),
-            FleetRequest::Upload(command, parts) => json!(self.receive_files(node, &command, parts).await?),
+            FleetRequest::Fetch(parts) => to_json(with_blobs(&self.deploys.blobs, |blobs| blobs.serve(parts)).await?),
+            FleetRequest::Upload(command, parts) => to_json(self.receive_files(node, &command, parts).await?),
             FleetRequest::Publish(..) if node.replica.leading_term().is_none() => {
                 return Err(Failure::new(Exit::Unavailable, "the leader has changed"));
             }
             FleetRequest::Publish(site, publication) => {
                 let role =
                     node.store.read(|keyspace| keyspace.host_of(from.peer).map_or(PeerRole::Agent, |(_, role)| role));
-                json!(publish(node, site, &publication, role).await?)
+                publish(node, site, &publication, role).await.map(to_json)?
             }
-            FleetRequest::Reach(ports) => json!(witness(node, from.peer, ports).await),
-            FleetRequest::Question(question) => json!(self.answer_question(node, from, question).await),
+            FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await),
+            FleetRequest::Question(question) => to_json(self.answer_question(node, from, question).await),
         })
     }
 
@@ -115,22 +116,24 @@ impl AgentControlHandler {
     pub(crate) async fn answer_operator(&self, request: Value) -> Result<Value, Failure> {
         let (deploys, node) = (&self.deploys, self.mesh.node());
         Ok(match serde_json::from_value(request).map_err(|error| unknown_request(&error))? {
-            OperatorRequest::Obeyed => json!(deploys.obedience()),
+            OperatorRequest::Obeyed => to_json(deploys.obedience()),
             OperatorRequest::ReadObedience => {
                 *locked(&deploys.obedience) = deploys.directory.obedience()?;
                 deploys.obedience_changed.notify_one();
-                json!(deploys.takes_versions)
+                to_json(deploys.takes_versions)
             }
-            OperatorRequest::Site { site, texts } => json!(snapshot(&*node?, site, texts).await),
-            OperatorRequest::Upload(command, parts) => json!(self.receive_files(&*node?, &command, parts).await?),
-            OperatorRequest::Distribute(command) => json!(distribute_bundle(&*node?, &deploys.blobs, &command).await?),
-            OperatorRequest::Obtain(bundle) => json!(fetch_bundle(&*node?, &deploys.blobs, bundle).await?),
-            OperatorRequest::Fetch(parts) => json!(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
+            OperatorRequest::Site { site, texts } => to_json(snapshot(&*node?, site, texts).await),
+            OperatorRequest::Upload(command, parts) => to_json(self.receive_files(&*node?, &command, parts).await?),
+            OperatorRequest::Distribute(command) => {
+                distribute_bundle(&*node?, &deploys.blobs, &command).await.map(to_json)?
+            }
+            OperatorRequest::Obtain(bundle) => fetch_bundle(&*node?, &deploys.blobs, bundle).await.map(to_json)?,
+            OperatorRequest::Fetch(parts) => to_json(with_blobs(&deploys.blobs, |blobs| blobs.serve(parts)).await?),
             OperatorRequest::Publish(site, publication) => {
-                json!(call_leader(&*node?, &FleetRequest::Publish(site, publication)).await?)
+                call_leader(&*node?, &FleetRequest::Publish(site, publication)).await.map(to_json)?
             }
             OperatorRequest::Ask { question, hosts, wait_ms } => {
-                json!(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
+                to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
             }
         })
     }

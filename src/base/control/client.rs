@@ -185,8 +185,7 @@ impl ControlClient {
     ) -> Result<T, Failure> {
         self.send(&ControlRequest::Host { question })?;
         let answer = ControlStream(BufReader::new(self.0)).next()?;
-        let answer = answer.ok_or_else(|| connection_failure(&"no answer. If an older mgmt runs there, restart it"))?;
-        serde_json::from_value(answer).map_err(|e| connection_failure(&e))
+        answer.ok_or_else(|| connection_failure(&"no answer. If an older mgmt runs there, restart it"))
     }
 
     /// Sends a request about the mesh that has a single answer.
@@ -194,14 +193,14 @@ impl ControlClient {
     /// # Errors
     /// As for [`ControlClient::request`], or the agent reports a failure.
     pub fn request_mesh<T: DeserializeOwned>(self, request: MeshControlRequest) -> Result<T, Failure> {
-        decode(self.request_single(&ControlRequest::Mesh { question: request })?)
+        self.request_single(&ControlRequest::Mesh { question: request })
     }
 
     /// Sends any request whose answer is a single [`MeshControlReply`].
     ///
     /// # Errors
     /// As for [`ControlClient::request_mesh`].
-    pub fn request_single(mut self, request: &ControlRequest) -> Result<Value, Failure> {
+    pub fn request_single<T: DeserializeOwned>(mut self, request: &ControlRequest) -> Result<T, Failure> {
         self.send(request)?;
         ControlStream(BufReader::new(self.0)).next()?.ok_or_else(|| connection_failure(&"no answer"))
     }
@@ -226,8 +225,8 @@ impl ControlStream {
     /// # Errors
     /// The connection broke, or the agent reports a failure.
     #[expect(clippy::should_implement_trait, reason = "an iterator would hide where errors occur")]
-    pub fn next(&mut self) -> Result<Option<Value>, Failure> {
-        read_line::<MeshControlReply>(&mut self.0)?.map(MeshControlReply::into_result).transpose()
+    pub fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Failure> {
+        read_line::<MeshControlReply>(&mut self.0)?.map(|reply| decode(reply.into_result()?)).transpose()
     }
 
     /// Returns a function that tells the agent to finish. Its remaining answers can still be read.

@@ -8,8 +8,9 @@ use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::args::{HostDirArgs, OperatorArgs};
 
@@ -39,7 +40,7 @@ impl AgentLink {
     }
 
     pub(super) fn call<T: DeserializeOwned>(&mut self, request: &OperatorRequest) -> Result<T, Failure> {
-        let answer = self.request(&ControlRequest::Fleet { question: json!(request) })?;
+        let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
         serde_json::from_value(answer).map_err(|_| {
             Failure::new(Exit::Outdated, "the answer of the agent has an unknown form: compare the versions of mgmt")
         })
@@ -91,7 +92,7 @@ impl AgentLink {
             self.relay = child.stdout.take().map(|output| (child, BufReader::new(output)));
         }
         let (child, output) = self.relay.as_mut().expect("its output is a pipe");
-        writeln!(child.stdin.as_mut().expect("its input is a pipe"), "{}", json!(request))?;
+        writeln!(child.stdin.as_mut().expect("its input is a pipe"), "{}", to_json(request))?;
         let line = read_line(output)?.ok_or_else(|| io::Error::other("ssh has ended"))?;
         serde_json::from_str(&line)
             .map_err(|_| io::Error::other("the answer is not from mgmt; does a login script print text?"))
@@ -125,7 +126,7 @@ pub(super) fn relay(host_dir: &HostDirArgs) -> Result<Exit, Failure> {
             .map_err(|_| Failure::new(Exit::Outdated, "the mgmt on that host does not support the request"));
         let answer = request.and_then(|request| connect_to_agent(host_dir)?.request_single(&request));
         let reply = answer.map_or_else(MeshControlReply::failed, MeshControlReply::Ok);
-        writeln!(io::stdout(), "{}", json!(reply)).map_err(|error| Failure::output(&error))?;
+        writeln!(io::stdout(), "{}", to_json(reply)).map_err(|error| Failure::output(&error))?;
     }
     Ok(Exit::Done)
 }

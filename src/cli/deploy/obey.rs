@@ -8,6 +8,7 @@ use mgmt_base::control::status::DeployStatus;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
+use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
 use serde::Deserialize as _;
 
@@ -45,10 +46,9 @@ pub(in crate::cli) fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Resu
     }) else {
         return Ok(());
     };
-    if agent.request_single(&ControlRequest::Fleet { question: serde_json::json!(OperatorRequest::ReadObedience) })?
-        != true
-        && site.is_some()
-    {
+    let takes_versions: bool =
+        agent.request_single(&ControlRequest::Fleet { question: to_json(OperatorRequest::ReadObedience) })?;
+    if !takes_versions && site.is_some() {
         tracing::warn!("the agent that runs now takes no versions: restart it, as the service or as `mgmt run empty`");
     }
     Ok(())

@@ -3,17 +3,20 @@
 use std::collections::BTreeMap;
 
 use clap::Parser as _;
-use mgmt_agent::deploy::messages::{FleetAnswer, FleetQuestion, HostPlan};
+use mgmt_agent::deploy::messages::{BriefStatus, FleetAnswer, FleetQuestion, HostPlan, PausesBegun, PausesEnded};
 use mgmt_agent::deploy::signed::command::OperatorAction;
 use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::time_after;
 use mgmt_base::wording::state_label;
-use serde_json::{Value, json};
+use serde::{Deserialize as _, Serialize};
+use serde_json::Value;
 
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs};
 use crate::cli::operate::dialog::print_line;
+use crate::cli::print;
 
 use super::asking::ask_hosts;
 use super::link::AgentLink;
@@ -37,7 +40,7 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
         if json || args.json {
             return answers.iter().try_for_each(|(host, answer)| {
-                crate::cli::print::text(&format!("{}\n", json_line(host, answer)), &mut std::io::stdout())
+                print::text(&format!("{}\n", json_line(host, answer)), &mut std::io::stdout())
             });
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -85,6 +88,16 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
     Ok((session.link, FleetQuestion::Command(command)))
 }
 
+/// One line of `--json`.
+#[derive(Serialize)]
+struct AnswerRecord<'a> {
+    host: &'a str,
+    /// Also true for a refusal.
+    answered: bool,
+    answer: &'a Value,
+    error: Option<&'a str>,
+}
+
 fn json_line(host: &str, answer: &FleetAnswer) -> Value {
     let (value, error, is_silent) = match answer {
         FleetAnswer::Answer(value) => (value, None, false),
@@ -92,7 +105,7 @@ fn json_line(host: &str, answer: &FleetAnswer) -> Value {
         FleetAnswer::Silent(why) => (&Value::Null, Some(why.as_str()), true),
         FleetAnswer::Pending | FleetAnswer::NotMeant => (&Value::Null, Some("it is still at work"), true),
     };
-    json!({"format_version": 1, "host": host, "answered": !is_silent, "answer": value, "error": error})
+    print::versioned(AnswerRecord { host, answered: !is_silent, answer: value, error })
 }
 
 fn print_group(hosts: &[String], lines: &[String]) -> Result<(), Failure> {
@@ -103,10 +116,6 @@ fn print_group(hosts: &[String], lines: &[String]) -> Result<(), Failure> {
         _ => print_line(format!("{} ({}): {first}", counted(hosts.len() as u64, "host"), some_of(hosts))),
     }?;
     lines.iter().skip(1).try_for_each(|line| print_line(format!("  {line}")))
-}
-
-fn texts(list: &Value) -> Vec<&str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
 fn text(value: &Value) -> String {
@@ -120,64 +129,57 @@ fn describe(verb: &OnQuestion, answer: &FleetAnswer) -> Vec<String> {
         FleetAnswer::Refused(why) => return vec![format!("refused: {why}")],
         FleetAnswer::Silent(_) | FleetAnswer::Pending | FleetAnswer::NotMeant => return Vec::new(),
     };
-    let kept =
-        texts(&value["kept"]).into_iter().map(|pause| format!("paused on the host itself, and left so: {pause}"));
-    let summary = match verb {
-        OnQuestion::Status => return status_lines(value),
-        OnQuestion::Plan => match serde_json::from_value::<HostPlan>(value.clone()) {
-            Ok(plan) => return [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).collect(),
-            Err(_) => "its answer has an unknown form".to_owned(),
-        },
-        OnQuestion::Facts { name } => match value.as_object() {
-            Some(facts) => {
-                return [name.clone().unwrap_or_else(|| "facts".to_owned())]
-                    .into_iter()
-                    .chain(facts.iter().map(|(name, fact)| format!("{name}: {}", text(fact))))
-                    .collect();
-            }
-            None => Some(text(value)).filter(|text| !text.is_empty()).unwrap_or_else(|| "(empty)".to_owned()),
-        },
-        OnQuestion::Pause { .. } if texts(&value["paused"]).is_empty() => "no new pause".to_owned(),
-        OnQuestion::Pause { terms, .. } => format!(
-            "paused until {} by {}: {}",
-            time_after(terms.length),
-            text(&value["by"]),
-            texts(&value["paused"]).join(", ")
-        ),
-        OnQuestion::Resume { .. } if texts(&value["resumed"]).is_empty() => "no such pause".to_owned(),
-        OnQuestion::Resume { .. } => format!("resumed: {}", texts(&value["resumed"]).join(", ")),
+    let lines = match verb {
+        OnQuestion::Status => BriefStatus::deserialize(value).map(status_lines),
+        OnQuestion::Plan => HostPlan::deserialize(value)
+            .map(|plan| [counted(plan.changes as u64, "change")].into_iter().chain(plan_lines(&plan)).collect()),
+        OnQuestion::Facts { name } => Ok(fact_lines(name.as_deref(), value)),
+        OnQuestion::Pause { terms, .. } => PausesBegun::deserialize(value).map(|PausesBegun { paused, kept, by }| {
+            let summary = match paused.is_empty() {
+                true => "no new pause".to_owned(),
+                false => format!("paused until {} by {by}: {}", time_after(terms.length), paused.join(", ")),
+            };
+            pause_lines(summary, &kept)
+        }),
+        OnQuestion::Resume { .. } => PausesEnded::deserialize(value).map(|PausesEnded { resumed, kept }| {
+            let summary = if resumed.is_empty() {
+                "no such pause".to_owned()
+            } else {
+                format!("resumed: {}", resumed.join(", "))
+            };
+            pause_lines(summary, &kept)
+        }),
     };
+    lines.unwrap_or_else(|_| vec!["its answer has an unknown form".to_owned()])
+}
+
+fn fact_lines(name: Option<&str>, value: &Value) -> Vec<String> {
+    match value.as_object() {
+        Some(facts) => [name.unwrap_or("facts").to_owned()]
+            .into_iter()
+            .chain(facts.iter().map(|(name, fact)| format!("{name}: {}", text(fact))))
+            .collect(),
+        None => vec![Some(text(value)).filter(|text| !text.is_empty()).unwrap_or_else(|| "(empty)".to_owned())],
+    }
+}
+
+fn pause_lines(summary: String, kept: &[String]) -> Vec<String> {
+    let kept = kept.iter().map(|pause| format!("paused on the host itself, and left so: {pause}"));
     [summary].into_iter().chain(kept).collect()
 }
 
-fn status_lines(status: &Value) -> Vec<String> {
-    let list = |name: &str| status[name].as_array().into_iter().flatten();
-    let state = match status["converged"] == true {
-        _ if list("problems").next().is_some() || status["error"].is_string() => "not converged",
+fn status_lines(status: BriefStatus) -> Vec<String> {
+    let state = match status.converged {
+        _ if !status.problems.is_empty() || status.error.is_some() => "not converged",
         true => "converged",
         false => "working",
     };
-    let version = status["deployed"].as_u64().map_or(String::new(), |number| format!(", version {number}"));
-    let summary = format!(
-        "{state}, {}{version}, mgmt {}",
-        counted(status["resources"].as_u64().unwrap_or(0), "resource"),
-        text(&status["version"])
-    );
-    let problem = |problem: &Value| {
-        format!(
-            "{} {}: {}",
-            state_label(&text(&problem["standing"])),
-            text(&problem["resource"]),
-            problem["fault"].as_str().unwrap_or("-")
-        )
-    };
-    let more = status["more_problems"].as_u64().filter(|more| *more > 0).map(|more| format!("and {more} more"));
-    let pauses = list("pauses").map(|pause| format!("paused by {}: {}", text(&pause["by"]), text(&pause["target"])));
-    [summary]
-        .into_iter()
-        .chain(status["error"].as_str().map(str::to_owned))
-        .chain(list("problems").map(problem))
-        .chain(more)
-        .chain(pauses)
-        .collect()
+    let version = status.deployed.map_or(String::new(), |number| format!(", version {number}"));
+    let summary = format!("{state}, {}{version}, mgmt {}", counted(status.resources, "resource"), status.version);
+    let problems = status.problems.iter().map(|ResourceProblem { resource, standing, fault }| {
+        format!("{} {resource}: {}", state_label(standing), fault.as_deref().unwrap_or("-"))
+    });
+    let more = (status.more_problems > 0).then(|| format!("and {} more", status.more_problems));
+    let pauses = status.pauses.iter().map(|pause| format!("paused by {}: {}", pause.by, pause.target));
+    [summary].into_iter().chain(status.error).chain(problems).chain(more).chain(pauses).collect()
 }

@@ -3,12 +3,14 @@
 use std::io::Write;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
+use mgmt_base::control::admin::{AdminApproval, MasterTarget, NewToken, RuleList, StoreChanged};
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
 use mgmt_mesh::admin::recovery;
 use mgmt_mesh::control::api::create_token;
@@ -25,6 +27,27 @@ use crate::cli::print;
 
 /// Longest time that creating a mesh may take.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What `init --json` prints. The `host` of its token is the host that has created the mesh.
+#[derive(Serialize)]
+struct InitRecord {
+    #[serde(flatten)]
+    token: NewToken,
+    cluster: String,
+    addresses: Vec<String>,
+}
+
+/// What `recover --json` prints: the fields of [`recovery::RecoveryReport`].
+#[derive(Serialize)]
+struct RecoveryRecord {
+    old_cluster: String,
+    cluster: String,
+    committed: u64,
+    last: u64,
+    goes_on_at: u64,
+    hosts: Vec<String>,
+    aside: String,
+}
 
 /// Runs a `mgmt cluster` command.
 ///
@@ -51,9 +74,9 @@ pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLe
             MeshControlRequest::Disallow { pattern: args.pattern.clone(), prefix: args.prefix.clone() },
         ),
     };
-    let answer = connect_to_agent(host_dir)?.request_mesh::<serde_json::Value>(request)?;
+    let answer: Option<StoreChanged> = connect_to_agent(host_dir)?.request_mesh(request)?;
     // A finished change prints nothing, unless the user has to do something more.
-    if let Some(advice) = answer["advice"].as_str() {
+    if let Some(advice) = answer.and_then(|answer| answer.advice) {
         print::text(&format!("{advice}\n"), out)?;
     }
     Ok(Exit::Done)
@@ -76,41 +99,44 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
     one_shot::check_no_identity(&settings)?;
     host_dir.remember_name(&args.host_dir);
     let (role, ttl_s, uses) = (crate::cli::mesh::token::role_name(args.role), args.ttl.as_secs(), args.uses);
-    let mut answer = one_shot::run_as_member(settings, CREATE_TIMEOUT, async |node| {
-        let mut token = create_token(node, &role, ttl_s, uses, None, false).await?;
-        token["cluster"] = node.host.cluster.to_string().into();
+    let record = one_shot::run_as_member(settings, CREATE_TIMEOUT, async |node| {
+        let token = create_token(node, &role, ttl_s, uses, None, false).await?;
         let addresses = reachable_addresses(node.setup.endpoint.local_address(), &[]);
-        token["addresses"] = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().into();
-        Ok(token)
+        Ok(InitRecord {
+            token: NewToken { host: Some(host_dir.hostname.clone()), ..token },
+            cluster: node.host.cluster.to_string(),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+        })
     })?;
-    answer["host"] = host_dir.hostname.clone().into();
     if args.output.is_data() {
-        args.output.print(&print::versioned(answer), out)?;
+        args.output.print(&print::versioned(record), out)?;
         return Ok(Exit::Done);
     }
-    let text = |name: &str| answer[name].as_str().unwrap_or_default().to_owned();
+    let InitRecord { token, cluster, .. } = record;
     let message = format!(
-        "{} has created cluster {} and is its admin; start its agent with: mgmt run FILE, or mgmt run empty\n\
+        "{} has created cluster {cluster} and is its admin; start its agent with: mgmt run FILE, or mgmt run empty\n\
          {} may join with the role {role} until {} with:\n{}",
         host_dir.hostname,
-        text("cluster"),
         counted(args.uses.into(), "host"),
-        text("expires"),
-        join_line(&answer)
+        token.expires,
+        join_line(&token.token, &token.seeds, None)
     );
     print::text(&message, out)?;
-    warn_if_only_local(&answer);
+    warn_if_only_local(&token.seeds);
     Ok(Exit::Done)
 }
 
 fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let answer = connect_to_agent(&args.host_dir)?
-        .request_mesh::<serde_json::Value>(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
-    let message = match answer["others"].as_str().map(printable) {
-        Some(others) => {
-            format!("approved; within ten minutes, run the same command on {} of: {others}\n", answer["missing"])
+    let answer =
+        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
+    let message = match answer {
+        AdminApproval::Partial { missing, others } => {
+            format!("approved; within ten minutes, run the same command on {missing} of: {}\n", printable(&others))
         }
-        None => format!("most masters have approved; within an hour, run on {}:\n{}", args.host, join_line(&answer)),
+        AdminApproval::Complete { token, seeds } => {
+            let line = join_line(&token, &seeds, None);
+            format!("most masters have approved; within an hour, run on {}:\n{line}", args.host)
+        }
     };
     print::text(&message, out)?;
     Ok(Exit::Done)
@@ -136,16 +162,16 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
         Failure::new(exit, error)
     })?;
     if args.output.is_data() {
-        let value = json!({
-            "old_cluster": report.old_cluster.to_string(),
-            "cluster": report.new_cluster.to_string(),
-            "committed": report.committed_index,
-            "last": report.last_index,
-            "goes_on_at": report.first_revision,
-            "hosts": report.hosts,
-            "aside": report.old_files.display().to_string(),
-        });
-        args.output.print(&print::versioned(value), out)?;
+        let record = RecoveryRecord {
+            old_cluster: report.old_cluster.to_string(),
+            cluster: report.new_cluster.to_string(),
+            committed: report.committed_index,
+            last: report.last_index,
+            goes_on_at: report.first_revision,
+            hosts: report.hosts,
+            aside: report.old_files.display().to_string(),
+        };
+        args.output.print(&print::versioned(record), out)?;
     } else {
         print::text(&format!("{report}\n"), out)?;
     }
@@ -154,26 +180,24 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let masters = args.masters.as_ref().and_then(|masters| masters.parse().ok());
-    let answer =
-        connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::Size { masters })?;
+    let answer: Verbatim<MasterTarget> =
+        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Size { masters })?;
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;
     } else if masters.is_none() {
-        print::text(&format!("{}\n", answer["ideal"]), out)?;
+        print::text(&format!("{}\n", answer.ideal), out)?;
     }
     Ok(Exit::Done)
 }
 
 fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let rules = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::Rules)?;
+    let list: Verbatim<RuleList> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Rules)?;
     if args.output.is_data() {
-        args.output.print(&print::versioned(rules), out)?;
+        args.output.print(&print::versioned(list), out)?;
         return Ok(Exit::Done);
     }
     let mut rows = vec![["hosts", "keys"].map(str::to_owned).to_vec()];
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let rule = |rule: &Value| vec![text(&rule["hosts"]), format!("{}*", text(&rule["prefix"]))];
-    rows.extend(rules["rules"].as_array().into_iter().flatten().map(rule));
+    rows.extend(list.rules.iter().map(|rule| vec![rule.hosts.clone(), format!("{}*", rule.prefix)]));
     let no_rules = "There are no rules: only admins write keys.\n";
     let output = if rows.len() == 1 { no_rules.to_owned() } else { print::table(&rows) };
     print::text(&output, out)?;

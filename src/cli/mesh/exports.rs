@@ -1,15 +1,17 @@
 //! `mgmt exports`: lists exported resources, which hosts collect them, and why others are skipped.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::io::Write;
 
+use mgmt_base::control::admin::StoreChanged;
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::exports::{ExportList, ExportsForgotten, HostRemark, ListedExport, StoredExport};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
-use serde_json::Value;
+use serde::Serialize;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
@@ -20,70 +22,51 @@ use crate::cli::print;
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let agent = connect_to_agent(&args.host_dir)?;
-    let forgotten_host = args.forget.as_deref();
-    let answer = match forgotten_host {
-        Some(host) => agent.request_mesh::<serde_json::Value>(MeshControlRequest::Forget { host: host.to_owned() })?,
-        None if args.none => agent.request_mesh::<serde_json::Value>(MeshControlRequest::NoOtherExports)?,
-        None => agent.request_mesh::<serde_json::Value>(MeshControlRequest::Exports)?,
-    };
-    if args.output.is_data() {
-        args.output.print(&print::versioned(answer), out)?;
+    if let Some(host) = &args.forget {
+        let answer: Verbatim<ExportsForgotten> =
+            agent.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;
+        show(args, &answer, &format!("{} of {} withdrawn\n", counted(answer.forgotten, "export"), Escaped(host)), out)
     } else if args.none {
-        print::text("purges in this mesh no longer wait for exports of other hosts\n", out)?;
-    } else if let Some(host) = forgotten_host {
-        let exports = counted(answer["forgotten"].as_u64().unwrap_or_default(), "export");
-        print::text(&format!("{exports} of {} withdrawn\n", Escaped(host)), out)?;
+        let answer: Verbatim<StoreChanged> = agent.request_mesh(MeshControlRequest::NoOtherExports)?;
+        show(args, &answer, "purges in this mesh no longer wait for exports of other hosts\n", out)
     } else {
-        print::text(&text(&answer), out)?;
+        let answer: Verbatim<ExportList> = agent.request_mesh(MeshControlRequest::Exports)?;
+        show(args, &answer, &text(&answer), out)
+    }
+}
+
+fn show(args: &mesh::ExportsArgs, answer: impl Serialize, text: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
+    match args.output.is_data() {
+        true => args.output.print(&print::versioned(answer), out)?,
+        false => print::text(text, out)?,
     }
     Ok(Exit::Done)
 }
 
-fn text(answer: &Value) -> String {
-    let escaped = |value: &Value| Escaped(value.as_str().unwrap_or("-")).to_string();
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let hosts = |collectors: &Value| {
-        let hosts: BTreeSet<_> = list(collectors).iter().map(|collector| escaped(&collector["host"])).collect();
-        if hosts.is_empty() { "-".to_owned() } else { hosts.into_iter().collect::<Vec<_>>().join(" ") }
+fn text(list: &ExportList) -> String {
+    let resource = |export: &ListedExport| format!("{}[{}]", Escaped(&export.kind), Escaped(&export.name));
+    let row = |export: &ListedExport, bytes: String, revision: String| {
+        let exporter = format!("{}{}", Escaped(&export.host), if export.gone { " (gone)" } else { "" });
+        let hosts: BTreeSet<_> =
+            export.collected.iter().map(|collector| Escaped(&collector.host).to_string()).collect();
+        vec![exporter, resource(export), bytes, revision, print::cell(Some(Vec::from_iter(hosts).join(" ")))]
     };
-    let exporter = |export: &Value| escaped(&export["host"]) + if export["gone"] == true { " (gone)" } else { "" };
+    let note = |remark: &HostRemark, what: &str| {
+        format!("{} {what}: {}\n", Escaped(&remark.host), Escaped(remark.why.as_deref().unwrap_or("-")))
+    };
     let mut rows = vec![["host", "resource", "bytes", "revision", "collected by"].map(str::to_owned).to_vec()];
     let mut notes = String::new();
-    // Writing to a string does not fail.
-    let mut note = |text: std::fmt::Arguments<'_>| _ = notes.write_fmt(text);
-    for export in list(&answer["exports"]) {
-        let resource = format!("{}[{}]", escaped(&export["kind"]), escaped(&export["name"]));
-        let host = escaped(&export["host"]);
-        for collector in list(&export["skipped"]) {
-            note(format_args!(
-                "{} skips {resource} of {host}: {}\n",
-                escaped(&collector["host"]),
-                escaped(&collector["why"])
-            ));
-        }
-        for collector in list(&export["collected"]).iter().filter(|collector| collector["why"].is_string()) {
-            note(format_args!(
-                "{} collects {resource} of {host} only in part: {}\n",
-                escaped(&collector["host"]),
-                escaped(&collector["why"])
-            ));
-        }
-        let (bytes, revision) = (export["bytes"].to_string(), export["revision"].to_string());
-        rows.push(vec![exporter(&export), resource, bytes, revision, hosts(&export["collected"])]);
+    for StoredExport { export, bytes, revision, skipped } in &list.exports {
+        let name = format!("{} of {}", resource(export), Escaped(&export.host));
+        notes.extend(skipped.iter().map(|collector| note(collector, &format!("skips {name}"))));
+        let partial = export.collected.iter().filter(|collector| collector.why.is_some());
+        notes.extend(partial.map(|collector| note(collector, &format!("collects {name} only in part"))));
+        rows.push(row(export, bytes.to_string(), revision.to_string()));
     }
-    for export in list(&answer["not_in_the_store"]) {
-        let resource = format!("{}[{}]", escaped(&export["kind"]), escaped(&export["name"]));
-        rows.push(vec![exporter(&export), resource, "-".into(), "-".into(), hosts(&export["collected"])]);
-    }
-    for silent in list(&answer["silent"]) {
-        note(format_args!(
-            "{} did not report what it collects: {}\n",
-            escaped(&silent["host"]),
-            escaped(&silent["why"])
-        ));
-    }
-    if answer["more"].as_u64().is_some_and(|more| more > 0) {
-        note(format_args!("and {} more that are collected or skipped\n", answer["more"]));
+    rows.extend(list.not_in_the_store.iter().map(|export| row(export, "-".into(), "-".into())));
+    notes.extend(list.silent.iter().map(|host| note(host, "did not report what it collects")));
+    if list.more > 0 {
+        notes += &format!("and {} more that are collected or skipped\n", list.more);
     }
     if rows.len() == 1 { format!("No resources are exported.\n{notes}") } else { print::table(&rows) + &notes }
 }
@@ -118,7 +101,7 @@ mod tests {
             c did not report what it collects: gone
             and 3 more that are collected or skipped
         "#]]
-        .assert_eq(&text(&answer));
-        assert_eq!(text(&json!({"exports": []})), "No resources are exported.\n");
+        .assert_eq(&text(&serde_json::from_value(answer).unwrap()));
+        assert_eq!(text(&ExportList::default()), "No resources are exported.\n");
     }
 }

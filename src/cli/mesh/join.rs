@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::control::admin::Joined;
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
@@ -41,12 +42,9 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     };
     let next_step = if let Ok(agent) = agent(&host_dir.hostname) {
         let limit_ms = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
-        let answer = agent.request_mesh::<serde_json::Value>(MeshControlRequest::Join {
-            seeds: args.seeds.clone(),
-            token,
-            limit_ms,
-        })?;
-        format!("its role is {}", answer["role"].as_str().unwrap_or_default())
+        let Joined { role } =
+            agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
+        format!("its role is {role}")
     } else {
         join_without_agent(&instruction, &host_dir, args.patience, versions)?;
         match agent(&earlier_name) {

@@ -6,12 +6,14 @@ use std::io::{IsTerminal as _, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Serialize;
 
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::keys::{KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, ReadPosition, WatchLine};
 use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::json::Verbatim;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 
 use crate::cli::args::keys;
@@ -46,9 +48,9 @@ fn latest_timeout_ms(freshness: keys::FreshnessArgs) -> Option<u64> {
 
 fn get(args: &keys::KvGetArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = MeshControlRequest::Get { key: args.key.clone(), latest_ms: latest_timeout_ms(args.freshness) };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
-    print_age(&answer);
-    let value = value(&answer);
+    let answer: Verbatim<KeyReading> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    print_age(&answer.position);
+    let value = answer.record.bytes();
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;
     } else if let Some(bytes) = &value {
@@ -65,24 +67,15 @@ fn get(args: &keys::KvGetArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     }
 }
 
-/// The value of an entry in an answer.
-fn value(entry: &Value) -> Option<Vec<u8>> {
-    match (&entry["value"], &entry["value_hex"]) {
-        (Value::String(text), _) => Some(text.clone().into_bytes()),
-        (_, Value::String(digits)) => JsonBytes::Hex(digits.clone()).decode(),
-        _ => None,
-    }
-}
-
 /// The value of an entry, escaped for a line of text.
-fn value_text(entry: &Value) -> String {
-    value(entry).map(|bytes| Escaped(&String::from_utf8_lossy(&bytes)).to_string()).unwrap_or_default()
+fn value_text(entry: &KeyRecord) -> String {
+    entry.bytes().map(|bytes| Escaped(&String::from_utf8_lossy(&bytes)).to_string()).unwrap_or_default()
 }
 
 /// Reports on standard error that data read without a quorum may be old. Standard output stays pure data.
-fn print_age(answer: &Value) {
-    let revision = &answer["revision"];
-    match answer["age_ms"].as_u64() {
+fn print_age(position: &ReadPosition) {
+    let revision = position.revision;
+    match position.age_ms {
         Some(age) if age <= FRESH_AGE_MS_MAX => {}
         Some(age) => {
             let seconds = Duration::from_millis(age).as_secs_f64();
@@ -105,7 +98,7 @@ fn put(args: &keys::KvPutArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         lease_s,
         limit_ms: millis(args.timeout),
     };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
+    let answer: Verbatim<KeyWritten> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
     print_result(args.output, answer, out)
 }
 
@@ -124,7 +117,7 @@ fn read_value() -> Result<Vec<u8>, Failure> {
 }
 
 /// Prints the result of a change only as JSON. Otherwise the exit code says that it succeeded.
-fn print_result(output: print::OutputArgs, answer: Value, out: &mut dyn Write) -> Result<Exit, Failure> {
+fn print_result(output: print::OutputArgs, answer: impl Serialize, out: &mut dyn Write) -> Result<Exit, Failure> {
     if output.is_data() {
         output.print(&print::versioned(answer), out)?;
     }
@@ -137,8 +130,8 @@ fn delete(args: &keys::KvDeleteArgs, out: &mut dyn Write) -> Result<Exit, Failur
         (None, start) => (start.clone().unwrap_or_default(), true),
     };
     let request = MeshControlRequest::Delete { key: key.clone(), all, limit_ms: millis(args.timeout) };
-    let answer = connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(request)?;
-    let is_missing = answer["deleted"] == 0 && !all;
+    let answer: Verbatim<KeysDeleted> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let is_missing = answer.deleted == 0 && !all;
     print_result(args.output, answer, out)?;
     if is_missing {
         return Err(Failure::new(Exit::Failed, format!("there is no key {}", Escaped(&key))));
@@ -153,29 +146,24 @@ fn list(args: &keys::KvListArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         values: !args.keys,
     };
     let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(request)?;
-    let (mut keys, mut header) = (Vec::new(), None);
-    while let Some(mut page) = stream.next()? {
-        let entries = page["keys"].take();
-        let header = header.get_or_insert(page);
-        let Value::Array(entries) = entries else { continue };
-        if args.output.is_data() {
-            keys.extend(entries);
-            continue;
+    if args.output.is_data() {
+        let mut all = KeyPage { position: None, keys: Vec::new() };
+        while let Some(page) = stream.next::<KeyPage<Verbatim<KeyRecord>>>()? {
+            all.position = page.position;
+            all.keys.extend(page.keys);
         }
-        if keys.is_empty() {
-            print_age(header);
-            keys.push(Value::Null);
+        return print_result(args.output, all, out);
+    }
+    let mut is_first = true;
+    while let Some(page) = stream.next::<KeyPage<KeyRecord>>()? {
+        if std::mem::take(&mut is_first) {
+            print_age(&page.position.unwrap_or_default());
         }
-        for entry in entries {
-            let key = Escaped(entry["key"].as_str().unwrap_or_default()).to_string();
+        for entry in page.keys {
+            let key = Escaped(&entry.key);
             let line = if args.keys { format!("{key}\n") } else { format!("{key} {}\n", value_text(&entry)) };
             print::text(&line, out)?;
         }
-    }
-    if args.output.is_data() {
-        let mut output = print::versioned(header.unwrap_or_default());
-        output["keys"] = keys.into();
-        args.output.print(&output, out)?;
     }
     Ok(Exit::Done)
 }
@@ -184,18 +172,19 @@ fn watch(args: &keys::KvWatchArgs, out: &mut dyn Write) -> Result<Exit, Failure>
     let after = args.from.map(|from| from.saturating_sub(1));
     let mut stream = connect_to_agent(&args.host_dir)?
         .open_mesh_stream(MeshControlRequest::Watch { start: args.start.clone(), after })?;
-    while let Some(event) = stream.next()? {
+    while let Some(event) = stream.next::<Verbatim<WatchLine>>()? {
         if args.json {
             let line = format!("{}\n", print::versioned(event));
             print::text(&line, out)?;
             continue;
         }
-        let (revision, key) = (&event["revision"], Escaped(event["key"].as_str().unwrap_or_default()));
-        match event["event"].as_str() {
-            Some("put") => print::text(&format!("{revision} put {key} {}\n", value_text(&event)), out)?,
-            Some("delete") => print::text(&format!("{revision} delete {key}\n"), out)?,
+        match &*event {
+            WatchLine::Put { revision, record } => {
+                print::text(&format!("{revision} put {} {}\n", Escaped(&record.key), value_text(record)), out)?;
+            }
+            WatchLine::Delete { revision, key } => print::text(&format!("{revision} delete {}\n", Escaped(key)), out)?,
             // Progress marks are only for programs.
-            _ => {}
+            WatchLine::Mark { .. } | WatchLine::Unknown => {}
         }
     }
     Err(Failure::new(Exit::Unavailable, "the agent has stopped"))

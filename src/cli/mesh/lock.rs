@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use mgmt_base::control::keys::{LockEnded, LockGranted};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
@@ -31,8 +32,8 @@ pub fn run(args: &keys::LockArgs) -> Result<ExitCode, Failure> {
         wait_ms: args.wait.map_or(0, millis),
     };
     let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(request)?;
-    let answer = stream.next()?.ok_or_else(|| Failure::new(Exit::Unavailable, "the agent has stopped"))?;
-    let fence = answer["fence"].to_string();
+    let LockGranted { fence } =
+        stream.next()?.ok_or_else(|| Failure::new(Exit::Unavailable, "the agent has stopped"))?;
     let failure =
         |operation: &str, e: std::io::Error| Failure::new(Exit::Unavailable, format!("cannot {operation}: {e}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -40,7 +41,7 @@ pub fn run(args: &keys::LockArgs) -> Result<ExitCode, Failure> {
     let (program, arguments) = args.command.split_first().expect("clap requires a command");
     runtime.block_on(async {
         let mut signals = StopSignals::listen().map_err(|e| failure("listen for signals", e))?;
-        let child = Command::new(program).args(arguments).env("MGMT_FENCE", fence).spawn();
+        let child = Command::new(program).args(arguments).env("MGMT_FENCE", fence.to_string()).spawn();
         let program_name = program.to_string_lossy();
         let child = child.map_err(|e| Failure::new(Exit::Failed, format!("cannot run '{program_name}': {e}")))?;
         let finish = stream.finisher();
@@ -60,7 +61,7 @@ fn watch_for_loss(mut stream: ControlStream) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let why = match stream.next() {
-            Ok(Some(line)) => line["lost"].as_str().unwrap_or("the lock was lost").to_owned(),
+            Ok(Some(LockEnded { lost, .. })) => lost.unwrap_or_else(|| "the lock was lost".to_owned()),
             Ok(None) => "the lock may be lost: the agent has stopped".to_owned(),
             Err(failure) => format!("the lock may be lost: {}", failure.message),
         };

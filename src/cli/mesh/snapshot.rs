@@ -2,12 +2,13 @@
 
 use std::io::Write;
 
+use mgmt_base::control::admin::BackupSummary;
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
+use mgmt_base::json::Verbatim;
 use mgmt_mesh::admin::backup::{self, RestoreReport};
-use serde_json::Value;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
@@ -22,13 +23,12 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             // The agent has another working directory.
             let file = std::path::absolute(&args.file)
                 .map_err(|e| Failure::new(Exit::Usage, format!("{}: {e}", args.file.display())))?;
-            let answer = connect_to_agent(&args.host_dir)?
-                .request_mesh::<serde_json::Value>(MeshControlRequest::Save { file })?;
+            let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Save { file })?;
             print_summary(args.output, answer, "saved", out)
         }
         mesh::SnapshotCommand::Inspect(args) => {
             let header = backup::inspect(&args.file).map_err(|e| backup::backup_failure(&e))?;
-            print_summary(args.output, backup::header_output(&header), "intact", out)
+            print_summary(args.output, backup::header_output(header).into(), "intact", out)
         }
         mesh::SnapshotCommand::Restore(args) => {
             let host_dir = HostDir::from_args(&args.host_dir)?;
@@ -36,34 +36,30 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             mgmt_mesh::members::versions::check_formats(state.directory())?;
             let result = crate::cli::mesh::join::block_on(backup::restore(state.directory(), &args.file))?;
             let RestoreReport { header, first_revision, old_files } = result.map_err(|e| backup::backup_failure(&e))?;
-            let mut value = backup::header_output(&header);
-            value["goes_on_at"] = first_revision.into();
-            value["aside"] = old_files.display().to_string().into();
-            print_summary(args.output, value, "restored", out)
+            let (goes_on_at, aside) = (Some(first_revision), Some(old_files.display().to_string()));
+            let summary = BackupSummary { goes_on_at, aside, ..backup::header_output(header) };
+            print_summary(args.output, summary.into(), "restored", out)
         }
     }
 }
 
-fn print_summary(output: print::OutputArgs, value: Value, action: &str, out: &mut dyn Write) -> Result<Exit, Failure> {
+fn print_summary(
+    output: print::OutputArgs,
+    summary: Verbatim<BackupSummary>,
+    action: &str,
+    out: &mut dyn Write,
+) -> Result<Exit, Failure> {
     if output.is_data() {
-        output.print(&print::versioned(value), out)?;
+        output.print(&print::versioned(summary), out)?;
         return Ok(Exit::Done);
     }
-    let text = |name: &str| value[name].as_str().unwrap_or_default().to_owned();
+    let BackupSummary { cluster, host, revision, keys, maps, exports, bytes, at, goes_on_at, aside } = &*summary;
     let mut message = format!(
-        "{action}: revision {} of cluster {}, from {} at {}; keys: {}, map entries: {}, exports: {}, bytes: {}\n",
-        value["revision"],
-        text("cluster"),
-        text("host"),
-        text("at"),
-        value["keys"],
-        value["maps"],
-        value["exports"],
-        value["bytes"]
+        "{action}: revision {revision} of cluster {cluster}, from {host} at {at}; \
+         keys: {keys}, map entries: {maps}, exports: {exports}, bytes: {bytes}\n"
     );
-    if !value["goes_on_at"].is_null() {
-        message +=
-            &format!("revisions continue at {}; the previous data is in {}\n", value["goes_on_at"], text("aside"));
+    if let (Some(revision), Some(aside)) = (goes_on_at, aside) {
+        message += &format!("revisions continue at {revision}; the previous data is in {aside}\n");
     }
     print::text(&message, out)?;
     Ok(Exit::Done)

@@ -2,15 +2,28 @@
 
 use std::io::Write;
 
+use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_base::control::admin::{NewToken, TokenList, TokenRevoked};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
-use serde_json::Value;
+use mgmt_base::json::Verbatim;
+use mgmt_consensus::pki::token::JoinToken;
+use serde::{Deserialize as _, Serialize};
 
 use crate::cli::args::mesh;
 use crate::cli::print;
 
 const LABEL_BYTES_MAX: usize = 2048;
+
+/// What `create --json` prints. The token is first, so that no field of the agent's answer replaces the others.
+#[derive(Serialize)]
+struct TokenRecord {
+    #[serde(flatten)]
+    token: Verbatim<NewToken>,
+    obey: Option<ObeyedSite>,
+    command: String,
+}
 
 /// Runs a `mgmt token` command.
 ///
@@ -20,8 +33,8 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
     match verb {
         mesh::TokenCommand::Create(args) => create(args, out),
         mesh::TokenCommand::List(args) => {
-            let tokens =
-                connect_to_agent(&args.host_dir)?.request_mesh::<serde_json::Value>(MeshControlRequest::TokenList)?;
+            let tokens: Verbatim<TokenList> =
+                connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::TokenList)?;
             if args.output.is_data() {
                 args.output.print(&print::versioned(tokens), out)?;
             } else {
@@ -31,7 +44,7 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
         }
         mesh::TokenCommand::Revoke(args) => {
             connect_to_agent(&args.host_dir)?
-                .request_mesh::<serde_json::Value>(MeshControlRequest::TokenRevoke { id: args.id.clone() })?;
+                .request_mesh::<TokenRevoked>(MeshControlRequest::TokenRevoke { id: args.id.clone() })?;
             Ok(Exit::Done)
         }
     }
@@ -60,28 +73,27 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
         return Err(Failure::new(Exit::Usage, format!("the labels of a token have at most {LABEL_BYTES_MAX} bytes")));
     }
     let (mut link, site) = crate::cli::deploy::link_for_token(&args.via, &args.host_dir)?;
-    let mut token = link.request(&ControlRequest::Mesh { question: request })?;
+    let answer = link.request(&ControlRequest::Mesh { question: request })?;
     // The line is pasted into a shell of root, and the member that has answered may be in the wrong hands.
-    let is_token =
-        token["token"].as_str().is_some_and(|text| text.parse::<mgmt_consensus::pki::token::JoinToken>().is_ok());
-    if !is_token || seeds(&token).iter().any(|seed| seed.parse::<std::net::SocketAddr>().is_err()) {
+    let is_valid = |token: &Verbatim<NewToken>| {
+        token.token.parse::<JoinToken>().is_ok()
+            && token.seeds.iter().all(|seed| seed.parse::<std::net::SocketAddr>().is_ok())
+    };
+    let Some(token) = Verbatim::deserialize(answer).ok().filter(is_valid) else {
         return Err(Failure::new(
             Exit::Outdated,
             "the agent has answered with no valid token: compare the versions of mgmt",
         ));
-    }
-    token["obey"] = serde_json::json!(site);
+    };
     if args.output.is_data() {
-        token["command"] = join_line(&token).trim().into();
-        args.output.print(&print::versioned(token), out)?;
+        let command = join_line(&token.token, &token.seeds, site.as_ref()).trim().to_owned();
+        args.output.print(&print::versioned(TokenRecord { token, obey: site, command }), out)?;
     } else {
-        print::text(&format!("{}\n", token["token"].as_str().unwrap_or_default()), out)?;
+        print::text(&format!("{}\n", token.token), out)?;
         // Scripts read the token from standard output, and their standard error may be a log.
-        if !may_repeat_secret() {
-            token["token"] = "TOKEN".into();
-        }
-        print::text(&format!("Run on the host that joins:\n{}", join_line(&token)), &mut std::io::stderr())?;
-        warn_if_only_local(&token);
+        let line = join_line(if may_repeat_secret() { &token.token } else { "TOKEN" }, &token.seeds, site.as_ref());
+        print::text(&format!("Run on the host that joins:\n{line}"), &mut std::io::stderr())?;
+        warn_if_only_local(&token.seeds);
     }
     Ok(Exit::Done)
 }
@@ -94,36 +106,31 @@ fn may_repeat_secret() -> bool {
         || rustix::fs::fstat(output).map(file) == rustix::fs::fstat(errors).map(file)
 }
 
-fn seeds(token: &Value) -> Vec<&str> {
-    token["seeds"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
-}
-
 /// The command that joins with a new token.
-pub(super) fn join_line(token: &Value) -> String {
-    let seeds = seeds(token).join(",");
+pub(super) fn join_line(token: &str, seeds: &[String], obey: Option<&ObeyedSite>) -> String {
+    let seeds = seeds.join(",");
     // A shell would read the brackets of an IPv6 address as a pattern.
     let quote = if seeds.contains('[') { "'" } else { "" };
-    let obey = token["obey"].as_str().map_or(String::new(), |site| format!(" --obey {site}"));
-    format!("  mgmt join --seeds {quote}{seeds}{quote} {}{obey}\n", token["token"].as_str().unwrap_or_default())
+    let obey = obey.map_or(String::new(), |site| format!(" --obey {site}"));
+    format!("  mgmt join --seeds {quote}{seeds}{quote} {token}{obey}\n")
 }
 
 /// Warns if no other machine can use the token.
-pub(super) fn warn_if_only_local(token: &Value) {
-    if seeds(token).iter().all(|seed| seed.parse().is_ok_and(|seed: std::net::SocketAddr| seed.ip().is_loopback())) {
+pub(super) fn warn_if_only_local(seeds: &[String]) {
+    if seeds.iter().all(|seed| seed.parse().is_ok_and(|seed: std::net::SocketAddr| seed.ip().is_loopback())) {
         tracing::warn!(
             "only this machine can reach the mesh: for others, start the agent with --listen 0.0.0.0 or --listen ::"
         );
     }
 }
 
-fn table(tokens: &Value) -> String {
+fn table(list: &TokenList) -> String {
     let mut rows = vec![["id", "role", "host", "used", "expires", "state"].map(str::to_owned).to_vec()];
-    for token in tokens["tokens"].as_array().into_iter().flatten() {
-        let text = |name: &str| token[name].as_str().unwrap_or("any").to_owned();
-        let host = if token["replace"] == true { format!("{} (replaces)", text("host")) } else { text("host") };
-        let uses = token["uses"].as_u64().map_or_else(String::new, |uses| format!(" of {uses}"));
-        let used = format!("{}{uses}", token["used"]);
-        rows.push(vec![text("id"), text("role"), host, used, text("expires"), text("state")]);
+    for token in &list.tokens {
+        let host =
+            format!("{}{}", token.host.as_deref().unwrap_or("any"), if token.replace { " (replaces)" } else { "" });
+        let used = format!("{}{}", token.used, token.uses.map_or_else(String::new, |uses| format!(" of {uses}")));
+        rows.push(vec![token.id.clone(), token.role.clone(), host, used, token.expires.clone(), token.state.clone()]);
     }
     if rows.len() == 1 { "There are no tokens.\n".to_owned() } else { print::table(&rows) }
 }
@@ -146,7 +153,7 @@ mod tests {
             abc  agent   any           1 of 3  2026-11-22T22:00:00.000Z  good
             xyz  master  b (replaces)  1 of 1  2026-11-22T22:00:00.000Z  used up
         "#]]
-        .assert_eq(&table(&tokens));
-        assert_eq!(table(&json!({"tokens": []})), "There are no tokens.\n");
+        .assert_eq(&table(&serde_json::from_value(tokens).unwrap()));
+        assert_eq!(table(&TokenList::default()), "There are no tokens.\n");
     }
 }

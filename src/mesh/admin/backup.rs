@@ -16,9 +16,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use mgmt_base::control::admin::BackupSummary;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rfc3339;
 use mgmt_consensus::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -331,17 +331,10 @@ pub async fn restore(state_dir: &Path, path: &Path) -> Result<RestoreReport, Bac
 }
 
 /// The header of a backup as output.
-pub fn header_output(header: &BackupHeader) -> Value {
-    json!({
-        "cluster": header.cluster,
-        "host": header.host,
-        "revision": header.revision,
-        "keys": header.keys,
-        "maps": header.maps,
-        "exports": header.exports,
-        "bytes": header.bytes,
-        "at": rfc3339(UNIX_EPOCH + Duration::from_millis(header.unix_ms)),
-    })
+pub fn header_output(header: BackupHeader) -> BackupSummary {
+    let BackupHeader { cluster, host, revision, keys, maps, exports, bytes, unix_ms, .. } = header;
+    let at = rfc3339(UNIX_EPOCH + Duration::from_millis(unix_ms));
+    BackupSummary { cluster, host, revision, keys, maps, exports, bytes, at, goes_on_at: None, aside: None }
 }
 
 /// The message and the exit code for an error.

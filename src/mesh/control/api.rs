@@ -17,12 +17,13 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+use mgmt_base::control::admin::{Joined, MasterTarget};
 use mgmt_base::control::members::{MemberRole, MemberState, PeerStatus};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::status::{MeshStage, MeshStatus};
@@ -139,50 +140,49 @@ impl MeshControl {
             MeshControlRequest::Members => Ok(to_json(members::list_members(&self.mesh()?, self.node().ok()).await)),
             MeshControlRequest::Facts => Ok(to_json(peers::list_facts(&self.mesh()?, &*self.node()?).await)),
             MeshControlRequest::Get { key, latest_ms } => {
-                keys::get(&self.mesh()?, self.node().ok(), &key, latest_ms).await
+                keys::get(&self.mesh()?, self.node().ok(), &key, latest_ms).await.map(to_json)
             }
             MeshControlRequest::Put { key, value, lease_s, limit_ms } => {
-                keys::put(&*self.node()?, &key, value, lease_s, Duration::from_millis(limit_ms)).await
+                keys::put(&*self.node()?, &key, value, lease_s, Duration::from_millis(limit_ms)).await.map(to_json)
             }
             MeshControlRequest::Delete { key, all, limit_ms } => {
-                keys::delete(&*self.node()?, &key, all, Duration::from_millis(limit_ms)).await
+                keys::delete(&*self.node()?, &key, all, Duration::from_millis(limit_ms)).await.map(to_json)
             }
-            MeshControlRequest::Leave { yes } => cluster::leave(&*self.node()?, yes).await,
+            MeshControlRequest::Leave { yes } => cluster::leave(&*self.node()?, yes).await.map(to_json),
             MeshControlRequest::Join { seeds, token, limit_ms } => {
-                self.join(JoinInstruction::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await
+                self.join(JoinInstruction::parse(&seeds, &token)?, Duration::from_millis(limit_ms)).await.map(to_json)
             }
-            MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await,
-            MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await,
-            MeshControlRequest::Remove { host } => cluster::remove(&*self.node()?, &host).await,
-            MeshControlRequest::Transfer { host } => cluster::transfer(&*self.node()?, host).await,
+            MeshControlRequest::GrantAdmin { host } => tokens::grant_admin(&*self.node()?, &host).await.map(to_json),
+            MeshControlRequest::NoOtherExports => exports::confirm_none(&*self.node()?).await.map(to_json),
+            MeshControlRequest::Remove { host } => cluster::remove(&*self.node()?, &host).await.map(to_json),
+            MeshControlRequest::Transfer { host } => cluster::transfer(&*self.node()?, host).await.map(to_json),
             MeshControlRequest::Size { masters: Some(masters) } => {
-                cluster::set_master_count(&*self.node()?, masters).await
+                cluster::set_master_count(&*self.node()?, masters).await.map(to_json)
             }
-            MeshControlRequest::Size { masters: None } => {
-                Ok(json!({"ideal": self.store()?.read(mgmt_store::Keyspace::ideal_size)}))
-            }
+            MeshControlRequest::Size { masters: None } => Ok(to_json(MasterTarget {
+                ideal: self.store()?.read(mgmt_store::Keyspace::ideal_size),
+                revision: None,
+            })),
             MeshControlRequest::Allow { pattern, prefix } => {
-                cluster::change_rule(&*self.node()?, &pattern, &prefix, true).await
+                cluster::change_rule(&*self.node()?, &pattern, &prefix, true).await.map(to_json)
             }
             MeshControlRequest::Disallow { pattern, prefix } => {
-                cluster::change_rule(&*self.node()?, &pattern, &prefix, false).await
+                cluster::change_rule(&*self.node()?, &pattern, &prefix, false).await.map(to_json)
             }
-            MeshControlRequest::Rules => Ok(cluster::rules(&*self.store()?)),
+            MeshControlRequest::Rules => Ok(to_json(cluster::rules(&*self.store()?))),
             MeshControlRequest::TokenCreate { role, ttl_s, uses, host, replace, labels } => {
                 let node = self.node()?;
-                tokens::add_labels(
-                    &node,
-                    tokens::create(&node, &role, ttl_s, uses, host.as_deref(), replace).await?,
-                    labels,
-                )
-                .await
+                let token = tokens::create(&node, &role, ttl_s, uses, host.as_deref(), replace).await?;
+                tokens::add_labels(&node, token, labels).await.map(to_json)
             }
-            MeshControlRequest::TokenList => Ok(tokens::list(&*self.store()?)),
-            MeshControlRequest::TokenRevoke { id } => tokens::revoke(&*self.node()?, &id).await,
-            MeshControlRequest::Save { file } => cluster::save(self.node()?, file).await,
-            MeshControlRequest::Exports => Ok(exports::list_exports(&self.mesh()?).await),
-            MeshControlRequest::Forget { host } => exports::forget_exports(&self.mesh()?, &*self.node()?, &host).await,
-            MeshControlRequest::RotateCa => cluster::rotate_ca(&*self.node()?).await,
+            MeshControlRequest::TokenList => Ok(to_json(tokens::list(&*self.store()?))),
+            MeshControlRequest::TokenRevoke { id } => tokens::revoke(&*self.node()?, &id).await.map(to_json),
+            MeshControlRequest::Save { file } => cluster::save(self.node()?, file).await.map(to_json),
+            MeshControlRequest::Exports => Ok(to_json(exports::list_exports(&self.mesh()?).await)),
+            MeshControlRequest::Forget { host } => {
+                exports::forget_exports(&self.mesh()?, &*self.node()?, &host).await.map(to_json)
+            }
+            MeshControlRequest::RotateCa => cluster::rotate_ca(&*self.node()?).await.map(to_json),
             MeshControlRequest::Watch { .. }
             | MeshControlRequest::List { .. }
             | MeshControlRequest::Lock { .. }
@@ -191,7 +191,7 @@ impl MeshControl {
         }
     }
 
-    async fn join(&self, instruction: JoinInstruction, timeout: Duration) -> Result<Value, Failure> {
+    async fn join(&self, instruction: JoinInstruction, timeout: Duration) -> Result<Joined, Failure> {
         if let Some(mesh) = self.mesh_handle.mesh() {
             mesh.use_token(instruction, timeout).await?;
         } else {
@@ -201,7 +201,7 @@ impl MeshControl {
             result.await.unwrap_or_else(|_| Err(Failure::new(Exit::Unavailable, "the agent is stopping")))?;
         }
         let node = self.mesh()?.wait_until_member(timeout).await?;
-        Ok(json!({"role": node.role.name()}))
+        Ok(Joined { role: node.role.name().to_owned() })
     }
 
     fn mesh(&self) -> Result<Mesh, Failure> {

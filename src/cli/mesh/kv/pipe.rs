@@ -9,6 +9,7 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::pipe_ends::PipeEnds;
 use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
+use serde::de::IgnoredAny;
 
 use crate::cli::args::keys;
 
@@ -27,7 +28,7 @@ pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
             return copy_through_socket(args);
         }
     };
-    match stream.next()?.and_then(|number| i32::try_from(number.as_i64()?).ok()) {
+    match stream.next::<Option<i32>>()?.flatten() {
         Some(number) => Err(Failure::output(&std::io::Error::from_raw_os_error(number))),
         None => Ok(Exit::Done),
     }
@@ -42,15 +43,15 @@ fn pass_pipes(args: &keys::KvPipeArgs) -> Result<ControlStream, Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Unavailable, error.to_string());
     let ends = PipeEnds::of_this_process().map_err(failed)?;
     let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::PassPipes)?;
-    stream.next()?.ok_or_else(agent_stopped)?;
+    stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     ends.send(stream.socket()).map_err(failed)?;
-    stream.next()?.ok_or_else(agent_stopped)?;
+    stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     Ok(stream)
 }
 
 fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::Pipe)?;
-    stream.next()?.ok_or_else(agent_stopped)?;
+    stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     let mut reader = stream.into_inner();
     let mut writer = reader.get_ref().try_clone().map_err(|e| Failure::output(&e))?;
     std::thread::spawn(move || {

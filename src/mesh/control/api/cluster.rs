@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-
+use mgmt_base::control::admin::{BackupSummary, MasterTarget, RuleList, StoreChanged, WriteRule};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name::normalize_hostname;
 use mgmt_base::plural::counted;
@@ -21,16 +20,16 @@ pub(super) fn parse_host(name: &str) -> Result<HostName, Failure> {
     HostName::parse(&normalize_hostname(name)).map_err(|error| Failure::new(Exit::Usage, error))
 }
 
-pub(super) async fn submit(node: &Node, body: CommandBody) -> Result<Value, Failure> {
+pub(super) async fn submit(node: &Node, body: CommandBody) -> Result<StoreChanged, Failure> {
     let (revision, _) = node
         .client
         .call(body, ADMIN_TIMEOUT)
         .await
         .map_err(|e| errors::store_failure(e, request_caller(node, None)))?;
-    Ok(json!({"revision": revision.0}))
+    Ok(StoreChanged { revision: revision.0, advice: None })
 }
 
-pub(super) async fn leave(node: &Node, even_last: bool) -> Result<Value, Failure> {
+pub(super) async fn leave(node: &Node, even_last: bool) -> Result<(), Failure> {
     let result = node.leave(even_last).await;
     result.map_err(|why| {
         let exit = match why {
@@ -39,8 +38,7 @@ pub(super) async fn leave(node: &Node, even_last: bool) -> Result<Value, Failure
             LeaveError::Refused(_) => Exit::TryAgain,
         };
         Failure::new(exit, format!("cannot leave the mesh: {why}"))
-    })?;
-    Ok(Value::Null)
+    })
 }
 
 /// Checks that this host is an admin.
@@ -52,7 +50,7 @@ pub(super) fn check_admin(node: &Node) -> Result<(), Failure> {
     Err(errors::store_failure(refusal.into(), request_caller(node, None)))
 }
 
-pub(super) async fn remove(node: &Node, name: &str) -> Result<Value, Failure> {
+pub(super) async fn remove(node: &Node, name: &str) -> Result<StoreChanged, Failure> {
     let host = parse_host(name)?;
     let registered = node.store.read(|keyspace| keyspace.peer(&host));
     if registered.is_none() {
@@ -70,11 +68,8 @@ pub(super) async fn remove(node: &Node, name: &str) -> Result<Value, Failure> {
             "{host} may have the CA key: if another person can read its disk, run `mgmt cluster rotate-ca`"
         ));
     }
-    let mut output = submit(node, CommandBody::PeerRemove { host }).await?;
-    if !advice.is_empty() {
-        output["advice"] = advice.join("\n").into();
-    }
-    Ok(output)
+    let revision = submit(node, CommandBody::PeerRemove { host }).await?.revision;
+    Ok(StoreChanged { revision, advice: (!advice.is_empty()).then(|| advice.join("\n")) })
 }
 
 /// What stays in the store after the removal of a host, each with the command that removes it.
@@ -105,34 +100,36 @@ fn remains_of(keyspace: &Keyspace, host: &HostName) -> Vec<String> {
     remains
 }
 
-pub(super) async fn transfer(node: &Node, to: Option<String>) -> Result<Value, Failure> {
+pub(super) async fn transfer(node: &Node, to: Option<String>) -> Result<(), Failure> {
     let to = to.map(|name| parse_host(&name).map(|host| host.as_str().to_owned())).transpose()?;
     let result = node.ask_leader(LeaderRequest::Transfer { to }).await;
-    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot transfer leadership: {why}")))?;
-    Ok(Value::Null)
+    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot transfer leadership: {why}")))
 }
 
-pub(super) async fn rotate_ca(node: &Node) -> Result<Value, Failure> {
+pub(super) async fn rotate_ca(node: &Node) -> Result<(), Failure> {
     check_admin(node)?;
     let result = node.rotate_ca().await;
-    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot replace the CA: {why}")))?;
-    Ok(Value::Null)
+    result.map_err(|why| Failure::new(Exit::TryAgain, format!("cannot replace the CA: {why}")))
 }
 
-pub(super) async fn set_master_count(node: &Node, masters: u8) -> Result<Value, Failure> {
-    let mut output = submit(node, CommandBody::IdealSize { masters }).await?;
-    output["ideal"] = masters.into();
-    Ok(output)
+pub(super) async fn set_master_count(node: &Node, masters: u8) -> Result<MasterTarget, Failure> {
+    let revision = submit(node, CommandBody::IdealSize { masters }).await?.revision;
+    Ok(MasterTarget { ideal: masters, revision: Some(revision) })
 }
 
-pub(super) async fn change_rule(node: &Node, pattern: &str, prefix: &str, allow: bool) -> Result<Value, Failure> {
+pub(super) async fn change_rule(
+    node: &Node,
+    pattern: &str,
+    prefix: &str,
+    allow: bool,
+) -> Result<StoreChanged, Failure> {
     let (hosts, prefix) = (normalize_hostname(pattern).into(), prefix.into());
     let body = if allow { CommandBody::Allow { hosts, prefix } } else { CommandBody::Disallow { hosts, prefix } };
     submit(node, body).await
 }
 
 /// Saves the local state of the store, on a blocking thread.
-pub(super) async fn save(node: Arc<Node>, file: PathBuf) -> Result<Value, Failure> {
+pub(super) async fn save(node: Arc<Node>, file: PathBuf) -> Result<BackupSummary, Failure> {
     // Do not overwrite an earlier backup by mistake.
     if file.exists() {
         return Err(Failure::new(Exit::Usage, format!("{} already exists: choose another name", file.display())));
@@ -142,13 +139,12 @@ pub(super) async fn save(node: Arc<Node>, file: PathBuf) -> Result<Value, Failur
         backup::save(&node.store, &cluster, node.host.name.as_str(), unix_ms(), &file)
     });
     let saved = saved.await.map_err(|e| Failure::new(Exit::Bug, format!("the task that saves has failed: {e}")))?;
-    Ok(backup::header_output(&saved.map_err(|e| backup::backup_failure(&e))?))
+    Ok(backup::header_output(saved.map_err(|e| backup::backup_failure(&e))?))
 }
 
-pub(super) fn rules(store: &StoreHandle) -> Value {
-    let rules: Vec<_> = store
-        .read(|keyspace| keyspace.rules().map(|(hosts, prefix)| json!({"hosts": hosts, "prefix": prefix})).collect());
-    json!({"rules": rules})
+pub(super) fn rules(store: &StoreHandle) -> RuleList {
+    let rule = |(hosts, prefix): (&str, &str)| WriteRule { hosts: hosts.to_owned(), prefix: prefix.to_owned() };
+    RuleList { rules: store.read(|keyspace| keyspace.rules().map(rule).collect()) }
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
+use mgmt_base::control::admin::StoreChanged;
+use mgmt_base::control::exports::{ExportList, ExportsForgotten, HostRemark, ListedExport, StoredExport};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_consensus::RaftMember;
 use mgmt_store::{CommandBody, Space};
@@ -25,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 type ExportKey = (String, String, String);
 
 /// The output of `mgmt exports`.
-pub(super) async fn list_exports(mesh: &Mesh) -> Value {
+pub(super) async fn list_exports(mesh: &Mesh) -> ExportList {
     let mut results = Vec::new();
     if let Some(node) = mesh.node() {
         let is_registered = |_, member: &RaftMember| node.is_registered(member);
@@ -42,37 +42,35 @@ pub(super) async fn list_exports(mesh: &Mesh) -> Value {
         };
         entries.filter_map(export).collect()
     });
-    let mut output = exports_output(stored, results);
     let members: BTreeSet<String> =
         mesh.store().read(|keyspace| keyspace.peers().map(|(host, _)| host.to_string()).collect());
-    for list in ["exports", "not_in_the_store"] {
-        for export in output[list].as_array_mut().into_iter().flatten() {
-            export["gone"] = (!members.contains(export["host"].as_str().unwrap_or_default())).into();
-        }
-    }
-    output
+    exports_output(stored, results, &members)
 }
 
 /// States for all hosts that the store lacks no exports, so that purges need not wait for any.
-pub(super) async fn confirm_none(node: &Node) -> Result<Value, Failure> {
+pub(super) async fn confirm_none(node: &Node) -> Result<StoreChanged, Failure> {
     cluster::check_admin(node)?;
     let key = mgmt_store::Key::exports_complete(&node.host.name);
     cluster::submit(node, CommandBody::Put { key, value: Vec::new().into(), lease: None }).await
 }
 
-fn exports_output(stored: Vec<(ExportKey, usize, u64)>, results: Vec<MemberQueryResult>) -> Value {
-    let mut collected: BTreeMap<ExportKey, Vec<Value>> = BTreeMap::new();
+fn exports_output(
+    stored: Vec<(ExportKey, usize, u64)>,
+    results: Vec<MemberQueryResult>,
+    members: &BTreeSet<String>,
+) -> ExportList {
+    let mut collected: BTreeMap<ExportKey, Vec<HostRemark>> = BTreeMap::new();
     let mut skipped = collected.clone();
     let (mut silent, mut more) = (Vec::new(), 0);
     for MemberQueryResult { member, answer, .. } in results {
         let CollectedExports { taken: host_collected, skipped: host_skipped, more: host_more } = match answer {
             Ok(PeerQueryAnswer::Collected(collected)) => collected,
             Ok(_) => {
-                silent.push(json!({"host": member.host, "why": QueryError::Unsupported.to_string()}));
+                silent.push(HostRemark { host: member.host, why: Some(QueryError::Unsupported.to_string()) });
                 continue;
             }
             Err(error) => {
-                silent.push(json!({"host": member.host, "why": error.to_string()}));
+                silent.push(HostRemark { host: member.host, why: Some(error.to_string()) });
                 continue;
             }
         };
@@ -80,35 +78,35 @@ fn exports_output(stored: Vec<(ExportKey, usize, u64)>, results: Vec<MemberQuery
         for (exports, hosts) in [(host_collected, &mut collected), (host_skipped, &mut skipped)] {
             for CollectedExport { host, kind, name, why } in exports {
                 let why = Some(why).filter(|why| !why.is_empty());
-                hosts.entry((host, kind, name)).or_default().push(json!({"host": member.host, "why": why}));
+                hosts.entry((host, kind, name)).or_default().push(HostRemark { host: member.host.clone(), why });
             }
         }
     }
+    let listed = |((host, kind, name), collected): (ExportKey, Vec<HostRemark>)| ListedExport {
+        gone: !members.contains(&host),
+        host,
+        kind,
+        name,
+        collected,
+    };
     let exports = stored.into_iter().map(|(export, bytes, revision)| {
         let (collected, skipped) =
             (collected.remove(&export).unwrap_or_default(), skipped.remove(&export).unwrap_or_default());
-        let (host, kind, name) = export;
-        json!({"host": host, "kind": kind, "name": name, "bytes": bytes, "revision": revision, "collected": collected,
-            "skipped": skipped})
+        StoredExport { export: listed((export, collected)), bytes, revision, skipped }
     });
-    let exports: Vec<_> = exports.collect();
-    // Used by a host but missing in the store: from an earlier mesh, or not published yet.
-    let unpublished: Vec<_> = collected
-        .into_iter()
-        .map(|((host, kind, name), hosts)| json!({"host": host, "kind": kind, "name": name, "collected": hosts}))
-        .collect();
-    json!({"exports": exports, "not_in_the_store": unpublished, "silent": silent, "more": more})
+    let exports = exports.collect();
+    ExportList { exports, not_in_the_store: collected.into_iter().map(listed).collect(), silent, more }
 }
 
 /// Removes all exports and announcements of a host that will not come back.
-pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<Value, Failure> {
+pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Result<ExportsForgotten, Failure> {
     let host = cluster::parse_host(name)?;
     let was_cached = mesh.query_server().forget_exports(host.as_str());
     let announcements: Vec<_> = node.store.read(|keyspace| {
         let keys = keyspace.prefix(Space::Maps.prefix()).map(|(key, _)| key);
         keys.filter(|key| key.user_map().is_some() && key.host() == Some(host.as_str())).cloned().collect()
     });
-    let (announced, mut revision) = (announcements.len(), 0);
+    let (announced, mut revision) = (announcements.len() as u64, 0);
     for key in announcements {
         let result = node.client.delete(key, ADMIN_TIMEOUT).await;
         revision = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?.0.0;
@@ -116,17 +114,17 @@ pub(super) async fn forget_exports(mesh: &Mesh, node: &Node, name: &str) -> Resu
     let has_exports = node.store.read(|keyspace| keyspace.manifest(&host)).is_some();
     if !has_exports {
         if announced > 0 {
-            return Ok(json!({"forgotten": announced, "revision": revision}));
+            return Ok(ExportsForgotten { forgotten: announced, revision: Some(revision), here: false });
         }
         if was_cached {
-            return Ok(json!({"forgotten": 0, "here": true}));
+            return Ok(ExportsForgotten { forgotten: 0, revision: None, here: true });
         }
         return Err(Failure::new(Exit::Failed, format!("'{host}' exports nothing: see `mgmt exports`")));
     }
     let result = node.client.call(CommandBody::ExportForget { host: host.clone() }, ADMIN_TIMEOUT).await;
     let (revision, effect) = result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     let count = if let mgmt_store::CommandEffect::Deleted { count } = effect { count } else { 0 };
-    Ok(json!({"forgotten": count as usize + announced, "revision": revision.0}))
+    Ok(ExportsForgotten { forgotten: u64::from(count) + announced, revision: Some(revision.0), here: false })
 }
 
 #[cfg(test)]
@@ -157,7 +155,9 @@ mod tests {
             result("b", Ok(PeerQueryAnswer::Noted {})),
             result("c", Err(QueryError::NoAnswer("gone".into()))),
         ];
-        let output = exports_output(vec![(export("a"), 10, 7), (export("b"), 11, 8)], results);
+        let (stored, members) =
+            (vec![(export("a"), 10, 7), (export("b"), 11, 8)], ["a", "b"].map(str::to_owned).into());
+        let output = mgmt_base::json::to_json(exports_output(stored, results, &members));
         expect![[r#"
             {
               "exports": [
@@ -169,6 +169,7 @@ mod tests {
                       "why": null
                     }
                   ],
+                  "gone": false,
                   "host": "a",
                   "kind": "file",
                   "name": "f",
@@ -178,6 +179,7 @@ mod tests {
                 {
                   "bytes": 11,
                   "collected": [],
+                  "gone": false,
                   "host": "b",
                   "kind": "file",
                   "name": "f",
@@ -199,6 +201,7 @@ mod tests {
                       "why": null
                     }
                   ],
+                  "gone": true,
                   "host": "lost",
                   "kind": "file",
                   "name": "f"

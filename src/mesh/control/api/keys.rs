@@ -4,12 +4,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use mgmt_base::control::ControlConnection;
+use mgmt_base::control::keys::{
+    KeyHistory, KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, LockEnded, LockGranted, ReadPosition,
+    WatchLine,
+};
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::hex::hex;
+use mgmt_base::json::to_json;
 use mgmt_store::client::watch::{Filter, WatchError};
 use mgmt_store::client::{LockError, ReadConsistency};
 use mgmt_store::command::Prefix;
@@ -45,25 +48,21 @@ fn user_key_name(key: &Key) -> &str {
     key.as_str().strip_prefix(USER_KEY_PREFIX).unwrap_or(key.as_str())
 }
 
-/// The output for an entry.
-fn entry_output(key: &Key, entry: Option<&KeyEntry>) -> Value {
-    let Some(entry) = entry else { return json!({"key": user_key_name(key), "value": null}) };
-    let mut output = json!({
-        "key": user_key_name(key),
-        "create_revision": entry.create_revision.0,
-        "modify_revision": entry.mod_revision.0,
-        "version": entry.version,
-        "lease": entry.lease.map(|lease| lease.0),
-    });
-    put_value(&mut output, &entry.value);
-    output
+fn name_record(key: &Key) -> KeyRecord {
+    KeyRecord { key: user_key_name(key).to_owned(), ..KeyRecord::default() }
 }
 
-/// Adds a value as text, or under another name as hexadecimal digits if it is not UTF-8.
-fn put_value(output: &mut Value, value: &[u8]) {
-    match std::str::from_utf8(value) {
-        Ok(text) => output["value"] = text.into(),
-        Err(_) => output["value_hex"] = hex(value).into(),
+fn entry_record(key: &Key, entry: Option<&KeyEntry>) -> KeyRecord {
+    let Some(entry) = entry else { return KeyRecord { value: Some(None), ..name_record(key) } };
+    let history = Some(KeyHistory {
+        create_revision: entry.create_revision.0,
+        modify_revision: entry.mod_revision.0,
+        version: entry.version,
+        lease: entry.lease.map(|lease| lease.0),
+    });
+    match std::str::from_utf8(&entry.value) {
+        Ok(text) => KeyRecord { history, value: Some(Some(text.to_owned())), ..name_record(key) },
+        Err(_) => KeyRecord { history, value_hex: Some(hex(&entry.value)), ..name_record(key) },
     }
 }
 
@@ -91,14 +90,12 @@ pub(super) async fn get(
     node: Option<Arc<Node>>,
     name: &str,
     latest_ms: Option<u64>,
-) -> Result<Value, Failure> {
+) -> Result<KeyReading, Failure> {
     let key = parse_user_key(name)?;
     wait_for_latest(node.as_deref(), latest_ms).await?;
     let (revision, entry) = mesh.store().read(|keyspace| (keyspace.revision(), keyspace.get(key.as_str()).cloned()));
-    let mut output = entry_output(&key, entry.as_ref());
-    output["revision"] = revision.0.into();
-    output["age_ms"] = json!(node.as_deref().and_then(state_age_ms));
-    Ok(output)
+    let position = ReadPosition { revision: revision.0, age_ms: node.as_deref().and_then(state_age_ms) };
+    Ok(KeyReading { record: entry_record(&key, entry.as_ref()), position })
 }
 
 pub(super) async fn list(
@@ -122,16 +119,16 @@ pub(super) async fn list(
         let entries: Vec<_> = keyspace.prefix(&start).map(|(key, entry)| (key.clone(), entry.clone())).collect();
         (keyspace.revision(), entries.into_iter())
     });
-    let age_ms = node.as_deref().and_then(state_age_ms);
+    let position = ReadPosition { revision: revision.0, age_ms: node.as_deref().and_then(state_age_ms) };
     loop {
         let (mut page, mut bytes) = (Vec::new(), 0);
         while page.len() < PAGE_KEYS && bytes < PAGE_BYTES {
             let Some((key, entry)) = entries.next() else { break };
             bytes += entry.value.len();
-            page.push(if values { entry_output(&key, Some(&entry)) } else { json!({"key": user_key_name(&key)}) });
+            page.push(if values { entry_record(&key, Some(&entry)) } else { name_record(&key) });
         }
         let is_last = page.is_empty() || entries.len() == 0;
-        connection.reply(Ok(json!({"revision": revision.0, "age_ms": age_ms, "keys": page}))).await?;
+        connection.reply(Ok(to_json(KeyPage { position: Some(position.clone()), keys: page }))).await?;
         if is_last {
             return Ok(());
         }
@@ -144,7 +141,7 @@ pub(super) async fn put(
     value: JsonBytes,
     lease_s: Option<u32>,
     limit: Duration,
-) -> Result<Value, Failure> {
+) -> Result<KeyWritten, Failure> {
     let key = parse_user_key(name)?;
     let value = value.decode().ok_or_else(|| Failure::new(Exit::Usage, "the value has invalid hexadecimal digits"))?;
     let failure = |error| errors::store_failure(error, request_caller(node, Some(name)));
@@ -160,12 +157,11 @@ pub(super) async fn put(
         tracing::debug!(%error, "cannot revoke a lease; it will expire");
     }
     let revision = result.map_err(failure)?;
-    Ok(
-        json!({"key": name, "revision": revision.0, "lease": lease.map(|(id, _)| id.0), "ttl_s": lease.map(|(_, ttl_s)| ttl_s)}),
-    )
+    let (lease, ttl_s) = lease.map(|(id, ttl_s)| (id.0, ttl_s)).unzip();
+    Ok(KeyWritten { key: name.to_owned(), revision: revision.0, lease, ttl_s })
 }
 
-pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) -> Result<Value, Failure> {
+pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) -> Result<KeysDeleted, Failure> {
     let failure = |error| errors::store_failure(error, request_caller(node, Some(name)));
     let (revision, count) = if all {
         let prefix = Prefix::parse(&format!("{USER_KEY_PREFIX}{name}"));
@@ -175,7 +171,7 @@ pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) 
         let (revision, existed) = node.client.delete(parse_user_key(name)?, limit).await.map_err(failure)?;
         (revision, u32::from(existed))
     };
-    Ok(json!({"revision": revision.0, "deleted": count}))
+    Ok(KeysDeleted { revision: revision.0, deleted: count })
 }
 
 pub(super) async fn watch(
@@ -195,7 +191,7 @@ pub(super) async fn watch(
         Err(error) => return connection.reply(Err(Failure::new(Exit::TryAgain, error))).await,
     };
     // The first line has the start revision, so that a client that also reads the keys knows that it misses nothing.
-    connection.reply(Ok(json!({"event": "mark", "revision": after.0}))).await?;
+    connection.reply(Ok(to_json(WatchLine::Mark { revision: after.0 }))).await?;
     loop {
         let batch = tokio::select! {
             biased;
@@ -211,19 +207,15 @@ pub(super) async fn watch(
             Err(error) => return connection.reply(Err(Failure::new(Exit::TryAgain, error))).await,
         };
         if batch.events.is_empty() {
-            connection.reply(Ok(json!({"event": "mark", "revision": batch.position.revision.0}))).await?;
+            connection.reply(Ok(to_json(WatchLine::Mark { revision: batch.position.revision.0 }))).await?;
         }
         for event in &batch.events {
-            let mut line = match &event.change {
-                KeyChange::Put(entry) => {
-                    let mut line = entry_output(&event.key, Some(entry));
-                    line["event"] = "put".into();
-                    line
-                }
-                KeyChange::Delete => json!({"event": "delete", "key": user_key_name(&event.key)}),
+            let revision = event.revision.0;
+            let line = match &event.change {
+                KeyChange::Put(entry) => WatchLine::Put { revision, record: entry_record(&event.key, Some(entry)) },
+                KeyChange::Delete => WatchLine::Delete { revision, key: user_key_name(&event.key).to_owned() },
             };
-            line["revision"] = event.revision.0.into();
-            connection.reply(Ok(line)).await?;
+            connection.reply(Ok(to_json(line))).await?;
         }
     }
 }
@@ -254,15 +246,15 @@ pub(super) async fn lock(
             return connection.reply(Err(failure)).await;
         }
     };
-    connection.reply(Ok(json!({"fence": lock.fence().0}))).await?;
+    connection.reply(Ok(to_json(LockGranted { fence: lock.fence().0 }))).await?;
     match lock.run_while_held(connection.disconnected()).await {
         Ok(()) => {
             if let Err(error) = lock.release().await {
                 tracing::info!("cannot release the lock {name}; its lease will expire: {error}");
             }
             // The client may be gone.
-            connection.reply(Ok(json!({"released": true}))).await.or(Ok(()))
+            connection.reply(Ok(to_json(LockEnded { released: true, lost: None }))).await.or(Ok(()))
         }
-        Err(lost) => connection.reply(Ok(json!({"lost": lost.to_string()}))).await,
+        Err(lost) => connection.reply(Ok(to_json(LockEnded { released: false, lost: Some(lost.to_string()) }))).await,
     }
 }

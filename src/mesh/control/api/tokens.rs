@@ -1,11 +1,10 @@
 //! Requests for join tokens.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
-use serde_json::{Value, json};
-
+use mgmt_base::control::admin::{AdminApproval, ListedToken, NewToken, TokenList, TokenRevoked};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_store::Key;
@@ -33,7 +32,7 @@ pub async fn create(
     uses: u32,
     only_host: Option<&str>,
     replace: bool,
-) -> Result<Value, Failure> {
+) -> Result<NewToken, Failure> {
     let role = PeerRole::from_name(role)
         .ok_or_else(|| Failure::new(Exit::Usage, format!("'{role}' is not a role: use agent, master or admin")))?;
     let only_host = only_host.map(parse_host).transpose()?;
@@ -55,32 +54,32 @@ pub async fn create(
         .call(body, ADMIN_TIMEOUT)
         .await
         .map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
-    Ok(json!({
-        "id": id,
-        "token": token.to_string(),
-        "role": role.name(),
-        "host": only_host.map(|host| host.as_str().to_owned()),
-        "replace": replace,
-        "uses": uses,
-        "expires": rfc3339_of_ms(expires_ms),
-        "seeds": seeds(node),
-    }))
+    Ok(NewToken {
+        id,
+        token: token.to_string(),
+        role: role.name().to_owned(),
+        host: only_host.map(|host| host.as_str().to_owned()),
+        replace,
+        uses,
+        expires: rfc3339_of_ms(expires_ms),
+        seeds: seeds(node),
+        labels: None,
+    })
 }
 
 /// Stores the labels that a new token gives. Without them, the token is not shown, and so cannot be used.
 pub(super) async fn add_labels(
     node: &Node,
-    mut token: Value,
+    token: NewToken,
     labels: BTreeMap<String, String>,
-) -> Result<Value, Failure> {
-    token["labels"] = json!(labels);
+) -> Result<NewToken, Failure> {
     if !labels.is_empty() {
-        let key = Key::parse(&format!("{}{}", Key::TOKEN_LABELS, token["id"].as_str().unwrap_or_default()));
+        let key = Key::parse(&format!("{}{}", Key::TOKEN_LABELS, token.id));
         let key = key.expect("the id of a token is a name");
-        let result = node.client.put(key, token["labels"].to_string().into_bytes(), None, ADMIN_TIMEOUT).await;
+        let result = node.client.put(key, to_json(&labels).to_string().into_bytes(), None, ADMIN_TIMEOUT).await;
         result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     }
-    Ok(token)
+    Ok(NewToken { labels: Some(labels), ..token })
 }
 
 fn draw_token(node: &Node) -> Result<JoinToken, Failure> {
@@ -93,7 +92,7 @@ fn draw_token(node: &Node) -> Result<JoinToken, Failure> {
 
 /// Addresses through which a host can join: this member's first, then those of masters. Loopback addresses are named
 /// only if there are no others.
-fn seeds(node: &Node) -> Vec<SocketAddr> {
+fn seeds(node: &Node) -> Vec<String> {
     let peers = node.address_book.peers();
     let known: Vec<_> = peers.values().flat_map(|entry| entry.addresses.iter().copied()).collect();
     let own = reachable_addresses(node.setup.endpoint.local_address(), &known);
@@ -102,11 +101,12 @@ fn seeds(node: &Node) -> Vec<SocketAddr> {
     let hosts = std::iter::once(&own).chain(others.map(|entry| &entry.addresses));
     let remote = hosts.filter_map(|addresses| addresses.iter().copied().find(|address| !address.ip().is_loopback()));
     let remote: Vec<_> = remote.take(SEEDS_SHOWN_MAX).collect();
-    if remote.is_empty() { own } else { remote }
+    let seeds = if remote.is_empty() { own } else { remote };
+    seeds.iter().map(ToString::to_string).collect()
 }
 
 /// Approves a host as an admin. The answer has the token if this approval has made the majority.
-pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<Value, Failure> {
+pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<AdminApproval, Failure> {
     let host = parse_host(name)?.to_string();
     let status = node.replica.status();
     if !node.is_master() {
@@ -122,31 +122,31 @@ pub(super) async fn grant_admin(node: &Node, name: &str) -> Result<Value, Failur
     let request =
         CaRequest::GrantAdmin { host: host.clone(), token: token.id.clone(), public_key: HexBytes(token.public_key()) };
     match request_ca(&node.replica, leader, request, ADMIN_TIMEOUT).await.map_err(|why| failure(&why))? {
-        CaResponse::Approved { missing: 0, .. } => Ok(json!({"token": token.to_string(), "seeds": seeds(node)})),
-        CaResponse::Approved { missing, others } => Ok(json!({"missing": missing, "others": others.join(", ")})),
+        CaResponse::Approved { missing: 0, .. } => {
+            Ok(AdminApproval::Complete { token: token.to_string(), seeds: seeds(node) })
+        }
+        CaResponse::Approved { missing, others } => Ok(AdminApproval::Partial { missing, others: others.join(", ") }),
         _ => Err(failure("the answer of the leader is of the wrong kind")),
     }
 }
 
 /// All tokens. The store has no secrets of them.
-pub(super) fn list(store: &StoreHandle) -> Value {
+pub(super) fn list(store: &StoreHandle) -> TokenList {
     let now_ms = unix_ms();
     let tokens: Vec<_> = store.read(|keyspace| {
-        let output = |(id, token): (&str, record::TokenRecord)| {
-            json!({
-                "id": id,
-                "role": token.role.name(),
-                "host": token.host.as_ref().map(|host| host.as_str().to_owned()),
-                "replace": token.replace,
-                "uses": token.uses,
-                "used": token.used,
-                "expires": rfc3339_of_ms(token.expires_ms),
-                "state": token_state(&token, now_ms.max(keyspace.now_ms())),
-            })
+        let output = |(id, token): (&str, record::TokenRecord)| ListedToken {
+            id: id.to_owned(),
+            role: token.role.name().to_owned(),
+            host: token.host.as_ref().map(|host| host.as_str().to_owned()),
+            replace: token.replace,
+            uses: token.uses,
+            used: token.used,
+            expires: rfc3339_of_ms(token.expires_ms),
+            state: token_state(&token, now_ms.max(keyspace.now_ms())).to_owned(),
         };
         keyspace.tokens().map(output).collect()
     });
-    json!({"tokens": tokens})
+    TokenList { tokens }
 }
 
 fn token_state(token: &record::TokenRecord, now_ms: u64) -> &'static str {
@@ -160,9 +160,9 @@ fn token_state(token: &record::TokenRecord, now_ms: u64) -> &'static str {
 }
 
 /// Revokes a token, given by its id or its full text.
-pub(super) async fn revoke(node: &Node, id_or_token: &str) -> Result<Value, Failure> {
+pub(super) async fn revoke(node: &Node, id_or_token: &str) -> Result<TokenRevoked, Failure> {
     let id = id_or_token.parse::<JoinToken>().map_or_else(|_| id_or_token.to_owned(), |token| token.id);
     let result = node.client.call(CommandBody::TokenRevoke { id: id.as_str().into() }, ADMIN_TIMEOUT).await;
     result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
-    Ok(json!({"id": id}))
+    Ok(TokenRevoked { id })
 }

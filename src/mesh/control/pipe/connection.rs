@@ -2,13 +2,14 @@
 
 use std::io;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
 use mgmt_base::control::ControlConnection;
 use mgmt_base::control::pipe_ends::PipeEnds;
+use mgmt_base::json::to_json;
 use mgmt_store::Proposer;
 
 use crate::control::pipe::{PipeStore, serve_pipe};
@@ -42,5 +43,5 @@ pub async fn serve_passed_pipes<P: Proposer>(store: &PipeStore<P>, socket: UnixS
         result = serve_pipe(store, input, output) => result,
     };
     let number = |error: io::Error| error.raw_os_error().unwrap_or(rustix::io::Errno::IO.raw_os_error());
-    connection.reply(Ok(json!(result.err().map(number)))).await
+    connection.reply(Ok(to_json(result.err().map(number)))).await
 }

@@ -1,5 +1,7 @@
 //! `mgmt deploy list`, `show` and `diff`: the versions that the mesh has.
 
+use std::collections::BTreeMap;
+
 use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
 use mgmt_agent::deploy::messages::OperatorRequest;
@@ -13,13 +15,38 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::{rfc3339_of_ms, rough_duration};
 use mgmt_engine::resource::ContentChange;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::args::{OperatorArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::{print_diff, print_line};
 use crate::cli::print::{self, ResultStyle};
 
 use super::session::SiteSession;
+
+/// What `list --json` prints.
+#[derive(Serialize)]
+struct VersionListRecord<'a> {
+    versions: Vec<ListedVersion<'a>>,
+}
+
+#[derive(Serialize)]
+struct ListedVersion<'a> {
+    manifest: &'a DeployManifest,
+    /// `None` if its signatures do not count.
+    by: Option<String>,
+    state: &'static str,
+    /// The number of hosts that run it.
+    hosts: usize,
+}
+
+/// What `show --json` prints.
+#[derive(Serialize)]
+struct VersionRecord<'a> {
+    manifest: &'a DeployManifest,
+    by: &'a str,
+    signed: &'a Signed<DeployManifest>,
+    files: &'a BTreeMap<String, BundleEntry>,
+}
 
 fn read_content(session: &mut SiteSession, hash: ContentHash, size: u64) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
@@ -75,14 +102,14 @@ pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
         _ => "under way",
     };
     if query.output.is_data() {
-        let version = |manifest: &Signed<DeployManifest>| json!({"manifest": **manifest, "by": session.author(manifest), "state": state(manifest.number), "hosts": hosts(manifest)});
-        return query
-            .output
-            .print(
-                &print::versioned(json!({"versions": snapshot.manifests.iter().map(version).collect::<Vec<_>>()})),
-                out,
-            )
-            .map(|()| Exit::Done);
+        let versions = snapshot.manifests.iter().map(|manifest| ListedVersion {
+            manifest,
+            by: session.author(manifest),
+            state: state(manifest.number),
+            hosts: hosts(manifest),
+        });
+        let record = VersionListRecord { versions: versions.collect() };
+        return query.output.print(&print::versioned(record), out).map(|()| Exit::Done);
     }
     let row = |manifest: &Signed<DeployManifest>| {
         let (time, by) = (
@@ -110,7 +137,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
     let (manifest, author) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
     let (list, old) = both_lists(&mut session, &manifest, manifest.previous)?;
     if query.output.is_data() {
-        let version = json!({"manifest": *manifest, "by": author, "signed": manifest, "files": list.entries});
+        let version = VersionRecord { manifest: &manifest, by: &author, signed: &manifest, files: &list.entries };
         return query.output.print(&print::versioned(version), &mut std::io::stdout()).map(|()| Exit::Done);
     }
     let (policy, changes) = (&manifest.policy, list.changes_from(old.as_ref()));
@@ -148,7 +175,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
         .iter()
         .filter(|(_, entry)| **entry != BundleEntry::Directory)
         .map(|(path, _)| (path.as_str(), ' '));
-    let files: std::collections::BTreeMap<_, _> = files.chain(changes).collect();
+    let files: BTreeMap<_, _> = files.chain(changes).collect();
     files.into_iter().try_for_each(|(path, mark)| print_line(format!("{mark} {path}"))).map(|()| Exit::Done)
 }
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 use mgmt_agent::deploy::messages::Publication;
 use mgmt_agent::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
 use mgmt_agent::deploy::signed::site::ObeyedSite;
-use mgmt_agent::deploy::signed::text::SignedKind;
+use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
-use serde_json::json;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::cli::args::{DeployKeysCommand, KeyChangeArgs, OperatorArgs, SiteQueryArgs};
@@ -184,13 +184,19 @@ fn change(args: &KeyChangeArgs, edit: impl FnOnce(&mut KeyList) -> Result<(), Fa
     Ok(session.obeyed())
 }
 
+/// What `--json` prints.
+#[derive(Serialize)]
+struct KeysRecord<'a> {
+    site: ObeyedSite,
+    list: &'a KeyList,
+    signed: &'a Signed<KeyList>,
+}
+
 fn show(query: &SiteQueryArgs) -> Result<(), Failure> {
     let session = SiteSession::open(&query.operator, None)?;
     let (list, out) = (session.trust.list(), &mut std::io::stdout());
     if query.output.is_data() {
-        return query
-            .output
-            .print(&print::versioned(json!({"site": session.obeyed(), "list": **list, "signed": list})), out);
+        return query.output.print(&print::versioned(KeysRecord { site: session.obeyed(), list, signed: list }), out);
     }
     print_line(session.obeyed().to_string())?;
     print_line(format!(

@@ -7,12 +7,13 @@ use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
-use mgmt_agent::deploy::signed::selector::HostSelector;
+use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rough_duration;
-use serde_json::json;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::cli::args::{OperatorArgs, OutputArgs, SiteQueryArgs};
@@ -66,13 +67,42 @@ fn headline(snapshot: &SiteSnapshot) -> String {
     }
 }
 
+/// What `--json` prints: the newest deploy, and each host.
+#[derive(Serialize)]
+struct DeployRecord<'a> {
+    site: ObeyedSite,
+    number: u64,
+    state: TurnState,
+    wave: DeployWave,
+    why: &'a str,
+    done: Option<u64>,
+    hosts: BTreeMap<&'a str, HostRecord<'a>>,
+}
+
+#[derive(Serialize)]
+struct HostRecord<'a> {
+    runs: Option<u64>,
+    offer: Option<&'a OfferReport>,
+    keys: u32,
+    labels: &'a HostLabels,
+    off: bool,
+}
+
 fn print_data(session: &SiteSession, output: OutputArgs) -> Result<(), Failure> {
-    let (turn, host) = (
-        &session.snapshot.turn,
-        |host: &SiteHost| json!({"runs": runs(host), "offer": host.report.offer, "keys": host.report.keys, "labels": host.labels, "off": is_off(host)}),
-    );
-    let hosts: BTreeMap<_, _> = session.snapshot.hosts.iter().map(|(name, own)| (name, host(own))).collect();
-    let status = json!({"site": session.obeyed(), "number": turn.number, "state": turn.state, "wave": turn.wave, "why": turn.why, "done": turn.done, "hosts": hosts});
+    let turn = &session.snapshot.turn;
+    let hosts = session.snapshot.hosts.iter().map(|(name, host)| {
+        let (offer, keys) = (host.report.offer.as_ref(), host.report.keys);
+        (name.as_str(), HostRecord { runs: runs(host), offer, keys, labels: &host.labels, off: is_off(host) })
+    });
+    let status = DeployRecord {
+        site: session.obeyed(),
+        number: turn.number,
+        state: turn.state,
+        wave: turn.wave,
+        why: &turn.why,
+        done: turn.done,
+        hosts: hosts.collect(),
+    };
     output.print(&print::versioned(status), &mut std::io::stdout())
 }
 

@@ -7,6 +7,7 @@ use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::BundleEntry;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
+use mgmt_agent::deploy::records::TurnState;
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
@@ -18,7 +19,7 @@ use mgmt_base::time::unix_ms;
 use mgmt_site::deploy_settings::DeploySettings;
 use mgmt_site::document::{self, YamlValue};
 use mgmt_site::site_files::is_graph_member;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::args::{DeployArgs, VersionArgs};
 use crate::cli::operate::dialog::{confirm, print_line};
@@ -270,9 +271,16 @@ fn publish(
             manifest.first.as_ref().map_or(String::new(), |first| format!("; {first} goes first"))
         ))?;
     } else if args.no_wait {
-        args.output.print(&print::versioned(json!({"number": number, "state": "open"})), &mut io::stdout())?;
+        args.output.print(&print::versioned(BegunRecord { number, state: TurnState::Open }), &mut io::stdout())?;
     }
     if args.no_wait { Ok(Exit::Done) } else { follow(&mut session, number, args.output) }
+}
+
+/// What `--no-wait --json` prints.
+#[derive(Serialize)]
+struct BegunRecord {
+    number: u64,
+    state: TurnState,
 }
 
 fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: &SiteFolder) -> Result<(), Failure> {
@@ -299,7 +307,7 @@ fn show_plan(session: &SiteSession, plan: &FleetPlan, args: &VersionArgs, is_sin
     if !args.output.is_data() {
         plan.lines().into_iter().try_for_each(print_line)?;
     } else if args.plan || !invalid.is_empty() {
-        args.output.print(&print::versioned(json!(plan)), &mut io::stdout())?;
+        args.output.print(&print::versioned(plan), &mut io::stdout())?;
     }
     if plan.lines().is_empty() {
         tracing::warn!(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use mgmt_agent::progress::ProgressLine;
@@ -23,9 +23,9 @@ use mgmt_engine::report::VertexState;
 use crate::cli::args;
 use crate::cli::graph::puppet;
 use crate::cli::graph::run as batch;
-use crate::cli::graph::source::{self, KnownExportsAge};
+use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::operate::accept::consent_prompt;
-use crate::cli::print::{Colour, ResultStyle};
+use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt apply`.
 ///
@@ -65,7 +65,7 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     let agent = if outcome.counters.changes() > 0 { other_agent(&agent_args, &outcome) } else { None };
     let report = ApplyReport { outcome: &outcome, events: &events, age, agent };
     let printed = if args.output.is_data() {
-        args.output.write(&report.record(), &mut std::io::stdout())
+        args.output.write(&versioned(report.record()), &mut std::io::stdout())
     } else {
         report.print(style)
     };
@@ -105,15 +105,54 @@ struct ApplyReport<'a> {
     outcome: &'a RunOutcome,
     events: &'a [EventRecord],
     /// The age of what is known of other hosts' exports, as text and as JSON.
-    age: Option<(String, Value)>,
+    age: Option<(String, ExportsAgeRecord)>,
     agent: Option<OtherAgent>,
 }
 
+/// What `--json` prints.
+#[derive(Serialize)]
+struct ApplyRecord<'a> {
+    graph: &'a str,
+    converged: bool,
+    took_ms: f64,
+    counts: ApplyCounts,
+    events: &'a [EventRecord],
+    resources: Vec<ResourceRecord<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collected_as_of: Option<&'a ExportsAgeRecord>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<&'a OtherAgent>,
+}
+
+#[derive(Serialize)]
+struct ApplyCounts {
+    changed: usize,
+    ok: usize,
+    would_change: usize,
+    /// With the resources that need consent.
+    failed: usize,
+    held_back: usize,
+    contested: usize,
+    unfinished: usize,
+    /// Absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct ResourceRecord<'a> {
+    resource: String,
+    standing: &'static str,
+    fault: Option<&'a str>,
+}
+
 /// An agent of this host that applies another graph file.
+#[derive(Serialize)]
 struct OtherAgent {
-    process: u32,
+    pid: u32,
     file: String,
     /// Resources that both graphs contain.
+    #[serde(rename = "resources")]
     common_resources: Vec<String>,
 }
 
@@ -124,12 +163,12 @@ fn other_agent(args: &HostDirArgs, outcome: &RunOutcome) -> Option<OtherAgent> {
     let resources: BTreeSet<_> = status.resources.iter().map(|resource| resource.resource.as_str()).collect();
     let ids = outcome.graph.vertices().iter().map(|vertex| vertex.id.to_string());
     let common_resources = ids.filter(|id| resources.contains(id.as_str())).collect();
-    (!resources.is_empty()).then_some(OtherAgent { process: status.pid, file: status.graph.file, common_resources })
+    (!resources.is_empty()).then_some(OtherAgent { pid: status.pid, file: status.graph.file, common_resources })
 }
 
 impl OtherAgent {
     fn describe(&self) -> String {
-        let agent = format!("an agent (process {}) also manages this host with {}", self.process, self.file);
+        let agent = format!("an agent (process {}) also manages this host with {}", self.pid, self.file);
         match self.common_resources.as_slice() {
             [] => format!("{agent}: it undoes changes that contradict that file"),
             [first, rest @ ..] => {
@@ -153,39 +192,32 @@ impl ApplyReport<'_> {
         self.outcome.duration.as_secs_f64() * 1e3
     }
 
-    fn record(&self) -> Value {
+    fn record(&self) -> ApplyRecord<'_> {
         let failed = self.count(&[VertexState::Failed, VertexState::Held]);
-        let mut value = json!({
-            "format_version": 1,
-            "graph": self.outcome.graph.name(),
-            "converged": self.outcome.converged && failed == 0,
-            "took_ms": self.millis(),
-            "counts": {
-                "changed": self.count(&[VertexState::Changed]),
-                "ok": self.count(&[VertexState::Clean]),
-                "would_change": self.count(&[VertexState::WouldChange]),
-                "failed": failed,
-                "held_back": self.count(&[VertexState::Blocked]),
-                "contested": self.count(&[VertexState::Contested]),
-                "unfinished": self.unfinished(),
-            },
-            "events": self.events,
-            "resources": self.outcome.snapshot.vertices.iter().map(|vertex| json!({
-                "resource": vertex.id.to_string(), "standing": vertex.state.word(), "fault": vertex.fault,
-            })).collect::<Vec<_>>(),
+        let resources = self.outcome.snapshot.vertices.iter().map(|vertex| ResourceRecord {
+            resource: vertex.id.to_string(),
+            standing: vertex.state.word(),
+            fault: vertex.fault.as_deref(),
         });
-        if let paused @ 1.. = self.count(&[VertexState::Paused]) {
-            value["counts"]["paused"] = paused.into();
+        ApplyRecord {
+            graph: self.outcome.graph.name(),
+            converged: self.outcome.converged && failed == 0,
+            took_ms: self.millis(),
+            counts: ApplyCounts {
+                changed: self.count(&[VertexState::Changed]),
+                ok: self.count(&[VertexState::Clean]),
+                would_change: self.count(&[VertexState::WouldChange]),
+                failed,
+                held_back: self.count(&[VertexState::Blocked]),
+                contested: self.count(&[VertexState::Contested]),
+                unfinished: self.unfinished(),
+                paused: Some(self.count(&[VertexState::Paused])).filter(|paused| *paused > 0),
+            },
+            events: self.events,
+            resources: resources.collect(),
+            collected_as_of: self.age.as_ref().map(|(_, record)| record),
+            agent: self.agent.as_ref(),
         }
-        if let Some((_, age)) = &self.age {
-            value["collected_as_of"] = age.clone();
-        }
-        if let Some(agent) = &self.agent {
-            value["agent"] = json!({
-                "pid": agent.process, "file": agent.file, "resources": agent.common_resources,
-            });
-        }
-        value
     }
 
     fn print(&self, style: ResultStyle) -> std::io::Result<()> {

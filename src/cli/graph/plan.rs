@@ -1,8 +1,9 @@
 //! `mgmt plan`: shows what would change, without changing anything.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
-use serde_json::json;
+use serde::Serialize;
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
@@ -19,9 +20,9 @@ use mgmt_engine::Graph;
 use mgmt_site::assemble;
 
 use crate::cli::args;
-use crate::cli::graph::source::{self, KnownExportsAge};
+use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, puppet};
-use crate::cli::print::{Colour, ResultStyle};
+use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt plan`.
 ///
@@ -74,7 +75,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     }
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let result = if args.output.is_data() {
-        args.output.write(&record(&graph, &results, age), &mut out)
+        args.output.write(&versioned(record(&graph, &results, age)), &mut out)
     } else {
         print(&mut out, &graph, &results, args, age, style)
     };
@@ -87,7 +88,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
 }
 
 /// The age of what is known of other hosts' exports, as text and as JSON.
-type ExportsAge = Option<(String, serde_json::Value)>;
+type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
 fn print(
     out: &mut impl Write,
@@ -138,33 +139,50 @@ fn counts(results: &[PlannedResult]) -> Vec<(&'static str, usize)> {
     names.into_iter().map(|name| (name, count(name))).filter(|(name, count)| *count > 0 || *name == "ok").collect()
 }
 
-fn record(graph: &Graph, results: &[PlannedResult], age: ExportsAge) -> serde_json::Value {
-    let resources: Vec<_> = graph
-        .order()
-        .into_iter()
-        .map(|number| {
-            let mut value = json!({
-                "resource": graph.vertices()[number].id.to_string(),
-                "answer": results[number].name(),
-            });
-            match &results[number] {
-                PlannedResult::Ok => {}
-                PlannedResult::WouldChange { drift, change, noop } => {
-                    value["drift"] = json!(drift);
-                    value["noop"] = json!(noop);
-                    value["diff"] = json!(change.as_ref().map(|change| format_diff(change, usize::MAX)));
-                }
-                PlannedResult::Unknown { reason } => value["because"] = json!(reason),
-                PlannedResult::WouldFail { fault } => value["fault"] = json!(fault),
+/// What `--json` prints.
+#[derive(Serialize)]
+struct PlanRecord<'a> {
+    graph: &'a str,
+    counts: BTreeMap<String, usize>,
+    resources: Vec<ResourceRecord<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collected_as_of: Option<ExportsAgeRecord>,
+}
+
+#[derive(Serialize)]
+struct ResourceRecord<'a> {
+    resource: String,
+    answer: &'static str,
+    #[serde(flatten)]
+    details: Option<ResultDetails<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ResultDetails<'a> {
+    WouldChange { drift: &'a str, noop: bool, diff: Option<String> },
+    Unknown { because: &'a str },
+    WouldFail { fault: &'a str },
+}
+
+fn record<'a>(graph: &'a Graph, results: &'a [PlannedResult], age: ExportsAge) -> PlanRecord<'a> {
+    let resource = |number: usize| ResourceRecord {
+        resource: graph.vertices()[number].id.to_string(),
+        answer: results[number].name(),
+        details: match &results[number] {
+            PlannedResult::Ok => None,
+            PlannedResult::WouldChange { drift, change, noop } => {
+                let diff = change.as_ref().map(|change| format_diff(change, usize::MAX));
+                Some(ResultDetails::WouldChange { drift, noop: *noop, diff })
             }
-            value
-        })
-        .collect();
-    let counts: serde_json::Map<_, _> =
-        counts(results).into_iter().map(|(name, count)| (name.replace(' ', "_"), json!(count))).collect();
-    let mut value = json!({ "format_version": 1, "graph": graph.name(), "counts": counts, "resources": resources });
-    if let Some((_, age)) = age {
-        value["collected_as_of"] = age;
+            PlannedResult::Unknown { reason } => Some(ResultDetails::Unknown { because: reason }),
+            PlannedResult::WouldFail { fault } => Some(ResultDetails::WouldFail { fault }),
+        },
+    };
+    PlanRecord {
+        graph: graph.name(),
+        counts: counts(results).into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect(),
+        resources: graph.order().into_iter().map(resource).collect(),
+        collected_as_of: age.map(|(_, record)| record),
     }
-    value
 }

@@ -19,6 +19,7 @@ use mgmt_resources::{Extensions, HostServices};
 use mgmt_site::assemble::options::AssembleOptions;
 use mgmt_site::assemble::{GraphExchange, KnownExports};
 use mgmt_site::site_files::graph_path;
+use serde::Serialize;
 
 use crate::cli::args;
 
@@ -179,15 +180,23 @@ pub struct KnownExportsAge {
     pub live: bool,
 }
 
+/// That age as `--json` prints it.
+#[derive(Debug, Serialize)]
+pub struct ExportsAgeRecord {
+    /// `None` without a cache.
+    at: Option<String>,
+    live: bool,
+}
+
 impl KnownExportsAge {
     /// Describes the age, as text and as JSON, if the graph collects anything.
-    pub fn describe(age: Option<Self>, exchange: &GraphExchange) -> Option<(String, serde_json::Value)> {
+    pub fn describe(age: Option<Self>, exchange: &GraphExchange) -> Option<(String, ExportsAgeRecord)> {
         if exchange.collected_kinds.is_empty() {
             return None;
         }
         let Some(Self { written_at, live }) = age else {
             let text = "other hosts' exports are unknown here: run this graph with `mgmt run` once".to_owned();
-            return Some((text, serde_json::json!({"at": null, "live": false})));
+            return Some((text, ExportsAgeRecord { at: None, live: false }));
         };
         let elapsed = Clock::wall().duration_since(written_at).unwrap_or_default();
         let text = match live {
@@ -196,7 +205,7 @@ impl KnownExportsAge {
                 format!("other hosts' exports: cached {} s ago, may be out of date", elapsed.as_secs())
             }
         };
-        Some((text, serde_json::json!({"at": rfc3339(written_at), "live": live})))
+        Some((text, ExportsAgeRecord { at: Some(rfc3339(written_at)), live }))
     }
 }
 

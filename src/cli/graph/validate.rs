@@ -11,12 +11,12 @@ use mgmt_base::plural::counted;
 use mgmt_site::assemble::AssembledGraph;
 use mgmt_site::assemble::KnownExports;
 use serde::Serialize;
-use serde_json::json;
 
 use crate::cli::args;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::problems::print_problems;
 use crate::cli::graph::source;
+use crate::cli::print::versioned;
 
 /// Runs `mgmt validate`.
 ///
@@ -48,7 +48,7 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     }
     let (all_valid, mut out) = (reports.iter().all(|report| report.valid), std::io::stdout().lock());
     Failure::unless_closed(if args.output.is_data() {
-        args.output.write(&json!({ "format_version": 1, "valid": all_valid, "files": reports }), &mut out)
+        args.output.write(&versioned(ValidationRecord { valid: all_valid, files: &reports }), &mut out)
     } else {
         if fleet.is_some() {
             print_by_host(&reports)
@@ -65,6 +65,13 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         (true, 0) => Exit::Done,
         (true, _) => Exit::TryAgain,
     })
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct ValidationRecord<'a> {
+    valid: bool,
+    files: &'a [ValidationReport<'a>],
 }
 
 /// The result for one graph and one host.

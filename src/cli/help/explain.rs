@@ -24,6 +24,11 @@ use crate::cli::args;
 use crate::cli::args::topics::TOPICS;
 use crate::cli::print::{self, FORMAT_VERSION};
 
+#[derive(Serialize)]
+struct TopicRecord<'a> {
+    topic: &'a topics::ProseTopic,
+}
+
 /// Explains a kind or another topic, or lists all of them.
 ///
 /// # Errors
@@ -43,7 +48,7 @@ fn explain(
     let mut prose = authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS]);
     if let Some(topic) = topic.as_deref().and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
-            true => args.output.print(&print::versioned(serde_json::json!({"topic": topic})), out),
+            true => args.output.print(&print::versioned(TopicRecord { topic }), out),
             false => print::text(&topic.text(width), out),
         };
     }

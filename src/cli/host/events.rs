@@ -5,9 +5,10 @@ use std::io::Write as _;
 use mgmt_base::control::event_lines::EventLine;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::diagnostic::{Escaped, Printable};
+use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cli::{args, print};
 
@@ -26,19 +27,29 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         _ => failure,
     };
     connect_to_agent(&args.host_dir).map_err(with_hint)?.request(&request, |line: EventLine| {
-        let line = if args.json { print::versioned(json(&line)).to_string() } else { text(&line) };
+        let line = if args.json { print::versioned(record(&line)).to_string() } else { text(&line) };
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;
         Ok(true)
     })?;
     Ok(Exit::Done)
 }
 
-fn json(line: &EventLine) -> Value {
+/// One line of `--json`.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum LineRecord<'a> {
+    Event(&'a EventRecord),
+    Missed { missed: u64 },
+    Lost { host: &'a str, missed: u64 },
+    Note { host: &'a str, note: &'a str },
+}
+
+fn record(line: &EventLine) -> LineRecord<'_> {
     match line {
-        EventLine::Event(event) | EventLine::Told(event) => json!(event),
-        EventLine::Missed(missed) => json!({ "missed": missed }),
-        EventLine::Lost { host, missed } => json!({ "host": host, "missed": missed }),
-        EventLine::Note { host, note } => json!({ "host": host, "note": note }),
+        EventLine::Event(event) | EventLine::Told(event) => LineRecord::Event(event),
+        EventLine::Missed(missed) => LineRecord::Missed { missed: *missed },
+        EventLine::Lost { host, missed } => LineRecord::Lost { host, missed: *missed },
+        EventLine::Note { host, note } => LineRecord::Note { host, note },
     }
 }
 
@@ -60,8 +71,8 @@ fn text(line: &EventLine) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mgmt_base::control::event_lines::EventLine;
-    use mgmt_base::event_log::EventRecord;
+    use mgmt_base::json::to_json;
+    use serde_json::json;
 
     #[test]
     fn events_of_a_mesh_name_their_host() {
@@ -76,7 +87,7 @@ mod tests {
             EventLine::Lost { host: host.clone(), missed: 4 },
             EventLine::Note { host, note },
         ];
-        let all: Vec<_> = lines.iter().flat_map(|line| [text(line), json(line).to_string()]).collect();
+        let all: Vec<_> = lines.iter().flat_map(|line| [text(line), to_json(record(line)).to_string()]).collect();
         expect_test::expect![[r#"
             2026-07-24T12:00:00.123Z\u{1b} file[x]: recovered
             {"event":"recovered","host":"a","resource":"file[x]","time":"2026-07-24T12:00:00.123Z\u001b"}

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::stdout;
+use std::path::PathBuf;
 
 use mgmt_agent::service::history::entry::HistoryEntry;
 use mgmt_agent::service::history::files::HistoryFiles;
 use mgmt_agent::service::history::verify::verify_history;
-use mgmt_agent::service::index::HostIndex;
+use mgmt_agent::service::index::{HostIndex, StoredId};
 use mgmt_agent::service::pauses::HostPause;
 use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::control::status::PauseStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rfc3339;
 use mgmt_resources::system::paths::RealPaths;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cli::args::{EventsArgs, VerifyArgs, WhoArgs};
 use crate::cli::print;
@@ -77,11 +79,8 @@ pub(in crate::cli) fn events(args: &EventsArgs) -> Result<Exit, Failure> {
     let target = args.resource.as_ref().unwrap_or(&ResourceSelector::Everything);
     let query = HistoryQuery { host, index: &host.index()?, target, since: args.since.map(rfc3339) };
     let show = |entry: HistoryEntry| {
-        let line = if args.json {
-            print::versioned(json!(entry)).to_string()
-        } else {
-            Escaped(&entry.to_string()).to_string()
-        };
+        let line =
+            if args.json { print::versioned(entry).to_string() } else { Escaped(&entry.to_string()).to_string() };
         print::text(&(line + "\n"), &mut stdout())
     };
     match args.last {
@@ -89,6 +88,21 @@ pub(in crate::cli) fn events(args: &EventsArgs) -> Result<Exit, Failure> {
         None => query.for_each(show)?,
     }
     Ok(Exit::Done)
+}
+
+/// What `who --json` prints.
+#[derive(Serialize)]
+struct WhoRecord<'a> {
+    resources: Vec<DeclaredResource<'a>>,
+    pauses: Vec<PauseStatus>,
+    changes: VecDeque<HistoryEntry>,
+}
+
+#[derive(Serialize)]
+struct DeclaredResource<'a> {
+    resource: &'a StoredId,
+    at: &'a str,
+    paths: &'a [PathBuf],
 }
 
 pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
@@ -105,15 +119,12 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
         pause.target == *target || pause.covered(index).iter().any(|resource| ids.contains(&resource.id))
     });
     if args.output.is_data() {
-        let resources: Value = resources
+        let resources = resources
             .iter()
-            .map(|resource| json!({"resource": resource.id, "at": resource.at, "paths": resource.paths}))
+            .map(|resource| DeclaredResource { resource: &resource.id, at: &resource.at, paths: &resource.paths })
             .collect();
-        let pauses: Vec<_> = pauses.iter().map(HostPause::status).collect();
-        args.output.print(
-            &print::versioned(json!({"resources": resources, "pauses": pauses, "changes": changes})),
-            &mut stdout(),
-        )?;
+        let pauses = pauses.iter().map(HostPause::status).collect();
+        args.output.print(&print::versioned(WhoRecord { resources, pauses, changes }), &mut stdout())?;
         return Ok(Exit::Done);
     }
     if resources.is_empty() {
@@ -131,15 +142,26 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// What `audit verify --json` prints. `whole` tells programs which of the two it is.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum VerifyRecord<'a> {
+    Intact { whole: bool, compared: bool, first: u64, head: String },
+    Broken { whole: bool, why: &'a str },
+}
+
 pub(in crate::cli) fn verify(args: &VerifyArgs) -> Result<Exit, Failure> {
     let files = HistoryFiles::open(&OperatedHost::find(&args.host_dir)?.directory)?;
     let result = verify_history(&files, args.head.as_ref());
     if args.output.is_data() {
         let record = match &result {
-            Ok((lines, head)) => {
-                json!({"whole": true, "compared": args.head.is_some(), "first": lines.start(), "head": head.to_string()})
-            }
-            Err(failure) => json!({"whole": false, "why": failure.message}),
+            Ok((lines, head)) => VerifyRecord::Intact {
+                whole: true,
+                compared: args.head.is_some(),
+                first: *lines.start(),
+                head: head.to_string(),
+            },
+            Err(failure) => VerifyRecord::Broken { whole: false, why: &failure.message },
         };
         args.output.print(&print::versioned(record), &mut stdout())?;
         return result.map(|_| Exit::Done);

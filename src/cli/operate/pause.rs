@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use mgmt_agent::service::index::{HostIndex, IndexedResource};
+use mgmt_agent::service::index::{HostIndex, IndexedResource, StoredId};
 use mgmt_agent::service::pauses::{HostPause, paused_vertices};
 use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_base::control::status::PauseStatus;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
 use mgmt_resources::system::paths::RealPaths;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::args::{PauseArgs, ResumeArgs};
 use crate::cli::print::{self, ResultStyle};
@@ -18,6 +19,15 @@ use crate::cli::print::{self, ResultStyle};
 use super::accept;
 use super::dialog::{confirm, print_diff, print_line};
 use super::local::{OperatedHost, no_such_resource, operator_name};
+
+/// What `pause --json` prints.
+#[derive(Serialize)]
+struct PauseRecord<'a> {
+    pauses: Vec<PauseStatus>,
+    resources: BTreeSet<&'a StoredId>,
+    /// The resources whose repair had begun; `None` without an agent.
+    still_running: Option<Vec<String>>,
+}
 
 fn or_everything(targets: &[ResourceSelector]) -> &[ResourceSelector] {
     if targets.is_empty() { &[ResourceSelector::Everything] } else { targets }
@@ -41,7 +51,7 @@ pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
     if args.output.is_data() {
         let (pauses, ids): (Vec<_>, BTreeSet<_>) =
             (pauses.iter().map(HostPause::status).collect(), covered.iter().map(|resource| &resource.id).collect());
-        let record = print::versioned(json!({"pauses": pauses, "resources": ids, "still_running": begun}));
+        let record = print::versioned(PauseRecord { pauses, resources: ids, still_running: begun });
         return args.output.print(&record, &mut std::io::stdout()).map(|()| Exit::Done);
     }
     for pause in &pauses {

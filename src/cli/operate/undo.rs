@@ -15,7 +15,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rfc3339;
 use mgmt_resources::safety::undo::{KeptVersion, UndoChange, UndoStore};
 use mgmt_resources::system::paths::{RealPaths, normalize_path};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::args::UndoArgs;
 use crate::cli::print::{self, ResultStyle};
@@ -60,6 +60,22 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     Ok(Exit::Done)
 }
 
+/// What `--list --json` prints.
+#[derive(Serialize)]
+struct VersionListRecord {
+    versions: Vec<ListedVersion>,
+}
+
+#[derive(Serialize)]
+struct ListedVersion {
+    replaced: String,
+    mode: String,
+    bytes: u64,
+    path: String,
+    /// Its path in the undo store.
+    copy: String,
+}
+
 fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
     let mut records = Vec::new();
     for version in versions.iter().rev() {
@@ -67,12 +83,18 @@ fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
         let (time, mode, path) =
             (rfc3339(version.replaced_at), format!("{:04o}", file.mode() & 0o7777), version.path.to_string_lossy());
         match args.output.is_data() {
-            true => records.push(json!({"replaced": time, "mode": mode, "bytes": file.len(), "path": path, "copy": version.stored.to_string_lossy()})),
+            true => records.push(ListedVersion {
+                replaced: time,
+                mode,
+                bytes: file.len(),
+                path: path.into_owned(),
+                copy: version.stored.to_string_lossy().into_owned(),
+            }),
             false => print_line(format!("{time}  {mode} {:>8} bytes  {path}", file.len()))?,
         }
     }
     match args.output.is_data() {
-        true => args.output.print(&print::versioned(json!({"versions": records})), &mut std::io::stdout()),
+        true => args.output.print(&print::versioned(VersionListRecord { versions: records }), &mut std::io::stdout()),
         false if versions.is_empty() => print_line("no earlier version is kept"),
         false => Ok(()),
     }

@@ -7,12 +7,26 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_site::assemble::{AssembledGraph, ShownValue};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::cli::args::ShowSiteArgs;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::{problems, source};
 use crate::cli::print;
+
+/// What `values --json` prints.
+#[derive(Serialize)]
+struct ValuesRecord<'a> {
+    values: &'a [ShownValue],
+}
+
+/// What `expand --json` prints.
+#[derive(Serialize)]
+struct ExpansionRecord<'a> {
+    documents: Vec<serde_yaml::Value>,
+    /// The resources that are left out, and what each waits for.
+    waiting: BTreeMap<String, &'a str>,
+}
 
 /// Assembles the graph for the host that the arguments name, and prints its problems.
 fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
@@ -40,7 +54,7 @@ pub fn values(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure>
     let assembled = assemble(args)?;
     let values = assembled.expansion.values(&assembled.problems);
     match args.output.is_data() {
-        true => args.output.print(&print::versioned(json!({"values": values})), out)?,
+        true => args.output.print(&print::versioned(ValuesRecord { values: &values }), out)?,
         false if values.is_empty() && assembled.graph.is_some() => print::text("# this graph has no values\n", out)?,
         false => print::text(&values.iter().map(value_text).collect::<String>(), out)?,
     }
@@ -63,10 +77,8 @@ pub fn expand(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure>
     let AssembledGraph { graph: Some(_), expansion, exchange, .. } = assemble(args)? else { return Ok(Exit::Graph) };
     let waiting: BTreeMap<_, _> = exchange.waiting.iter().map(|(id, reason)| (id.to_string(), &**reason)).collect();
     if args.output.is_json() {
-        args.output.print(
-            &print::versioned(json!({"documents": expansion.plain_documents(false), "waiting": waiting})),
-            out,
-        )?;
+        args.output
+            .print(&print::versioned(ExpansionRecord { documents: expansion.plain_documents(false), waiting }), out)?;
         return Ok(Exit::Done);
     }
     for (id, reason) in waiting {

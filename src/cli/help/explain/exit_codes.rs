@@ -1,7 +1,7 @@
 //! The topic `exit-codes`, generated from [`Exit`].
 
 use mgmt_base::failure::Exit;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cli::print;
 
@@ -23,8 +23,21 @@ pub(super) fn text(width: usize) -> String {
     )
 }
 
+#[derive(Serialize)]
+struct ExitCodesRecord {
+    exit_codes: Vec<ExitCodeRecord>,
+}
+
+#[derive(Serialize)]
+struct ExitCodeRecord {
+    code: u8,
+    meaning: &'static str,
+    remedy: &'static str,
+}
+
 /// The JSON output of the topic.
-pub(super) fn record() -> Value {
-    let record = |exit: Exit| json!({"code": exit as u8, "meaning": exit.doc().meaning, "remedy": exit.doc().remedy});
-    print::versioned(json!({"exit_codes": Exit::ALL.map(record)}))
+pub(super) fn record() -> impl Serialize {
+    let record =
+        |exit: Exit| ExitCodeRecord { code: exit as u8, meaning: exit.doc().meaning, remedy: exit.doc().remedy };
+    print::versioned(ExitCodesRecord { exit_codes: Exit::ALL.map(record).into() })
 }

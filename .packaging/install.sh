@@ -31,6 +31,7 @@ main() {
     if [ $# = 1 ] && [ -f "$1" ]; then tarball=$1; else usage 64 >&2; fi
   fi
   $dry_run || [ "$(id -u)" = 0 ] || die "only root can install a service: use sudo"
+  command -v xz >/dev/null || die "xz is missing: install the package xz-utils (Debian, Ubuntu) or xz"
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   trap 'exit 1' HUP INT TERM

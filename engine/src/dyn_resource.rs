@@ -2,12 +2,12 @@
 
 use std::any::Any;
 use std::fmt::{Debug, Display};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, ContentChange, Drift, Fault, PackageOverlap,
-    PlannedEffect, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
+    PackageOverlap, PlannedEffect, Resource, ResourceWatch, Signal,
 };
 
 /// A resource of any kind.
@@ -46,8 +46,10 @@ pub trait DynResource: Any + Debug + Send + Sync {
     fn runs_last(&self) -> bool;
     /// See [`Resource::passes_refresh`].
     fn passes_refresh(&self) -> bool;
-    /// See [`Resource::validate_present`].
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>>;
+    /// See [`Resource::check_effect`].
+    fn check_effect(&self) -> CheckEffect;
+    /// See [`Resource::validate_draft`].
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>>;
     /// Whether both are of the same kind and equal in every parameter.
     fn equals(&self, other: &dyn DynResource) -> bool;
 }
@@ -158,8 +160,12 @@ impl<R: Resource> DynResource for R {
         Resource::passes_refresh(self)
     }
 
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        Resource::validate_present(self)
+    fn check_effect(&self) -> CheckEffect {
+        Resource::check_effect(self)
+    }
+
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        Resource::validate_draft(self, draft)
     }
 
     fn equals(&self, other: &dyn DynResource) -> bool {

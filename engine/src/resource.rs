@@ -14,6 +14,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch as latest;
 
@@ -75,8 +76,14 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         false
     }
 
-    /// Runs its `check` command, if it has one, on a version that was made by hand.
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
+    /// What a check that no event has asked for would do.
+    fn check_effect(&self) -> CheckEffect {
+        CheckEffect::Compares
+    }
+
+    /// Runs its `check` command, if it has one, on a version of its file that was made by hand.
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        let _unused = draft;
         None
     }
 
@@ -85,6 +92,17 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         let _unused = context;
         async { Ok(Applied::Unchanged) }
     }
+}
+
+/// What the check of a resource does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckEffect {
+    /// It compares the host with the desired state, so it may be repeated at any time.
+    Compares,
+    /// It runs a command unless a guard says that there is nothing to do. A plan asks the guard and runs nothing.
+    AsksGuard,
+    /// It always runs a command.
+    Runs,
 }
 
 /// What a check found wrong. Users read its `Display` form.
@@ -101,13 +119,6 @@ pub trait Drift: Display + Debug + Send + 'static {
 
     /// What the repair would do to paths, so that a plan can judge the resources that come after it.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        #[expect(deprecated, reason = "older kinds implement the former name")]
-        self.promises()
-    }
-
-    /// The former name of [`Drift::planned_effects`].
-    #[deprecated(note = "implement `planned_effects`")]
-    fn promises(&self) -> Vec<(PathBuf, PlannedEffect)> {
         vec![(PathBuf::from("/"), PlannedEffect::Anything)]
     }
 }
@@ -279,9 +290,35 @@ pub enum CheckResult<D> {
     Drifted(D),
     /// Only in a plan: the result cannot be known, for this reason.
     Unknown(String),
-    /// It cannot be checked before this exists. The watch must raise the signal then. Until that happens, the engine is
-    /// not converged.
-    NotReady(Cow<'static, str>),
+    /// It cannot be checked or repaired yet. The engine is not converged meanwhile.
+    NotReady(Wait),
+}
+
+/// What a resource waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wait {
+    /// A fragment that follows "waits for".
+    pub what: Cow<'static, str>,
+    /// The time until the next check. `None`: the watch raises the signal when the wait is over.
+    pub retry: Option<Duration>,
+}
+
+impl From<&'static str> for Wait {
+    fn from(what: &'static str) -> Self {
+        Self { what: what.into(), retry: None }
+    }
+}
+
+impl From<String> for Wait {
+    fn from(what: String) -> Self {
+        Self { what: what.into(), retry: None }
+    }
+}
+
+impl Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.what)
+    }
 }
 
 /// The result of a repair or a refresh.
@@ -461,34 +498,6 @@ impl Debug for Signal {
         write!(f, "Signal({}.{})", self.ticket.slot, self.ticket.generation)
     }
 }
-
-/// The former name of [`CheckContext`].
-#[deprecated(note = "use `CheckContext`")]
-pub type Look = CheckContext;
-
-/// The former name of [`CheckResult`].
-#[deprecated(note = "use `CheckResult`")]
-pub type Check<D> = CheckResult<D>;
-
-/// The former name of [`ApplyContext`].
-#[deprecated(note = "use `ApplyContext`")]
-pub type Work = ApplyContext;
-
-/// The former name of [`ResourceWatch`].
-#[deprecated(note = "use `ResourceWatch`")]
-pub type Watch = ResourceWatch;
-
-/// The former name of [`StopSignal`].
-#[deprecated(note = "use `StopSignal`")]
-pub type Stop = StopSignal;
-
-/// The former name of [`ContentChange`].
-#[deprecated(note = "use `ContentChange`")]
-pub type Change = ContentChange;
-
-/// The former name of [`PlannedEffect`].
-#[deprecated(note = "use `PlannedEffect`")]
-pub type Promise = PlannedEffect;
 
 /// Why something failed: a lowercase fragment that follows "failed: ", with a remedy if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -443,7 +443,7 @@ impl Schedule {
             let revision = self.next_revision();
             let vertex = &mut self.vertices[ticket.slot as usize];
             vertex.raise(revision, cause, now);
-            if vertex.phase == Phase::AwaitingWatch {
+            if matches!(vertex.phase, Phase::AwaitingWatch | Phase::AwaitingRetry(_)) {
                 vertex.waiting_for = None;
                 self.set_phase(ticket.slot, Phase::Idle);
             }
@@ -592,7 +592,8 @@ impl Schedule {
         let vertex = &mut self.vertices[slot as usize];
         match alarm {
             Alarm::Delay => {
-                if matches!(vertex.phase, Phase::Delayed(until) if until <= now) {
+                if matches!(vertex.phase, Phase::Delayed(until) | Phase::AwaitingRetry(until) if until <= now) {
+                    vertex.waiting_for = None;
                     self.set_phase(slot, Phase::Idle);
                     self.update_vertex(slot, now);
                 }

@@ -201,6 +201,8 @@ pub struct BuildContext<'a> {
     pub original_name: &'a str,
     /// Whether the graph file has the original format (`types:`), in which some defaults differ.
     pub original_format: bool,
+    /// Whether the graph file begins with `graph: NAME`. Such files keep what they meant in the first release.
+    pub is_first_format: bool,
     /// Whether contents, commands and output have to stay out of logs and reports.
     pub sensitive: bool,
     /// Whether the resource may be changed together with others of its kind, where that saves work (`meta.autogroup`).
@@ -232,6 +234,7 @@ impl<'a> BuildContext<'a> {
             name,
             original_name: name,
             original_format: false,
+            is_first_format: false,
             sensitive: false,
             autogroup: true,
             removals: None,
@@ -274,27 +277,3 @@ impl ParamProblem {
         Self { is_mistake: true, ..Self::new(field, message) }
     }
 }
-
-/// The former name of [`ParamInfo`].
-#[deprecated(note = "use `ParamInfo`")]
-pub type Field = ParamInfo;
-
-/// The former name of [`ParamType`].
-#[deprecated(note = "use `ParamType`")]
-pub type Shape = ParamType;
-
-/// The former name of [`BuildContext`].
-#[deprecated(note = "use `BuildContext`")]
-pub type Context<'a> = BuildContext<'a>;
-
-/// The former name of [`BuiltResource`].
-#[deprecated(note = "use `BuiltResource`")]
-pub type Built = BuiltResource;
-
-/// The former name of [`ResourceRelations`].
-#[deprecated(note = "use `ResourceRelations`")]
-pub type Facets = ResourceRelations;
-
-/// The former name of [`ParamProblem`].
-#[deprecated(note = "use `ParamProblem`")]
-pub type Problem = ParamProblem;

@@ -21,6 +21,10 @@ pub struct ResourceRelations {
     pub writes: Option<WrittenContents>,
     /// A file of which it manages a part, without owning the file.
     pub edited_file: Option<EditedFile>,
+    /// Further files that its repair may write, itself or through a tool. A pause of one of them pauses the resource.
+    pub also_writes: Vec<PathBuf>,
+    /// Whether a command has to accept each new version of its file.
+    pub has_check: bool,
     /// The lines that it edits in a file. Resources that edit the same file must not contradict each other.
     pub edits: Option<EditedLines>,
     /// Something other than a path that only one resource may own, such as `the unit nginx.service`.
@@ -50,6 +54,10 @@ pub struct ResourceRelations {
     pub wants: Vec<DependencyKey>,
     /// The package that it installs.
     pub package: Option<PackageFiles>,
+    /// Whether it has ticks, which check its successors and refresh none of them.
+    pub ticks: bool,
+    /// Whether it acts only when it is refreshed.
+    pub needs_refresh: bool,
     /// Whether it works on data that hosts share. A graph with such a resource needs a mesh.
     pub needs_mesh: bool,
 }

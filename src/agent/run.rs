@@ -22,6 +22,7 @@ mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
+mod whole_input;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -57,7 +58,7 @@ use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
 use exchange::AgentExchange;
 use file_watches::wait_for_earlier_events;
-use loading::{GraphCause, LoadedGraph, load_graph};
+use loading::{GraphCause, LoadedGraph, load_quietly, with_logged_problems};
 use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use pending_refreshes::{PendingRefreshFile, RefreshOwner};
@@ -65,6 +66,9 @@ use signals::{ProcessSignals, SignalRequest};
 
 /// After this time without work, the events of all repairs have arrived.
 const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// How often a run reads its graph at the start, if that changes each time.
+const START_READS_MAX: usize = 20;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -129,8 +133,17 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
     let mut site = loading::open_site(&settings.source);
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
-    let load = || load_graph(&mut site, GraphCause::FileRead, &settings, &exchange_state.status().exports, host);
-    let graph = (!host.is_service).then(load).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
+    let mut graph = None;
+    for _ in (0..START_READS_MAX).filter(|_| !host.is_service) {
+        if graph.is_some() {
+            site = site.reopen();
+        }
+        graph = Some(load_quietly(&mut site, GraphCause::FileRead, &settings, &exchange_state.status().exports, host));
+        if !runtime.block_on(whole_input::wait_for_writer(&site))? {
+            break;
+        }
+    }
+    let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys)?;
         agent.start_operator_inputs().await;
@@ -138,12 +151,14 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         match graph {
             Some(graph) => {
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
+                agent.site_watch.edits.accept(&agent.site.paths());
                 agent.apply_graph(graph);
                 agent.follow_site(true);
             }
             None => agent.start_service().await?,
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
+        agent.ask_guards_regularly();
         agent.run_loop().await;
         Ok(agent.shut_down().await)
     });
@@ -251,6 +266,7 @@ impl Agent {
         self.notify_ready();
         *self.control.graph_started.lock().unwrap_or_else(PoisonError::into_inner) = Clock::wall();
         self.exchange.set_problems(&problems);
+        self.control.set_graph_warnings(&problems);
         self.share(exchange, cause);
         let pending_refreshes =
             match self.settings.options.noop || self.settings.source == crate::settings::GraphSource::Empty {
@@ -274,6 +290,7 @@ impl Agent {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
         });
+        self.control.guards.graph_changed.notify_one();
         self.exchange.log_withdrawn();
         self.exchange.state.set_applied(exports_version);
         let (kept, replaced) = (difference.kept(), difference.replaced());
@@ -318,7 +335,7 @@ impl Agent {
                         tracing::info!("{signal}: {explanation}");
                         return;
                     }
-                    SignalRequest::Reload => convergence_logged &= !self.reload_on_signal().await,
+                    SignalRequest::Reload => convergence_logged &= !self.reload_everything("HUP").await,
                 },
                 () = &mut runtime_limit, if self.settings.max_runtime.is_some() => {
                     tracing::warn!("--max-runtime passed");

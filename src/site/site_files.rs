@@ -30,6 +30,13 @@ pub fn is_graph_member(path: &Path) -> bool {
     !is_hidden && path.extension().is_some_and(|ending| ending == "yaml")
 }
 
+/// Whether a member of such a directory looks like a graph file, and is none because of its ending.
+pub fn is_misnamed_member(path: &Path) -> bool {
+    let is_yaml =
+        path.extension().is_some_and(|ending| ["yml", "yaml"].iter().any(|yaml| ending.eq_ignore_ascii_case(yaml)));
+    is_yaml && !is_graph_member(path) && is_graph_member(&path.with_extension("yaml"))
+}
+
 /// One file as it was read.
 #[derive(Debug)]
 pub(super) struct SiteFile {

@@ -61,19 +61,20 @@ fn a_pause_outlives_a_kill_a_reboot_and_new_names_and_keeps_one_refresh() {
 fn repairs_continue_on_a_full_disk() {
     needs!(LIGHT, SYSTEMD_NEEDS);
     let host = SystemdHost::with_service(
-        "mkdir /disk; mount -t tmpfs -o size=1m,mode=755 none /disk; mkdir /disk/state /var/lib/mgmt; mount --bind /disk/state /var/lib/mgmt; seq 9999 >/disk/a",
+        "mkdir /disk; mount -t tmpfs -o size=1m,mode=755 none /disk; mkdir /disk/state /var/lib/mgmt; mount --bind /disk/state /var/lib/mgmt; seq 60000 >/disk/a",
         "resources: {file: [{for: n in range(40), path: '/srv/{{ n }}', content: right}, {path: /disk/a, content: right}]}",
     );
     host.wait_until_right();
     let fill = "! cat /dev/zero >>/disk/full";
-    // Only the undo store has space to give.
+    // Only the undo store has space to give: its version is larger than the floor.
     host.sh(&format!("{fill}; printf wrong 1<>/disk/a"));
     host.wait_for("cat /disk/a", "right");
     host.wait_for(&format!("mgmt undo /disk --forget; {fill}; echo wrong | tee /srv/[0-9]*; mgmt metrics | grep '^mgmt_history_missed_total [1-9]'"), "missed_total");
     host.wait_for("cat /srv/[0-9]*", &"right".repeat(40));
     host.sh("rm /disk/full");
     host.wait_for("mgmt events --since 1h", "missed: ");
-    host.sh("mgmt audit verify");
+    assert!(host.sh("mgmt audit verify").contains("it is not complete"));
+    assert!(host.shell("mgmt status --check; mgmt doctor").matches("has lost").count() >= 2);
 }
 
 #[test]

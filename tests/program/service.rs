@@ -2,7 +2,10 @@
 mod agent;
 mod crashes;
 mod helpers;
+mod in_force;
 mod monitoring;
+mod own_graph;
 mod pauses;
 mod records;
 mod removals;
+mod whole_input;

@@ -71,7 +71,10 @@ const DOORS: &[(&str, &[&str])] = &[
     ("flate2", &["resources/src/kinds/archive"]),
     ("lzma_rust2", &["resources/src/kinds/archive/format"]),
     ("ruzstd", &["resources/src/kinds/archive/format"]),
-    ("regex", &["src/site/jinja/filters", "resources/src/system/lines/pattern"]),
+    (
+        "regex",
+        &["src/site/jinja/filters", "resources/src/system/lines/pattern", "resources/src/system/selinux/file_contexts"],
+    ),
     ("ureq", &["resources/src/kinds/download"]),
     (
         "sha2",

@@ -194,7 +194,7 @@ impl EngineCore {
                 ScheduleEvent::Checked(ticket, Err(hide_if_sensitive(Fault::new(why))))
             }
             ActionResult::Checked(Ok(CheckResult::NotReady(what))) => {
-                ScheduleEvent::Checked(ticket, Ok(CheckSummary::NotReady(what.into_owned())))
+                ScheduleEvent::Checked(ticket, Ok(CheckSummary::NotReady(what)))
             }
             ActionResult::Checked(Err(fault)) => ScheduleEvent::Checked(ticket, Err(hide_if_sensitive(fault))),
             ActionResult::NotArmed(fault) => ScheduleEvent::NotArmed(ticket, hide_if_sensitive(fault)),

@@ -318,6 +318,11 @@ impl Schedule {
                 self.set_phase(slot, Phase::AwaitingWatch);
                 self.release_semaphores(slot);
             }
+            FollowUp::AwaitRetry(at) if !self.draining => {
+                self.set_phase(slot, Phase::AwaitingRetry(at));
+                self.release_semaphores(slot);
+                self.alarms.push(Reverse((at, slot, self.vertices[slot as usize].generation, Alarm::Delay)));
+            }
             FollowUp::AwaitPackages if !self.draining => self.await_packages(slot),
             _ => {
                 self.set_phase(slot, Phase::Idle);

@@ -129,8 +129,10 @@ impl Schedule {
         if is_after_package {
             return MissingOutcome::Fail(fault.clone());
         }
-        let package = self.package_in_state(LastCheck::Failed).unwrap_or_else(|| "pkg[NAME]".to_owned());
-        MissingOutcome::Fail(Fault::missing(format!("{fault}; does a package bring it? after: [\"{package}\"]")))
+        // Nothing says that a failed package has to do with it, so that is only named as a fact.
+        let failed =
+            self.package_in_state(LastCheck::Failed).map(|id| format!(" ({id} has failed)")).unwrap_or_default();
+        MissingOutcome::Fail(Fault::missing(format!("{fault}; if a package brings it{failed}: after: [\"pkg[NAME]\"]")))
     }
 
     /// What a repair has to wait for: `None` if it may run.

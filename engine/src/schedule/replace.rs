@@ -109,7 +109,7 @@ impl Schedule {
                 Phase::Queued(_) => queued.push(slot),
                 Phase::AwaitingLocalSemaphores => self.local_semaphores.remove_waiter(slot),
                 Phase::Idle | Phase::Delayed(_) | Phase::AwaitingWatch | Phase::AwaitingPackages => {}
-                Phase::AwaitingClusterSemaphores => {}
+                Phase::AwaitingRetry(_) | Phase::AwaitingClusterSemaphores => {}
             }
             self.release_cluster_semaphores(slot);
             self.set_phase(slot, Phase::Idle);

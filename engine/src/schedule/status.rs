@@ -112,9 +112,8 @@ impl Schedule {
                 VertexState::Contested
             }
             (Phase::Delayed(_), _) => VertexState::Retrying,
-            (Phase::AwaitingWatch | Phase::AwaitingPackages | Phase::AwaitingClusterSemaphores, _) => {
-                VertexState::Waiting
-            }
+            (Phase::AwaitingWatch | Phase::AwaitingRetry(_), _)
+            | (Phase::AwaitingPackages | Phase::AwaitingClusterSemaphores, _) => VertexState::Waiting,
             (Phase::Running(..) | Phase::Queued(_) | Phase::AwaitingLocalSemaphores, _) => VertexState::Busy,
             (Phase::Idle, LastCheck::Failed) => VertexState::Failed,
             // It failed with retries left, but a drain cancelled them.

@@ -11,7 +11,7 @@ use crate::clock::Moment;
 use crate::graph::id::Id;
 use crate::graph::meta::{Meta, Semaphore};
 use crate::report::ReportKind;
-use crate::resource::{Applied, Cause, Fault, PackageOverlap};
+use crate::resource::{Applied, Cause, Fault, PackageOverlap, Wait};
 use crate::schedule::backoff::{
     ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, TokenBucket,
 };
@@ -234,6 +234,7 @@ impl ScheduledVertex {
             // Another attempt at each poll is no news, unless it succeeds.
             _ if self.only_polled && self.last_check == LastCheck::Failed => Activity::Polling,
             Phase::AwaitingWatch
+            | Phase::AwaitingRetry(_)
             | Phase::AwaitingPackages
             | Phase::Queued(ActionKind::Apply | ActionKind::Refresh)
             | Phase::Running(ActionKind::Apply | ActionKind::Refresh, _) => Activity::Working,
@@ -315,9 +316,9 @@ impl ScheduledVertex {
             CheckSummary::Drifted(drift, _) => drift,
             // An event during the check may mean that the vertex is ready now.
             CheckSummary::NotReady(_) if self.raised_revision != self.checking_revision => return FollowUp::Idle,
-            CheckSummary::NotReady(what) => {
+            CheckSummary::NotReady(Wait { what, retry }) => {
                 self.waiting_for = Some(what.into());
-                return FollowUp::AwaitWatch;
+                return retry.map_or(FollowUp::AwaitWatch, |delay| FollowUp::AwaitRetry(now.after(delay)));
             }
         };
         if noop || self.meta.noop {
@@ -483,6 +484,8 @@ pub(crate) enum Phase {
     AwaitingLocalSemaphores,
     /// Cannot be checked yet. Waits for its watch to raise the signal.
     AwaitingWatch,
+    /// Cannot be checked yet, and nothing will tell when it can. Checks again at this moment.
+    AwaitingRetry(Moment),
     /// Lacks something that a package may bring. Waits until the packages are settled.
     AwaitingPackages,
     Queued(ActionKind),
@@ -513,8 +516,8 @@ pub enum CheckSummary {
     Converged,
     /// Not as wanted, with the drift in words.
     Drifted(String, PackageOverlap),
-    /// It cannot be checked yet; the text names what it waits for.
-    NotReady(String),
+    /// It cannot be checked yet.
+    NotReady(Wait),
 }
 
 /// What a vertex does next.
@@ -528,6 +531,8 @@ pub(crate) enum FollowUp {
     Delay(Moment),
     /// Check again when its watch raises the signal.
     AwaitWatch,
+    /// Check again at this moment, or when its watch raises the signal.
+    AwaitRetry(Moment),
     /// Check again when the packages are settled.
     AwaitPackages,
 }

@@ -197,7 +197,11 @@ impl ScriptRun {
                 match (fault, what) {
                     (Some(fault), _) => Err(fault),
                     (None, "clean") => Ok(CheckSummary::Converged),
-                    (None, "not-ready") => Ok(CheckSummary::NotReady("a file".to_owned())),
+                    (None, "not-ready") => Ok(CheckSummary::NotReady("a file".into())),
+                    (None, "not-ready-for-a-second") => Ok(CheckSummary::NotReady(mgmt_engine::resource::Wait {
+                        what: "apt".into(),
+                        retry: Some(Duration::from_secs(1)),
+                    })),
                     (None, drift) => Ok(parse_drift(drift)),
                 },
             ),

@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::OFlags;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Resource, ResourceWatch,
@@ -404,6 +406,12 @@ impl Resource for Archive {
             ArchiveCheckError::Fault(fault) => fault,
             ArchiveCheckError::NeedsRead => unreachable!("the archive is read if the thread may block"),
         });
+        // The tree is unpacked beside its place. Any other obstacle has its own message, from the check or the repair.
+        if let (Ok(CheckResult::Drifted(_)), Some(directory)) = (&result, self.path.parent())
+            && let Err(error @ Errno::ACCESS) = accessat(CWD, directory, Access::WRITE_OK, AtFlags::EACCESS)
+        {
+            return Err(Fault::path("write into", directory, std::io::Error::from(error)));
+        }
         self.host.safety.mounts.guard(&self.path, result)
     }
 

@@ -289,6 +289,15 @@ impl Resource for Cron {
         if !changed && changes == UnitChanges::default() {
             return Ok(CheckResult::Converged);
         }
+        if context.purpose == Purpose::Converge {
+            if let Some(wait) = self.host.busy_with().await {
+                return Ok(CheckResult::NotReady(wait));
+            }
+        } else if !rustix::process::geteuid().is_root() {
+            return Ok(CheckResult::Unknown(
+                "its timer differs, and changing it needs root or a rule of polkit".into(),
+            ));
+        }
         let difference = (context.purpose != Purpose::Converge).then(|| self.difference_from_cron()).flatten();
         Ok(CheckResult::Drifted(Drift { timer, service, changes, difference }))
     }

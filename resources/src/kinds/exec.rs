@@ -7,6 +7,7 @@
 pub mod build;
 mod child;
 mod command;
+mod creates;
 mod group;
 pub mod identity;
 mod mtimes;
@@ -24,11 +25,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffects, Purpose, Resource,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PlannedEffects,
+    Purpose, Resource, ResourceWatch, Signal,
 };
 
 use command::CommandLine;
@@ -54,6 +56,8 @@ struct Exec {
     ifequals: Option<String>,
     nifcmd: Option<CommandLine>,
     creates: Option<PathBuf>,
+    /// Whether the loss of `creates` is an event.
+    watches_creates: bool,
     mtimes: Vec<PathBuf>,
     donecmd: Option<CommandLine>,
 }
@@ -117,7 +121,7 @@ impl Exec {
             return Ok(ExecDecision::Run(RunReason::Newer(path.to_path_buf())));
         }
         match &self.creates {
-            Some(path) if path_exists(path)? => Ok(ExecDecision::Converged),
+            Some(path) if creates::path_exists(path)? => Ok(ExecDecision::Converged),
             _ => Ok(ExecDecision::AskGuards),
         }
     }
@@ -157,6 +161,15 @@ impl Exec {
             reason if self.refreshonly || reason == RunReason::Refreshed => RunReason::Refreshed,
             reason => RunReason::AlsoRefreshed(Box::new(reason)),
         }
+    }
+
+    /// The result when this parameter keeps the command from running.
+    fn nothing_to_do(&self, guard: &str, context: &CheckContext) -> CheckResult<RunReason> {
+        if context.refresh_pending && context.purpose == Purpose::Converge {
+            let id = &self.settings.id;
+            tracing::warn!(target: "exec", id, "notified, but not run: its guard `{guard}` says that there is nothing to do");
+        }
+        CheckResult::Converged
     }
 
     /// `refreshcmd`, if it runs in place of `cmd` for this reason.
@@ -203,16 +216,31 @@ impl Resource for Exec {
         let watchfiles = self.watchfiles.iter().map(|path| watches.watch_parts(path, signal));
         let mtimes = self.mtimes.iter().map(|path| watches.watch_target(path, signal));
         let guards = watchfiles.chain(mtimes).collect::<Result<Vec<_>, Fault>>()?;
-        let task = self.watchcmd.clone().map(|command| {
-            let task = watchers::run_watchcmd(Arc::clone(&self.settings), command, signal.clone());
-            Box::pin(task) as mgmt_engine::resource::BoxedFuture<_>
-        });
+        let mut tasks: Vec<BoxedFuture<Result<(), Fault>>> = Vec::new();
+        if let Some(command) = self.watchcmd.clone() {
+            tasks.push(Box::pin(watchers::run_watchcmd(Arc::clone(&self.settings), command, signal.clone())));
+        }
+        if let Some(path) = self.creates.clone().filter(|_| self.watches_creates) {
+            tasks.push(creates::watch(Arc::clone(&self.settings), path, signal.clone())?);
+        }
+        let task: Option<BoxedFuture<_>> = match tasks.is_empty() {
+            true => None,
+            false => Some(Box::pin(async { try_join_all(tasks).await.map(drop) })),
+        };
         Ok(match (guards.is_empty(), task) {
             (true, None) => ResourceWatch::Nothing,
             (true, Some(task)) => ResourceWatch::Task(task),
             (false, None) => ResourceWatch::Guard(Box::new(guards)),
             (false, Some(task)) => ResourceWatch::Both(Box::new(guards), task),
         })
+    }
+
+    fn check_effect(&self) -> CheckEffect {
+        match self.has_guards() || self.creates.is_some() {
+            _ if self.refreshonly => CheckEffect::Compares,
+            true => CheckEffect::AsksGuard,
+            false => CheckEffect::Runs,
+        }
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<RunReason>, Fault> {
@@ -224,7 +252,7 @@ impl Resource for Exec {
         }
         let decision = self.decide()?;
         if decision == ExecDecision::Converged {
-            return Ok(CheckResult::Converged);
+            return Ok(self.nothing_to_do("creates", context));
         }
         let reason = self.run_reason(&decision, context);
         if let Some(event) = self.settings.host.safety.commands_wait_for() {
@@ -244,7 +272,7 @@ impl Resource for Exec {
             if let Some(command) = command
                 && run::run_guard(&self.settings, &checked_settings, name, command, refused_output).await? != expected
             {
-                return Ok(CheckResult::Converged);
+                return Ok(self.nothing_to_do(name, context));
             }
         }
         Ok(CheckResult::Drifted(reason))
@@ -254,6 +282,12 @@ impl Resource for Exec {
         let start = Instant::now();
         let code = self.run(&reason, context).await?;
         let summary = format!("exit {code}, {}", format_duration(start.elapsed()));
+        if let Some(path) =
+            self.creates.as_ref().filter(|path| creates::path_exists(path) == Ok(false) && !self.settings.sensitive)
+        {
+            let id = &self.settings.id;
+            tracing::warn!(target: "exec", id, "the command has not made {path:?}, so it runs each time; correct `creates`");
+        }
         Ok(Applied::Changed { summary: summary.into(), refreshed: true })
     }
 }
@@ -262,17 +296,6 @@ impl Resource for Exec {
 fn name_command(field: &str, fault: Fault) -> Fault {
     let message = format!("{field}: {fault}");
     fault.with_message(message)
-}
-
-/// Whether there is an entry at the path. A dangling symbolic link counts.
-fn path_exists(path: &Path) -> Result<bool, Fault> {
-    match std::fs::symlink_metadata(path) {
-        Ok(_) => Ok(true),
-        Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
-            Ok(false)
-        }
-        Err(error) => Err(Fault::path("look at", path, error)),
-    }
 }
 
 fn format_duration(time: Duration) -> String {

@@ -27,6 +27,8 @@ mod tests;
 mod tree;
 mod write;
 
+use std::cell::LazyCell;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,8 +53,9 @@ use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
-use crate::kinds::file::tree::purge_limit::PlannedPurge;
+use crate::kinds::file::tree::purge_limit::{PlannedPurge, visit_files};
 use crate::safety::removals::RemovalOwner;
+use crate::safety::undo::change::UndoChange;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
 use crate::system::watches::FileWatchGuard;
@@ -60,6 +63,7 @@ use crate::system::watches::FileWatchGuard;
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
 pub(crate) use remove::{open_subdirectory, remove as remove_tree};
+pub use stale_temp::DRAFT_PREFIX;
 pub(crate) use stale_temp::UNPACK_PREFIX;
 
 /// The kind's table entry.
@@ -85,8 +89,9 @@ purging and `force` never touch mount points, other file systems, the root direc
 directory of mgmt.
 
 A new copy of a `source` gets its permission bits, so a copy of a private file is private, but others may never write
-it. An existing copy keeps its bits, and becomes executable with its source. Contents that others may not read are not
-shown in plans.
+it. An existing copy keeps its bits, and becomes executable with its source. If all users could then read the contents
+of a private source, the plan and the log warn: set `mode` to decide. Contents that others may not read are not shown
+in plans.
 
 With `recurse`, the members of the directory `source` are copied: files, directories and symbolic links, at most 200
 levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to everything
@@ -171,7 +176,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     // Other resources may edit a file that only gets its first version here.
     let writes = (has_contents && resource.desired.options.replace)
         .then(|| WrittenContents(Arc::<FileSpec>::clone(&resource.desired)));
-    let relations = ResourceRelations { writes, ..resource.desired.relations() };
+    let relations =
+        ResourceRelations { writes, has_check: resource.desired.check.is_some(), ..resource.desired.relations() };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings })
 }
 
@@ -260,9 +266,9 @@ impl Resource for FileResource {
         Ok(ResourceWatch::Guard(Box::new(guards)))
     }
 
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        let (check, path) = (self.desired.check.clone()?, self.desired.path.clone());
-        Some(Box::pin(async move { check.run(Some((&path, &path)), &StopSignal::never()).await }))
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        let (check, draft, path) = (self.desired.check.clone()?, draft.to_owned(), self.desired.path.clone());
+        Some(Box::pin(async move { check.run(Some((&draft, &path)), &StopSignal::never()).await }))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<FileDrift>, Fault> {
@@ -463,11 +469,14 @@ impl FileResource {
         let mut result =
             self.host.safety.mounts.guard(if writes_members { &desired.path } else { desired.parent() }, result)?;
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
-        if is_plan
-            && let CheckResult::Drifted(drift) = &mut result
-            && self.loses_version(drift)
-        {
-            drift.remark = "; cannot be undone: the old version is too large to keep".to_owned();
+        if let CheckResult::Drifted(drift) = &mut result {
+            if is_plan {
+                let loss = self.undo_refusal(drift).map(|why| format!("cannot be undone: {why}"));
+                drift.remark =
+                    loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
+            } else if let Some(wait) = self.host.packages.work_on(drift.paths()).await {
+                return Ok(CheckResult::NotReady(wait));
+            }
         }
         let Some(owner) = self.removal_owner.clone() else { return Ok(result) };
         let Self { desired, host, .. } = self.clone();
@@ -481,21 +490,33 @@ impl FileResource {
             let purge =
                 PlannedPurge { owner: &owner, root: &desired.path, source, steps, sensitive: desired.sensitive };
             if let (Some(remark), CheckResult::Drifted(drift)) = (purge.judge(&host.safety, is_plan)?, &mut result) {
-                drift.remark = format!("; {remark}");
+                drift.remark += &format!("; {remark}");
             }
             Ok(result)
         })
         .await?
     }
 
-    /// Whether the repair replaces a file that the undo store has no room for.
-    fn loses_version(&self, drift: &FileDrift) -> bool {
+    /// Why the undo store would not keep all that the repair replaces.
+    fn undo_refusal(&self, drift: &FileDrift) -> Option<&'static str> {
+        let store = self.host.safety.undo.as_ref()?;
+        let change = LazyCell::new(|| UndoChange::preview(Some(store).filter(|_| !self.desired.sensitive)));
         let own = drift.replaced_file().filter(|_| drift.repair != FileRepair::Attributes);
         let members = drift.steps.iter().filter_map(|step| match &step.action {
             TreeAction::Copy { replaces, .. } => replaces.as_ref(),
             _ => None,
         });
-        let change = repair::begin_undo(&self.host, &self.desired);
-        self.host.safety.undo.is_some() && members.chain(own).any(|file| !change.reserve(file.st_size.unsigned_abs()))
+        let mut refusal = members.chain(own).find_map(|file| change.refusal(file.st_size.unsigned_abs()));
+        let replaced_members =
+            drift.steps.iter().filter(|step| step.remove_first).map(|step| self.desired.path.join(&step.path));
+        for removed in drift.removes_directory().then(|| self.desired.path.clone()).into_iter().chain(replaced_members)
+        {
+            let visited = visit_files(&removed, 1, &mut |_, file| {
+                refusal = refusal.or_else(|| change.refusal(file.len()));
+                if refusal.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            refusal = refusal.or(visited.err().map(|_| "not all of it can be read"));
+        }
+        refusal
     }
 }

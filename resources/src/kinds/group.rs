@@ -241,6 +241,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             }
         }
     };
+    let relations = ResourceRelations { also_writes: vec!["/etc/group".into()], ..relations };
     let wanted = if absent { WantedGroup::Absent } else { WantedGroup::Exists { gid } };
     let system = params.bool("system").unwrap_or(false);
     let resource = Group { name, wanted, system, host: HostRef(Arc::clone(context.host)) };

@@ -201,6 +201,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let owns = manages_static.then(|| PathBuf::from(STATIC));
     let relations = ResourceRelations {
         provides: owns.iter().cloned().map(DependencyKey::Path).collect(),
+        also_writes: owns.is_none().then(|| "/etc/hostname".into()).into_iter().collect(),
         owns,
         ..ResourceRelations::default()
     };

@@ -11,10 +11,9 @@ use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem
 use crate::kinds::check_command::FILE_CHECK;
 use crate::kinds::file::edited::FileEdit as _;
 use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
+use std::path::Path;
 
-use setting::{IniSetting, section_name};
-
-const DEFAULT_SEPARATOR: &str = " = ";
+use setting::{FileSyntax, IniSetting, section_name};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -24,16 +23,22 @@ pub static INFO: KindInfo = KindInfo {
 Manages one key in one section of a file, and leaves every other byte as it is. A section starts with a line such as
 `[main]`. Lines that start with `#` or `;` are comments. Upper and lower case differ in sections and keys.
 
-A line has the key whatever its indentation and the blanks around the separator. It keeps both when its value changes.
-The value is the rest of the line without the blanks around it, so quotes and a comment at its end belong to it. A key
-alone on its line has an empty value. Values that continue on further lines are not supported.
+A line has the key whatever its indentation and the blanks around the separator, and with `=` or `:`. It keeps all that
+when its value changes. The value is the rest of the line without the blanks around it, so quotes and a comment at its
+end belong to it. A key alone on its line has an empty value.
 
-If the key is in the section several times, all its lines get the value, or all are removed. Sections with the same name
-count as one.
+The resource fails, and leaves the file alone, where one line is not the whole setting: if the value continues on the
+next line, after a backslash or by indentation, and if the key is in the section several times with different values,
+as in a list. With `repeated: all`, all lines of the key get the value. `state: absent` removes all of them. Sections
+with the same name count as one.
 
 A missing key is added below its commented-out form in the section, such as `;port = 80`. Without one, it is added at
 the end of the section, above the empty lines there. A missing section is added at the end of the file. No section is
 ever removed.
+
+In `sshd_config`, `ssh_config`, their directories and `.ssh`, case does not matter in keys, and the settings end at
+the first `Match` or `Host` line. The blocks below it are never changed. In /etc/default, /etc/sysconfig,
+/etc/environment and /etc/locale.conf, a new line has no blanks around `=`, as a shell needs it.
 
 The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
 Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.
@@ -65,16 +70,22 @@ static FIELDS: &[ParamInfo] = &[
     field(
         "value",
         ParamType::Text,
-        "unchanged; a new key gets an empty value",
+        "unchanged; a new key stands alone",
         "The value, in one line. Ignored with `state: absent`.",
     ),
     field(
         "separator",
         ParamType::Text,
-        "' = '",
+        "as in the other lines, or ' = '",
         "The text between key and value in a new line. It may be only blanks, for lines such as `Port 22`.",
     ),
     field("state", ParamType::Choice(&["exists", "absent"]), "exists", "Whether the key exists."),
+    field(
+        "repeated",
+        ParamType::Choice(&["refuse", "all"]),
+        "refuse",
+        "What happens to a key that has several different values.",
+    ),
     CREATE_FILE,
     FILE_CHECK,
 ];
@@ -82,7 +93,7 @@ static FIELDS: &[ParamInfo] = &[
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
     let path = parse_path(params, &mut problems);
-    let setting = parse_setting(params, &mut problems);
+    let setting = parse_setting(params, path.as_deref(), &mut problems);
     let (Some(path), true) = (path, problems.is_empty()) else { return Err(problems) };
     let section = setting.section.as_ref().map(|name| format!("[{name}] of ")).unwrap_or_default();
     let name = format!("the key {} in {section}{}", setting.key, path.display());
@@ -91,7 +102,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     Ok(built)
 }
 
-fn parse_setting(params: &mut Params, problems: &mut Vec<ParamProblem>) -> IniSetting {
+fn parse_setting(params: &mut Params, path: Option<&Path>, problems: &mut Vec<ParamProblem>) -> IniSetting {
     let mut one_line = |field| {
         let text = params.text(field)?;
         if text.contains(['\n', '\r', '\0']) {
@@ -100,11 +111,15 @@ fn parse_setting(params: &mut Params, problems: &mut Vec<ParamProblem>) -> IniSe
         Some(text)
     };
     let trimmed = |text: String| text.trim_ascii().to_owned();
+    let (separator, syntax) = (one_line("separator"), path.map_or(FileSyntax::Ini, FileSyntax::of));
     let setting = IniSetting {
         section: one_line("section").map(trimmed).filter(|name| !name.is_empty()),
         key: one_line("key").map(trimmed).unwrap_or_default(),
         value: one_line("value").map(trimmed),
-        separator: one_line("separator").unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned()),
+        follows_file: separator.is_none(),
+        separator: separator.unwrap_or_else(|| syntax.usual_separator().to_owned()),
+        syntax,
+        sets_all: params.text("repeated").as_deref() == Some("all"),
         absent: params.text("state").as_deref() == Some("absent"),
         create: params.bool("create").unwrap_or(false),
     };
@@ -140,11 +155,11 @@ fn syntax_problem(IniSetting { section, key, separator, .. }: &IniSetting) -> Op
 /// new versions of the file.
 #[must_use]
 pub fn examine(contents: &[u8]) -> Vec<Vec<u8>> {
-    let edits = [(Some("main"), DEFAULT_SEPARATOR, false), (None, " ", false), (Some("main"), "=", true)];
+    let edits = [(Some("main"), " = ", false), (None, " ", false), (Some("main"), "=", true)];
     let new_version = |(section, separator, absent): (Option<&str>, &str, bool)| {
         let (section, separator) = (section.map(str::to_owned), separator.to_owned());
         let (key, value) = ("key".to_owned(), Some("value".to_owned()));
-        let setting = IniSetting { section, key, value, separator, absent, create: false };
+        let setting = IniSetting { section, key, value, separator, absent, sets_all: true, ..IniSetting::default() };
         Some(setting.new_version(Some(contents)).ok()??.after)
     };
     edits.into_iter().filter_map(new_version).collect()

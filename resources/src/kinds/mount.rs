@@ -13,6 +13,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_engine::resource::Purpose;
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
     ResourceWatch, Signal,
@@ -119,6 +120,12 @@ impl Resource for Mount {
             },
             other => other,
         };
+        if mount.is_some()
+            && context.purpose == Purpose::Converge
+            && let Some(wait) = self.host.shutdown().await
+        {
+            return Ok(CheckResult::NotReady(wait));
+        }
         if mount.is_some() && !rustix::process::geteuid().is_root() {
             return Err(Fault::new("only root may mount and unmount"));
         }

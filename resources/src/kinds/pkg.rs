@@ -30,11 +30,16 @@ pub static INFO: KindInfo = KindInfo {
 The name of the resource is the name of the package. For another architecture
 than that of the machine, add it after a colon, as in `libc6:i386`.
 
-With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. mgmt does
-not refresh these lists regularly: `apt-get update` does, by hand or by a timer of the distribution. Only if the lists
-lack a package or version, mgmt refreshes them, at most once an hour or after a package source has changed. An exact
-version has to be complete, with its release, as in `1.2-3`; only an epoch of 0 may be left out. With dnf, `1.2` is any
-release of that version.
+With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. mgmt
+does not refresh these lists regularly: `apt-get update` does, by hand or by a timer of the distribution. mgmt
+refreshes them at most once an hour if they lack a package or version.
+
+With apt, a new or edited package source or key is read before a version is chosen; dnf does that by itself. While a
+source that has changed within the last day cannot be read, `newest` and the installation of a missing package fail,
+because that source may have another version. An exact version does not depend on it.
+
+An exact version has to be complete, with its release, as in `1.2-3`; only an epoch of 0 may be left out. With dnf,
+`1.2` is any release of that version.
 
 While packages are installed, other resources that lack something wait for them instead of failing: a file to edit, a
 directory, a unit, an account or a program, whatever the package is called. A `line` with `create` waits too. Units and
@@ -42,11 +47,14 @@ files that appear during the installation are left alone until its end. Only a r
 package does not wait. With an edge, as in `after: [\"pkg[sudo]\"]`, a resource also waits if it lacks nothing.
 
 mgmt uses the package tool of the distribution, apt-get or dnf. On other machines, or with `provider: packagekit`, it
-uses PackageKit over the system bus. No questions are asked, and changed configuration files are kept. Recommended
-packages are installed if the distribution says so. A removed package may leave configuration files behind.
+uses PackageKit over the system bus. apt-get and dnf get the variables `http_proxy`, `https_proxy`, `ftp_proxy`,
+`all_proxy` and `no_proxy` of mgmt, in lower or upper case. No questions are asked, and changed configuration files
+are kept. Recommended packages are installed if the distribution says so. A removed package may leave configuration
+files behind.
 
-Packages that depend on a removed one, or exclude an installed one, are removed too. The log, the events and `mgmt plan`
-name them. If the graph wants such a package installed, nothing is removed, and the change fails and names both.
+Packages that depend on a removed one, or that an installed one excludes or makes obsolete, are removed too, with apt
+and with dnf. The log, the events and `mgmt plan` name them. If the graph wants such a package installed, nothing is
+removed, and the change fails and names both.
 
 The name of a virtual package, such as `awk`, counts as installed if an installed package provides it. To install one,
 name the package that provides it.
@@ -59,11 +67,14 @@ mgmt never kills a running transaction, not even when mgmt itself is stopped: th
 next start finds the result. Only a PackageKit transaction without progress for 5 minutes is cancelled. If another
 package tool is running, mgmt waits for it. If dpkg was interrupted earlier, mgmt lets it finish first.
 
+While any program changes packages, repairs of packages, services and jobs wait, and so do those of files that it
+touches. `mgmt status` names the program. An apt that only downloads or asks a question delays no service.
+
 With apt, a package is reinstalled if a systemd unit that belongs to it was deleted. Other deleted files are not
 detected.
 
-Watches the package database, with `newest` also the package lists, and with PackageKit its signals. A refresh does
-nothing.",
+Watches the package database, with `newest` also the package lists and the sources of apt, and with PackageKit its
+signals. A refresh does nothing.",
     example: "\
 resources:
   pkg:
@@ -158,6 +169,10 @@ impl Resource for Pkg {
             if let Some(event) = self.host.safety.commands_wait_for() {
                 return Ok(CheckResult::NotReady(event.into()));
             }
+            // The difference may be a step of that work, or gone after it.
+            if let Some(wait) = self.host.packages.work().await {
+                return Ok(CheckResult::NotReady(wait));
+            }
             return Ok(CheckResult::Drifted(PkgDrift { difference, removed: Vec::new() }));
         }
         self.forecast(difference, context).await
@@ -208,6 +223,9 @@ impl Pkg {
         // PackageKit may allow users to change packages.
         if self.provider != Provider::PackageKit && !rustix::process::geteuid().is_root() {
             return Err(Fault::new(format!("it {difference}, and changing packages needs root")));
+        }
+        if difference == PackageDrift::SourcesChanged {
+            return Ok(CheckResult::Unknown(format!("it {difference}; a run refreshes them first")));
         }
         let removed = match self.host.packages.forecast(self.provider, &self.package, &self.wanted).await {
             Ok(removed) => removed,

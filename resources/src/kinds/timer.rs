@@ -20,9 +20,9 @@ pub static INFO: KindInfo = KindInfo {
     summary: "makes the resources after it run again at an interval",
     notes: "\
 Ticks every `interval` seconds. On each tick, the resources directly after the timer are checked again, over plain and
-notify edges alike; an `exec` there runs its command again. The first tick comes one interval after the start. Ticks
-that are missed while the machine sleeps are not made up for: only one follows. A refresh restarts the interval. The
-timer itself is always in the desired state.",
+notify edges alike; an `exec` there runs its command again. A tick is no refresh, so it never runs one with
+`refreshonly`. The first tick comes one interval after the start. Ticks that are missed while the machine sleeps are
+not made up for: only one follows. A refresh restarts the interval. The timer itself is always in the desired state.",
     example: "\
 resources:
   timer:
@@ -117,7 +117,11 @@ fn build(params: &mut Params, _: &BuildContext<'_>) -> Result<BuiltResource, Vec
     let interval = interval
         .ok_or_else(|| vec![ParamProblem::new("interval", "must be more than 0 seconds and at most ten years")])?;
     let resource = Arc::new(Timer { interval, restart: IntervalRestart::default() });
-    Ok(BuiltResource { resource, relations: ResourceRelations::default(), warnings: Vec::new() })
+    Ok(BuiltResource {
+        resource,
+        relations: ResourceRelations { ticks: true, ..Default::default() },
+        warnings: Vec::new(),
+    })
 }
 
 #[cfg(test)]

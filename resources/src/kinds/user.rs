@@ -22,6 +22,7 @@ use mgmt_engine::resource::{
 
 use crate::host::HostRef;
 use crate::kinds::user::compare::Desired;
+use crate::safety::undo::change::UndoChange;
 use crate::system::accounts::database::AccountUser;
 use crate::system::accounts::editing::{self, AccountCommand};
 use crate::system::accounts::shadow::{self, SHADOW_FILE};
@@ -200,8 +201,11 @@ impl Resource for User {
         if let (Some(user), WantedUser::Exists(desired)) = (&user, &self.wanted)
             && let Some(keys) = desired.authorized_keys.clone()
         {
-            let user = user.clone();
-            run_blocking(move || ssh_directory::write(&user, &keys)).await??;
+            let (user, host, cause) = (user.clone(), self.host.clone(), context.cause);
+            // Public keys are kept also for a sensitive resource, whose secret is its password.
+            let write =
+                move || ssh_directory::write(&user, &keys, &UndoChange::for_repair(host.safety.undo.as_ref(), cause));
+            run_blocking(write).await??;
         }
         Ok(Applied::changed(match (drift.differences.as_slice(), user) {
             ([UserDifference::Missing], Some(user)) => format!("created, uid {}", user.uid),

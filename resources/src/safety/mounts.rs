@@ -51,7 +51,8 @@ impl ExpectedMounts {
         Err(Fault::new(format!("{point} is not mounted: mount it, or give it the option noauto in {FSTAB}")))
     }
 
-    fn missing_at(&self, directory: &Path) -> Option<PathBuf> {
+    /// The mount point at or above a directory that should have a file system, and has none.
+    pub(crate) fn missing_at(&self, directory: &Path) -> Option<PathBuf> {
         // A user who cannot read the table has no expectations.
         let points = self.points().ok()?;
         // A dead server must not block this thread.
@@ -76,9 +77,19 @@ impl ExpectedMounts {
 
 fn is_unmounted(point: &Path) -> bool {
     match statx(CWD, point, AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE) {
-        Ok(stat) => (stat.stx_attributes_mask - stat.stx_attributes).contains(StatxAttributes::MOUNT_ROOT),
+        Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+            !stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        }
+        // Linux before 5.8 does not tell.
+        Ok(_) | Err(Errno::NOSYS) => std::fs::read("/proc/self/mountinfo")
+            .is_ok_and(|table| !lists_mount_point(&table, &RealPaths::default().of_target(point))),
         Err(error) => error == Errno::NOENT,
     }
+}
+
+fn lists_mount_point(table: &[u8], point: &Path) -> bool {
+    let mut points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    points.any(|listed| Path::new(&OsString::from_vec(unescape(listed))) == point)
 }
 
 fn expected_point(line: &str) -> Option<PathBuf> {
@@ -93,6 +104,15 @@ fn expected_point(line: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_of_the_kernel_names_mount_points() {
+        let table = b"22 1 8:1 / / rw - ext4 /dev/a rw\n30 22 8:2 /x /my\\040data rw - xfs /dev/b rw\n";
+        assert_eq!(
+            ["/my data", "/x", "/my"].map(|path| lists_mount_point(table, Path::new(path))),
+            [true, false, false]
+        );
+    }
 
     #[test]
     fn only_file_systems_that_the_boot_mounts_are_expected() {

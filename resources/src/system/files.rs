@@ -1,6 +1,7 @@
 //! Replaces files as a whole, and creates and removes what may exist or be missing.
 
 pub mod fsync;
+pub mod writers;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -24,10 +24,12 @@ mod units;
 mod version_cache;
 pub mod wanted;
 mod watchers;
+mod work;
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use mgmt_engine::resource::Wait;
 use mgmt_engine::resource::{Fault, Signal};
 
 use crate::system::bus::{Bus, BusAddress};
@@ -50,6 +52,7 @@ pub struct Packages {
     queue: Arc<TransactionQueue>,
     wanted: Arc<WantedPackages>,
     forecasts: tokio::sync::OnceCell<PackageForecasts>,
+    work: work::PackageWork,
 }
 
 impl Packages {
@@ -62,6 +65,7 @@ impl Packages {
             queue: Arc::default(),
             wanted: Arc::default(),
             forecasts: tokio::sync::OnceCell::new(),
+            work: work::PackageWork::new(),
         }
     }
 
@@ -167,7 +171,22 @@ impl Packages {
                 VersionInterest::Newest
             }
         };
-        Ok(Box::new(self.active_provider(provider).watchers.watch(watches, name, interest, signal)?))
+        let ActiveProvider { backend, watchers, .. } = self.active_provider(provider);
+        // The newest version may be in a source that the lists do not have yet.
+        let sources = backend.source_paths().iter().filter(|_| *wanted == DesiredPackageState::Newest);
+        let sources =
+            sources.map(|path| watches.watch_parts(Path::new(path), signal)).collect::<Result<Vec<_>, _>>()?;
+        Ok(Box::new((watchers.watch(watches, name, interest, signal)?, sources)))
+    }
+
+    /// The wait for a program that is changing packages, if there is one. Cancel safe.
+    pub async fn work(&self) -> Option<Wait> {
+        self.work.any().await
+    }
+
+    /// Like [`work`](Self::work), if that program touches one of these paths.
+    pub(crate) async fn work_on(&self, paths: impl Iterator<Item = std::path::PathBuf>) -> Option<Wait> {
+        self.work.on(paths).await
     }
 
     /// The files that belong to an installed package, if the database has a list that is cheap to read.

@@ -1,5 +1,6 @@
 //! Paths as text, and where they lead.
 
+pub mod glob;
 mod real;
 pub mod remote_mounts;
 

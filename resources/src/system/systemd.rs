@@ -6,6 +6,7 @@
 //! state of a unit.
 
 mod calls;
+mod changed_files;
 mod follow;
 mod init_script;
 mod manager;

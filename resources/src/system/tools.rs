@@ -25,6 +25,13 @@ use crate::system::reaper::ensure_sweeper;
 
 /// The search path for these programs, and the `PATH` that they get.
 const TOOL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PROXY_VARIABLES: [[&str; 2]; 5] = [
+    ["http_proxy", "HTTP_PROXY"],
+    ["https_proxy", "HTTPS_PROXY"],
+    ["ftp_proxy", "FTP_PROXY"],
+    ["all_proxy", "ALL_PROXY"],
+    ["no_proxy", "NO_PROXY"],
+];
 /// How much is kept of each output stream by default: the last bytes.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024;
 /// A fault shows this many of the last output lines, and this much of each.
@@ -126,6 +133,18 @@ impl Tool {
     #[must_use]
     pub fn env(mut self, name: &'static str, value: impl AsRef<OsStr>) -> Self {
         self.environment.push((name, value.as_ref().to_owned()));
+        self
+    }
+
+    /// Passes on the proxy variables of this process, in both spellings: apt reads only the lower-case one. They may
+    /// contain a password, so only programs that download get them.
+    #[must_use]
+    pub fn with_proxies(mut self) -> Self {
+        for names in PROXY_VARIABLES {
+            if let Some(value) = names.iter().find_map(std::env::var_os) {
+                self.environment.extend(names.map(|name| (name, value.clone())));
+            }
+        }
         self
     }
 

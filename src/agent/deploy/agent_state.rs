@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
 use crate::deploy::files::blobs::BlobStore;
-use crate::deploy::host::directory::{DeployDirectory, save_versioned};
+use crate::deploy::host::directory::DeployDirectory;
 use crate::deploy::host::rescue::RescuedService;
 use crate::deploy::host::state::HostDeployState;
 use crate::deploy::records::OfferReport;
@@ -27,6 +27,7 @@ use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::site::ObeyedSite;
 use crate::exchange::ExchangeState;
 use crate::service::pauses::{HostPause, PauseFile};
+use crate::service::versioned::save_versioned;
 use crate::settings::{GraphSource, RunSettings};
 
 use command_results::CommandResults;

@@ -190,12 +190,14 @@ impl AgentControlHandler {
             state.commands.insert(command.hash(), command.time_ms);
         });
         let change = |pauses: &mut Vec<HostPause>| {
-            let ended: Vec<_> = pauses.extract_if(.., |pause| pause.is_remote && selects(pause)).collect();
+            // A new pause leaves that of another operator as it is.
+            let is_resume = new.is_empty();
+            let ends = |pause: &mut HostPause| pause.is_remote && selects(pause) && (is_resume || pause.by == by);
+            let ended: Vec<_> = pauses.extract_if(.., ends).collect();
             kept.extend(
                 pauses.iter().filter(|pause| selects(pause)).map(|pause| format!("{} by {}", pause.target, pause.by)),
             );
-            let is_resume = new.is_empty();
-            new.retain(|one| pauses.iter().all(|local| local.target != one.target));
+            new.retain(|one| pauses.iter().all(|other| other.is_remote || other.target != one.target));
             new.iter_mut().for_each(|pause| pause.is_remote = true);
             pauses.extend(new.iter().cloned());
             changed = if is_resume { ended } else { new };

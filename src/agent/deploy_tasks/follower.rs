@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::{HostDeploys, locked};
 use crate::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
-use crate::deploy::host::directory::{PinnedLabels, save_versioned};
+use crate::deploy::host::directory::PinnedLabels;
 use crate::deploy::host::state::HostDeployState;
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
@@ -26,6 +26,7 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::site::ObeyedSite;
 use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
+use crate::service::versioned::save_versioned;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the

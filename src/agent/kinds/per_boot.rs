@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Fault, Purpose, Resource, ResourceWatch,
+    Signal,
 };
 use mgmt_resources::HostRef;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamValue, Params};
@@ -26,13 +27,18 @@ pub struct BootRecords(PathBuf);
 impl BootRecords {
     /// The records of this boot in a state directory. Those of earlier boots are removed.
     pub fn open(state: &Path) -> Self {
-        let (all, own) = (state.join("ran"), state.join("ran").join(boot_id()));
+        let (all, Self(own)) = (state.join("ran"), Self::read_only(state));
         let prepare = || {
             paths_in(&all)?.iter().filter(|boot| **boot != own).try_for_each(std::fs::remove_dir_all)?;
             create_private_directories(&own)
         };
         warn_unless_written(&own, prepare());
         Self(own)
+    }
+
+    /// The same records, for a plan.
+    pub fn read_only(state: &Path) -> Self {
+        Self(state.join("ran").join(boot_id()))
     }
 }
 
@@ -102,6 +108,10 @@ impl Resource for PerBootExec {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.exec.watch(signal)
+    }
+
+    fn check_effect(&self) -> CheckEffect {
+        CheckEffect::Runs
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, Urgency,
+    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource, Urgency,
 };
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
@@ -114,6 +114,10 @@ impl PuppetResource {
 
 impl Resource for PuppetResource {
     type Drift = PuppetDrift;
+
+    fn check_effect(&self) -> CheckEffect {
+        CheckEffect::Runs
+    }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PuppetDrift>, Fault> {
         if context.purpose == Purpose::PlanWithoutGuards {

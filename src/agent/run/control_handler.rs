@@ -1,6 +1,8 @@
 //! Answers requests on the control socket of a running agent.
 
+pub(super) mod guards;
 mod host_requests;
+mod remarks;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,6 +26,7 @@ use mgmt_resources::HostServices;
 use mgmt_site::assemble::AssembleOptions;
 use mgmt_site::facts::HostFacts;
 
+use self::guards::GuardAnswers;
 use super::pauses::AgentPauses;
 use super::records::HostRecords;
 use crate::deploy::agent_state::HostDeploys;
@@ -53,6 +56,9 @@ pub(crate) struct AgentControlHandler {
     pub(crate) graph_started: Mutex<SystemTime>,
     /// Problems that stop no repair, by topic.
     pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
+    /// The first warnings of the graph that runs, each with its place.
+    pub(crate) graph_warnings: Mutex<Vec<String>>,
+    pub(crate) guards: GuardAnswers,
 }
 
 impl AgentControlHandler {
@@ -92,18 +98,6 @@ impl AgentControlHandler {
         self.options.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sets or removes the warning about a topic. A new one is logged.
-    pub(crate) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = warnings.remove(topic);
-        if let Some(text) = warning {
-            if before.as_ref() != Some(&text) {
-                tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&text));
-            }
-            warnings.insert(topic, text);
-        }
-    }
-
     /// Why the settings, the pauses or the graph are refused.
     pub(crate) fn refusal(&self) -> Option<String> {
         let problem = self.pauses.state().problem();
@@ -135,8 +129,7 @@ impl AgentControlHandler {
             })
             .collect();
         let watches = self.host.watches.counts();
-        let mut warnings = self.records.hooks.warnings();
-        warnings.extend(self.warnings.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
+        let (warnings, notes) = self.remarks();
         let file = self.options().file;
         let error = self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let pauses = self.pauses.state();
@@ -161,6 +154,7 @@ impl AgentControlHandler {
             pauses: pauses.in_force.iter().map(HostPause::status).collect(),
             checks_only: pauses.problem(),
             warnings,
+            notes,
             watches: WatchStatus {
                 watches: watches.watches,
                 subscriptions: watches.subscriptions,

@@ -13,6 +13,7 @@ use mgmt_mesh::control::api::MeshControl;
 use mgmt_resources::HostServices;
 use tokio::runtime::Handle;
 
+use super::control_handler::guards::GuardAnswers;
 use crate::exchange::ExchangeReport;
 use crate::service::pauses::PauseFile;
 
@@ -37,6 +38,9 @@ pub(super) fn start_engine(
     let pauses = PauseFile::in_directory(&settings.host_directory);
     if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = pauses.load() {
         return Err(failure);
+    }
+    if host.is_service {
+        pauses.reserve_room();
     }
     let records = HostRecords::open(&settings.host_directory, settings.state.directory().to_owned(), host)?;
     let reporter = EventReporter {
@@ -65,6 +69,8 @@ pub(super) fn start_engine(
         records,
         graph_started: Mutex::new(Clock::wall()),
         warnings: Mutex::default(),
+        graph_warnings: Mutex::default(),
+        guards: GuardAnswers::default(),
         events,
         counters,
         host: Arc::clone(host),

@@ -91,6 +91,10 @@ impl FileSetWatch {
         watch
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.paths.is_empty()
+    }
+
     /// Watches exactly these files from now on.
     pub(super) fn set_paths(&mut self, host: &HostServices, paths: BTreeSet<PathBuf>) {
         if paths == self.paths {

@@ -49,8 +49,23 @@ pub(crate) fn open_site(source: &GraphSource) -> GraphSite {
     }
 }
 
-/// Assembles a site. If its files were just read, all problems are logged.
+/// Assembles a site whose files were just read, and logs its problems.
 pub(super) fn load_graph(
+    site: &mut GraphSite,
+    settings: &RunSettings,
+    exports: &VersionedExports,
+    host: &Arc<HostServices>,
+) -> Result<LoadedGraph, GraphProblems> {
+    with_logged_problems(load_quietly(site, GraphCause::FileRead, settings, exports, host))
+}
+
+pub(super) fn with_logged_problems(result: Result<LoadedGraph, GraphProblems>) -> Result<LoadedGraph, GraphProblems> {
+    log_problems(result.as_ref().map_or_else(|problems| problems, |loaded| &loaded.problems));
+    result
+}
+
+/// Assembles a site.
+pub(super) fn load_quietly(
     site: &mut GraphSite,
     cause: GraphCause,
     settings: &RunSettings,
@@ -73,9 +88,6 @@ pub(super) fn load_graph(
         && let Some(why) = untrusted_part(site)
     {
         problems.push(GraphProblem::error(None, "", why));
-    }
-    if cause == GraphCause::FileRead {
-        log_problems(&problems);
     }
     let Some(graph) = graph.filter(|_| problems.errors() == 0) else { return Err(problems) };
     if expansion.rendered_templates > 0 {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use mgmt_engine::report::VertexState;
 use mgmt_resources::safety::mounts::FSTAB;
 
+use super::control_handler::guards::GUARD_INTERVAL;
 use crate::service::http::HttpServer;
 
 use super::Agent;
@@ -29,6 +30,14 @@ impl Agent {
         }
         self.control.pauses.review();
         self.listen_for_scrapes().await;
+    }
+
+    pub(super) fn ask_guards_regularly(&mut self) {
+        if self.settings.exit_when_converged {
+            return;
+        }
+        let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(GUARD_INTERVAL));
+        self.upkeep.spawn(async move { control.guards.follow(&control.engine, &control.host, interval).await });
     }
 
     /// Lets an edit of the table end the wait for a mount. `run` calls it only when a resource waits.
@@ -57,7 +66,11 @@ impl Agent {
                     state == VertexState::Waiting && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
                 });
             }
-            OperatorInput::Tick => self.retry_refused().await,
+            OperatorInput::Tick => {
+                self.operator.settings_gate.notice_writes();
+                self.site_watch.notice_writes();
+                self.retry_refused().await;
+            }
         }
         if self.exchange.is_paused != self.control.pauses.state().paused.everything {
             self.update_requests();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mgmt_engine::Id;
 use tokio::time::{Instant, sleep_until};
 
+use crate::run::whole_input::InputGate;
 use crate::service::http::HttpServer;
 
 use crate::run::control_handler::AgentControlHandler;
@@ -35,6 +36,7 @@ pub(in crate::run) struct PendingRestart {
 pub(in crate::run) struct OperatorInputs {
     pub(in crate::run) pauses: FileSetWatch,
     pub(in crate::run) settings: FileSetWatch,
+    pub(in crate::run) settings_gate: InputGate,
     pub(in crate::run) fstab: FileSetWatch,
     pub(in crate::run) follows_fstab: bool,
     /// With the address as it is set.
@@ -65,6 +67,7 @@ impl OperatorInputs {
                 () = announced => return OperatorInput::Pauses,
                 () = self.pauses.changed() => return OperatorInput::Pauses,
                 () = self.settings.changed() => return OperatorInput::Settings,
+                () = self.settings_gate.due() => return OperatorInput::Settings,
                 () = self.fstab.changed() => return OperatorInput::Fstab,
                 // A flood of connections must leave time for the other inputs of the loop.
                 Some(()) = scrape => tokio::task::yield_now().await,

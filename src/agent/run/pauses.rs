@@ -133,7 +133,7 @@ impl AgentPauses {
         for pause in pauses.iter().filter(|pause| !state.in_force.contains(pause)) {
             tracing::info!("{}: {}", target(pause), Escaped(&pause.to_string()));
         }
-        for pause in state.in_force.iter().filter(|old| pauses.iter().all(|new| new.target != old.target)) {
+        for pause in state.in_force.iter().filter(|old| pauses.iter().all(|new| !new.is_same(old))) {
             tracing::info!("{}: the pause has ended", target(pause));
         }
         let ending: Vec<_> = pauses.iter().filter(|pause| pause.time_left(now) <= WARNING_TIME).cloned().collect();

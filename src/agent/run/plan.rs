@@ -196,3 +196,8 @@ pub(super) async fn plan_vertex(graph: &Graph, number: usize) -> PlannedResult {
     .await
     .result
 }
+
+/// Like [`plan_vertex`], with its guards.
+pub(in crate::run) async fn ask_guard(graph: &Graph, number: usize) -> PlannedResult {
+    predict(graph, number, CheckContext { purpose: Purpose::Plan, ..CheckContext::for_cause(Cause::Poll) }).await.result
+}

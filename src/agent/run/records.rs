@@ -141,6 +141,14 @@ impl HostRecords {
         if let Some(Err(error)) = store.map(|store| store.prune_while(Clock::wall(), &has_time)) {
             tracing::warn!("cannot remove old versions from the undo store: {error}");
         }
+        self.reserve_room_for_undo();
+    }
+
+    pub(super) fn reserve_room_for_undo(&self) {
+        let store = self.host.safety.undo.as_ref().filter(|_| self.host.is_service);
+        if let Some(Err(error)) = store.map(|store| store.reserve_room()) {
+            tracing::warn!("cannot set room aside for undo on a full disk: {error}");
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod puppet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use mgmt_base::plural::some_of;
 use tokio::time::Instant;
 
 use mgmt_base::diagnostic::GraphProblems;
@@ -17,7 +18,7 @@ use mgmt_site::assemble::GraphSite;
 use crate::exchange::state::VersionedExports;
 use crate::run::Agent;
 use crate::run::loading::{GraphCause, LoadedGraph};
-use crate::run::loading::{invalid_graph, load_graph};
+use crate::run::loading::{invalid_graph, load_quietly, with_logged_problems};
 use crate::run::site_watch::SiteChange;
 
 /// Longest wait for the exchange in a run that exits once converged.
@@ -47,7 +48,13 @@ impl Agent {
         }
         // A directory on the way to a file may have appeared.
         self.follow_site(false);
-        self.apply_host_changes()
+        let (options, gate) = (&self.settings.options, &mut self.site_watch.host_files);
+        let is_due = self.site.host_inputs().is_some_and(|inputs| {
+            tokio::task::block_in_place(|| {
+                inputs.are_outdated(options) && gate.is_whole(&inputs.paths(options), || false)
+            })
+        });
+        is_due && self.assemble_again(&self.exchange.state.status().exports)
     }
 
     /// Assembles the graph again if a fact or file that it uses has changed. Returns whether the graph has changed.
@@ -60,8 +67,8 @@ impl Agent {
     }
 
     /// Reads everything again. Returns whether a new graph runs now.
-    pub(super) async fn reload_on_signal(&mut self) -> bool {
-        tracing::info!("HUP: reloading the graph file");
+    pub(super) async fn reload_everything(&mut self, cause: &str) -> bool {
+        tracing::info!("{cause}: reloading the graph file");
         self.reload_service().await;
         self.puppet.iter_mut().for_each(|puppet| puppet.ask_for_compilation());
         self.reload()
@@ -75,8 +82,11 @@ impl Agent {
         }
         let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);
         let result = tokio::task::block_in_place(|| {
-            load_graph(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
+            let result = load_quietly(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host);
+            self.site_watch.edits.is_whole(&site.paths(), || site.is_outdated()).then_some(result)
         });
+        self.control.set_warning("graph writer", self.site_watch.edits.warning("the graph"));
+        let Some(result) = result.map(with_logged_problems) else { return false };
         let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
         match result {
             Ok(_) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
@@ -128,7 +138,7 @@ impl Agent {
             return false;
         }
         let result = tokio::task::block_in_place(|| {
-            load_graph(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
+            load_quietly(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
         });
         let mut is_new = false;
         match result {
@@ -194,6 +204,12 @@ impl Agent {
 
     pub(super) fn follow_site(&mut self, was_reopened: bool) {
         tokio::task::block_in_place(|| self.site_watch.follow(&self.site, &self.settings, &self.host, was_reopened));
+        if was_reopened && self.host.is_service {
+            let ignored = self.site_watch.rejected_site.as_ref().unwrap_or(&self.site).ignored_files();
+            let names: Vec<_> = ignored.iter().map(|file| file.display().to_string()).collect();
+            let warning = format!("not read, because the name does not end in .yaml: {}", some_of(&names));
+            self.control.set_warning("ignored files", (!names.is_empty()).then_some(warning));
+        }
     }
 
     /// Whether the exchange is complete, or not worth waiting for. The first call sets the deadline.

@@ -9,7 +9,7 @@ use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwit
 use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
 use crate::run::Agent;
-use crate::run::loading::{GraphCause, load_graph, open_site};
+use crate::run::loading::{load_graph, open_site};
 
 impl Agent {
     /// Returns whether another graph may run now.
@@ -41,6 +41,10 @@ impl Agent {
                 self.reload();
                 Ok(false)
             }
+            SiteSwitch::Reload => {
+                self.reload_everything("recheck").await;
+                Ok(false)
+            }
             SiteSwitch::CheckProgram => {
                 self.reload_service().await;
                 let problem = locked(&self.control.warnings).get("program").cloned();
@@ -58,15 +62,14 @@ impl Agent {
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
         choice.unwrap_or_else(|| deploys.own_graph.clone()).apply_to(&mut self.settings);
         locked(&self.control.options).clone_from(&self.settings.options);
+        self.save_service_record();
         let mut site = if self.site.is_at(self.settings.source.file()) {
             self.site.reopen()
         } else {
             open_site(&self.settings.source)
         };
         let exports = self.exchange.state.status().exports;
-        let result = match block_in_place(|| {
-            load_graph(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host)
-        }) {
+        let result = match block_in_place(|| load_graph(&mut site, &self.settings, &exports, &self.host)) {
             Ok(loaded) => {
                 (self.site, self.site_watch.rejected_site) = (site, None);
                 self.accept(&loaded);

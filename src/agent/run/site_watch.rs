@@ -6,6 +6,7 @@ pub(super) mod puppet_code;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mgmt_resources::HostServices;
 use mgmt_site::assemble::GraphSite;
@@ -13,7 +14,11 @@ use mgmt_site::assemble::GraphSite;
 use self::fact_events::FactEvents;
 use self::paths::PathWatcher;
 use super::file_watches::{ChangeSignal, FileSetWatch};
+use super::whole_input::InputGate;
 use crate::settings::RunSettings;
+
+/// The longest wait for the writer of a file of the host. Daemons keep some of theirs open for good.
+const HOST_FILE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The kind of input that has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +30,9 @@ pub(super) enum SiteChange {
 }
 
 /// The watches of a site.
-#[derive(Default)]
 pub(super) struct SiteWatch {
+    pub(super) edits: InputGate,
+    pub(super) host_files: InputGate,
     /// For a file with `graph:`. It uses no other files, and needs no further thread.
     single_file: FileSetWatch,
     watcher: Option<PathWatcher>,
@@ -40,6 +46,22 @@ pub(super) struct SiteWatch {
     pub(super) distrust: Option<String>,
 }
 
+impl Default for SiteWatch {
+    fn default() -> Self {
+        Self {
+            edits: InputGate::default(),
+            host_files: InputGate::with_patience(HOST_FILE_PATIENCE),
+            single_file: FileSetWatch::default(),
+            watcher: None,
+            host_changes: Arc::default(),
+            fact_events: FactEvents::default(),
+            catalog_file: None,
+            rejected_site: None,
+            distrust: None,
+        }
+    }
+}
+
 impl SiteWatch {
     /// Watches what this site has read. Changes since it was read are reported too.
     pub(super) fn follow(&mut self, site: &GraphSite, settings: &RunSettings, host: &HostServices, was_reopened: bool) {
@@ -49,6 +71,9 @@ impl SiteWatch {
         let files = if watches_edits { newest.paths() } else { BTreeSet::new() };
         let directory = newest.directory().filter(|_| watches_edits);
         let host_files = site.host_inputs().map(|inputs| inputs.paths(&settings.options)).unwrap_or_default();
+        if was_reopened {
+            self.host_files.accept(&host_files);
+        }
         let mut is_new = self
             .fact_events
             .follow(site.host_inputs().map(|inputs| inputs.used_facts()).unwrap_or_default(), &self.host_changes);
@@ -70,12 +95,21 @@ impl SiteWatch {
         }
     }
 
+    /// See [`InputGate::notice_writes`].
+    pub(super) fn notice_writes(&mut self) {
+        if self.watcher.is_none() && !self.single_file.is_empty() {
+            self.edits.notice_writes();
+        }
+    }
+
     /// Waits for the next change. Cancel safe.
-    pub(super) async fn changed(&self) -> SiteChange {
+    pub(super) async fn changed(&mut self) -> SiteChange {
         tokio::select! {
             biased;
             () = self.single_file.changed() => SiteChange::Edit,
+            () = self.edits.due() => SiteChange::Edit,
             () = self.host_changes.raised() => SiteChange::Host,
+            () = self.host_files.due() => SiteChange::Host,
         }
     }
 

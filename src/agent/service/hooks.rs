@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::program::RUNNING_PROGRAM;
 
 const HOOK_NAMES: [&str; 2] = ["on_failure", "on_drift"];
+const MISSING_PROGRAM: &str = "its program does not exist, or is not executable";
 const FIRST_REPORT_AFTER: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 const REPORTED_EVENTS_MAX: usize = 100;
@@ -36,13 +37,21 @@ pub struct HookCommand {
 }
 
 impl HookCommand {
+    /// Why the command cannot start on this host.
+    fn obstacle(&self, host: &HostServices) -> Option<String> {
+        if !tools::is_installed(self.command.first()?) {
+            return Some(MISSING_PROGRAM.to_owned());
+        }
+        tokio::task::block_in_place(|| host.accounts.user(self.user.as_ref()?).err()).map(|fault| fault.to_string())
+    }
+
     /// Runs the command with a report on its standard input.
     ///
     /// # Errors
     /// It cannot start, fails, or takes too long. The fault has neither its arguments nor its output.
     pub async fn call(self, report: Value, host: Arc<HostServices>) -> Result<(), Fault> {
         if !self.command.first().is_some_and(|program| tools::is_installed(program)) {
-            return Err(Fault::new("its program does not exist, or is not executable"));
+            return Err(Fault::new(MISSING_PROGRAM));
         }
         let mut tool = Tool::new(RUNNING_PROGRAM).arg(RUN_AS_VERB);
         if let Some(name) = &self.user {
@@ -76,6 +85,8 @@ struct HookState {
     /// Whether a resource has drifted since the last call began.
     has_echo: bool,
     echoes: u32,
+    /// Why the last call failed.
+    failure: Option<String>,
 }
 
 /// The hooks of an agent, with the events that they have not received.
@@ -117,15 +128,21 @@ impl AgentHooks {
         }
     }
 
-    /// A sentence for each hook that is off.
-    pub fn warnings(&self) -> Vec<String> {
+    /// A sentence for each hook that cannot run, has failed at its last call, or is off.
+    pub fn warnings(&self, host: &HostServices) -> Vec<String> {
         let is_off = |hook: &HookState| hook.echoes >= ECHOES_MAX && hook.next_allowed > Some(Instant::now());
-        self.hooks()
-            .iter()
-            .zip(HOOK_NAMES)
-            .filter(|(hook, _)| is_off(hook))
-            .map(|(_, name)| off_message(name))
-            .collect()
+        let hooks = self.hooks().each_ref().map(|hook| (hook.command.clone(), hook.failure.clone(), is_off(hook)));
+        let warning = |((command, failure, is_off), name): ((HookCommand, Option<String>, bool), &str)| match (
+            command.obstacle(host),
+            failure,
+        ) {
+            (Some(why), _) => Some(format!("the hook {name} cannot run: {why}")),
+            _ if is_off => Some(off_message(name)),
+            (None, failure) => {
+                Some(format!("the last call of the hook {name} failed, and its report is lost: {}", failure?))
+            }
+        };
+        hooks.into_iter().zip(HOOK_NAMES).filter_map(warning).collect()
     }
 
     /// Calls the hooks when they are due. Never returns.
@@ -146,8 +163,10 @@ impl AgentHooks {
                 )
             };
             let report = json!({"format_version": 1, "host": hostname, "hook": name, "count": count, "events": events});
-            if let Err(fault) = call(command, report).await {
-                tracing::error!("the hook {name} failed: {fault}");
+            let failure = call(command.clone(), report).await.err().map(|fault| fault.to_string());
+            failure.iter().for_each(|fault| tracing::error!("the hook {name} failed: {fault}"));
+            if let Some(hook) = self.hooks().get_mut(number).filter(|hook| hook.command == command) {
+                hook.failure = failure;
             }
             sleep(ECHO_TIME).await;
             let hook = &mut self.hooks()[number];

@@ -1,4 +1,4 @@
-//! A small HTTP server for metrics and the page: GET only, one request a connection, bounded in size, time and number.
+//! A small HTTP server for metrics and the page: GET and HEAD only, one request a connection, bounded in size, time and number.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ const HTTP_CONNECTIONS_MAX: usize = 64;
 const HTTP_REQUEST_BYTES_MAX: usize = 16 << 10;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A GET request.
+/// A GET or HEAD request.
 #[derive(Debug)]
 pub struct HttpRequest {
     /// The path, without the query.
@@ -63,7 +63,15 @@ impl HttpServer {
     /// # Errors
     /// The address is in use, or not one of this host.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = match TcpListener::bind(address).await {
+            // `[::]` stands for all addresses, also on a host without IPv6.
+            Err(error)
+                if address.is_ipv6() && address.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse =>
+            {
+                TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, address.port())).await?
+            }
+            result => result?,
+        };
         Ok(Self { address: listener.local_addr()?, listener, connections: VecDeque::new() })
     }
 
@@ -118,12 +126,12 @@ async fn respond<A: Future<Output = HttpAnswer>>(
             Err(refusal) => break refusal,
         }
     };
+    let (length, body) = (body.len(), if bytes.starts_with(b"HEAD ") { "" } else { &body });
     let text = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\nAllow: GET\r\n\
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\nAllow: GET, HEAD\r\n\
          Content-Security-Policy: default-src 'none'; frame-ancestors 'none'; base-uri 'none'{allows}\r\n\
          Cache-Control: no-store\r\nReferrer-Policy: no-referrer\r\nX-Frame-Options: DENY\r\n\
-         X-Content-Type-Options: nosniff\r\n\r\n{body}",
-        body.len()
+         X-Content-Type-Options: nosniff\r\n\r\n{body}"
     );
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
@@ -141,11 +149,17 @@ fn parse_request(bytes: &[u8]) -> Result<Option<HttpRequest>, HttpAnswer> {
     if request.parse(bytes).map_err(|error| HttpAnswer::plain("400 Bad Request", &error.to_string()))?.is_partial() {
         return Ok(None);
     }
-    let (Some("GET"), Some(target)) = (request.method, request.path) else {
-        return Err(HttpAnswer::plain("405 Method Not Allowed", "only GET is allowed"));
+    let (Some("GET" | "HEAD"), Some(target)) = (request.method, request.path) else {
+        return Err(HttpAnswer::plain("405 Method Not Allowed", "only GET and HEAD are allowed"));
     };
     let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
     let host =
         hosts.next().filter(|_| hosts.next().is_none()).map(|host| String::from_utf8_lossy(host.value).into_owned());
+    // In this form, the target names the host, and the header does not count (RFC 9112, 3.2.2).
+    let (host, target) =
+        match target.strip_prefix("http://").map(|rest| rest.split_at(rest.find('/').unwrap_or(rest.len()))) {
+            Some((authority, path)) => (Some(authority.to_owned()), if path.is_empty() { "/" } else { path }),
+            None => (host, target),
+        };
     Ok(Some(HttpRequest { path: target.split_once('?').map_or(target, |(path, _)| path).to_owned(), host }))
 }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
-use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::system::files::{Durability, if_present, replace_file};
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +62,9 @@ pub struct IndexedResource {
     /// Whether its contents must be neither shown nor kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sensitive: bool,
+    /// Whether a command has to accept each new version of its file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_check: bool,
     /// The resources that its changes refresh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notifies: Vec<StoredId>,
@@ -75,21 +78,7 @@ impl IndexedResource {
         };
         let mut paths = relations.owns.map_or_else(Vec::new, |path| vec![path]);
         paths.extend(relations.edited_file.map(|file| file.path));
-        match vertex.id.kind.as_str() {
-            "user" => paths.extend(["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into)),
-            "group" => paths.push("/etc/group".into()),
-            "hostname" => paths.push("/etc/hostname".into()),
-            "cron" => {
-                for key in relations.provides {
-                    if let DependencyKey::Path(path) = key
-                        && !paths.contains(&path)
-                    {
-                        paths.push(path);
-                    }
-                }
-            }
-            _ => {}
-        }
+        paths.extend(relations.also_writes);
         let (id, thing) = (StoredId(vertex.id.clone()), relations.exclusive_name.map(Into::into));
         Self {
             id,
@@ -98,6 +87,7 @@ impl IndexedResource {
             thing,
             members,
             sensitive: vertex.meta.sensitive,
+            has_check: relations.has_check,
             notifies: Vec::new(),
         }
     }

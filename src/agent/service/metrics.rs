@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -32,8 +32,8 @@ type SeriesLabels = Vec<(&'static str, String)>;
 /// The text has another form.
 pub fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
     let (address, port) = match text.strip_prefix(':') {
-        Some(port) => (Ipv4Addr::UNSPECIFIED, port),
-        None => (Ipv4Addr::LOCALHOST, text.trim_start_matches("localhost:")),
+        Some(port) => (IpAddr::from(Ipv6Addr::UNSPECIFIED), port),
+        None => (Ipv4Addr::LOCALHOST.into(), text.trim_start_matches("localhost:")),
     };
     let parsed = port.parse().map(|port: u16| (address, port).into()).or_else(|_| text.parse());
     parsed.map_err(|_| format!("expected an address and a port, such as {METRICS_ADDRESS}"))

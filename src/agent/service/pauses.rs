@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use mgmt_base::control::status::PauseStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::{rfc3339_of_ms, time_after, unix_ms};
 use mgmt_engine::schedule::PausedVertices;
-use mgmt_resources::system::files::{Durability, create_private_directories, if_present, replace_file};
+use mgmt_resources::system::files::{Durability, create_private_directories, if_present, ignore_missing, replace_file};
 use mgmt_resources::system::machine::boot_id;
 use mgmt_site::document::{self, GRAPH_FILE_BYTES_MAX};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -23,6 +24,9 @@ use super::selector::ResourceSelector;
 
 const PAUSES_FORMAT: u64 = 1;
 const PAUSES_MAX: usize = 1000;
+/// Files that hold room for the pauses of a time when the disk is full, and their size: about 50 pauses.
+const SPARE_NAMES: [&str; 2] = [".pauses.spare1", ".pauses.spare2"];
+const SPARE_BYTES: usize = 16 << 10;
 /// The longest pause.
 pub const PAUSE_TIME_MAX: Duration = Duration::from_secs(30 * 86_400);
 
@@ -85,6 +89,11 @@ impl HostPause {
             false => now.unix_ms.saturating_sub(self.since.unix_ms),
         };
         Duration::from_millis(self.length_ms.saturating_sub(passed_ms)).min(PAUSE_TIME_MAX)
+    }
+
+    /// Whether both are the pause of one operator for one target. Those of different operators exist side by side.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.target, &self.by, self.is_remote) == (&other.target, &other.by, other.is_remote)
     }
 
     /// Takes the place of an earlier pause of the same target, whose resources may have other names by now.
@@ -198,7 +207,7 @@ impl PauseFile {
         let mut pauses = self.in_force()?;
         change(&mut pauses);
         if pauses.is_empty() {
-            return if_present(std::fs::remove_file(&self.0)).and_then(|_| lock.sync_all()).map_err(failure);
+            return self.remove().and_then(|()| lock.sync_all()).map_err(failure);
         }
         let list = serde_json::to_value(&pauses).map_err(|error| failure(error.into()))?;
         let text = format!("{}\n", json!({"format_version": PAUSES_FORMAT, "pauses": list}));
@@ -209,10 +218,54 @@ impl PauseFile {
                 format!("a host has at most {limits}: pause a directory, or everything"),
             ));
         }
-        replace_file(&self.0, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
-            .map(drop)
-            .map_err(failure)
+        match replace_file(&self.0, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes())) {
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                self.write_into_spare(&text).and_then(|()| lock.sync_all()).map_err(|_| {
+                    let remedy = "Free some space, or stop all repairs with `systemctl stop mgmt`";
+                    Failure::new(Exit::Disk, format!("{}. {remedy}", failure(error).message))
+                })
+            }
+            result => result.map(drop).map_err(failure),
+        }
     }
+
+    fn spares(&self) -> impl Iterator<Item = PathBuf> {
+        SPARE_NAMES.iter().map(|name| self.0.with_file_name(name))
+    }
+
+    /// Sets room aside, so that a pause can be set when the disk is full. That is when one is needed.
+    pub fn reserve_room(&self) {
+        for spare in self.spares().filter(|spare| !is_spare(spare)) {
+            if let Err(error) =
+                replace_file(&spare, 0o600, Durability::None, |file| file.write_all(&[b' '; SPARE_BYTES]))
+            {
+                tracing::debug!("no room for pauses on a full disk: {}: {error}", spare.display());
+            }
+        }
+    }
+
+    /// Overwrites a spare file, which needs no new block, and swaps it with the file of pauses.
+    fn write_into_spare(&self, text: &str) -> io::Result<()> {
+        let spare = self.spares().find(|spare| is_spare(spare)).ok_or(ErrorKind::StorageFull)?;
+        let mut file = File::options().write(true).open(&spare)?;
+        file.write_all(format!("{text}{}", " ".repeat(SPARE_BYTES.saturating_sub(text.len()))).as_bytes())?;
+        file.set_len(text.len().max(SPARE_BYTES) as u64)?;
+        file.sync_all()?;
+        let flags = if self.0.exists() { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
+        Ok(renameat_with(CWD, &spare, CWD, &self.0, flags)?)
+    }
+
+    /// Removes the file. One that was a spare becomes one again: another program would take its room at once.
+    fn remove(&self) -> io::Result<()> {
+        match self.spares().find(|spare| is_spare(&self.0) && !is_spare(spare)) {
+            Some(spare) => std::fs::rename(&self.0, spare),
+            None => ignore_missing(std::fs::remove_file(&self.0)),
+        }
+    }
+}
+
+fn is_spare(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|file| file.is_file() && file.len() >= SPARE_BYTES as u64)
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::Id;
-use mgmt_resources::system::glob;
 use mgmt_resources::system::paths::RealPaths;
+use mgmt_resources::system::paths::glob;
 use mgmt_resources::system::paths::normalize_path;
 use mgmt_site::assemble::canonical_kind;
 use serde::{Deserialize, Serialize};

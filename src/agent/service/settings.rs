@@ -2,16 +2,17 @@
 
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
 use mgmt_resources::safety::removals::DEFAULT_REMOVALS_MAX;
 use mgmt_resources::safety::undo::UndoLimits;
+use mgmt_resources::system::files::writers::find_writers;
 use mgmt_resources::system::files::{if_present, paths_in};
 use mgmt_site::document::{self, YamlNode, YamlValue};
-use mgmt_site::site_files::is_graph_member;
+use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -92,7 +93,7 @@ impl AgentSettings {
 }
 
 /// Where settings come from.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsSource {
     /// Absolute, and valid UTF-8.
     pub file: PathBuf,
@@ -101,10 +102,12 @@ pub struct SettingsSource {
 }
 
 /// The settings that could be read.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct LoadedSettings {
     values: Value,
     places: BTreeMap<String, String>,
+    /// The files that were read.
+    pub files: BTreeSet<PathBuf>,
     /// Each with its place. While there is one, the agent changes nothing.
     pub problems: Vec<String>,
 }
@@ -115,6 +118,16 @@ impl SettingsSource {
         self.file.with_file_name("agent.d")
     }
 
+    /// Like [`SettingsSource::load`], for a start. A file that is being written is a problem: it may lack its `noop`.
+    pub fn load_whole(&self) -> LoadedSettings {
+        let mut loaded = self.load();
+        let writer = find_writers(&loaded.files).into_iter().find(|writer| !writer.process.is_ancestor());
+        let problem = writer.map(|writer| writer.to_string());
+        let problem = problem.or_else(|| (loaded != self.load()).then(|| "the settings are being changed".to_owned()));
+        loaded.problems.extend(problem);
+        loaded
+    }
+
     /// Reads all layers, and collects their problems instead of stopping at the first.
     pub fn load(&self) -> LoadedSettings {
         let defaults = AgentSettings {
@@ -122,7 +135,12 @@ impl SettingsSource {
             removals: DEFAULT_REMOVALS_MAX,
             ..AgentSettings::default()
         };
-        let mut loaded = LoadedSettings { values: json!(defaults), places: BTreeMap::new(), problems: Vec::new() };
+        let mut loaded = LoadedSettings {
+            values: json!(defaults),
+            places: BTreeMap::new(),
+            files: BTreeSet::new(),
+            problems: Vec::new(),
+        };
         let (directory, mut files) =
             (self.drop_in_directory(), vec![self.file.clone(), self.file.with_extension("yml")]);
         files.dedup();
@@ -133,12 +151,10 @@ impl SettingsSource {
         }
         loaded.problems.extend(untrusted_file([&directory]));
         for file in files {
-            let is_yaml = file
-                .extension()
-                .is_some_and(|ending| ["yml", "yaml"].iter().any(|yaml| ending.eq_ignore_ascii_case(yaml)));
             if file == self.file || is_graph_member(&file) {
                 loaded.read_file(&file).unwrap_or_else(|problem| loaded.report(&file, &problem));
-            } else if is_yaml && is_graph_member(&file.with_extension("yaml")) {
+                loaded.files.insert(file);
+            } else if is_misnamed_member(&file) {
                 // It may say `noop`, so ignoring it could do harm.
                 loaded.report(&file, &GraphProblem::error(None, "", "is not read: its name has to end in .yaml"));
             }

@@ -152,11 +152,11 @@ impl ControlClient {
         read_line(&mut BufReader::new(self.0))?.ok_or_else(|| connection_failure(&"no answer"))
     }
 
-    fn status_in_time<T: DeserializeOwned>(self) -> Result<T, Failure> {
+    fn status_in_time<T: DeserializeOwned>(self, local: bool) -> Result<T, Failure> {
         // Monitoring systems give a plug-in 10 s.
         const STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
         self.0.set_read_timeout(Some(STATUS_TIMEOUT)).map_err(|e| connection_failure(&e))?;
-        self.status(false, true)
+        self.status(false, local)
     }
 
     /// Asks for the status of the agent's own host. An agent that hangs is a failure.
@@ -164,7 +164,15 @@ impl ControlClient {
     /// # Errors
     /// As for [`ControlClient::request`], or there is no answer in time.
     pub fn local_status(self) -> Result<AgentStatus, Failure> {
-        self.status_in_time()
+        self.status_in_time(true)
+    }
+
+    /// Like [`ControlClient::local_status`], with the other members.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn mesh_status(self) -> Result<AgentStatus, Failure> {
+        self.status_in_time(false)
     }
 
     /// Checks that the agent answers, whatever the form of its status.
@@ -172,7 +180,7 @@ impl ControlClient {
     /// # Errors
     /// As for [`ControlClient::local_status`].
     pub fn check_alive(self) -> Result<(), Failure> {
-        self.status_in_time().map(|IgnoredAny| ())
+        self.status_in_time(true).map(|IgnoredAny| ())
     }
 
     /// Sends a request about the agent's host.

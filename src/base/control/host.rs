@@ -15,11 +15,16 @@ pub enum HostControlRequest {
     Preview {
         /// The resources.
         resources: Vec<String>,
-        /// Also run their `check` commands on the present files.
+        /// For an agent of an older release, which knows no `draft`: run the `check` commands on the present files.
         validate: bool,
+        /// Instead, run their `check` commands on this version of their file, and answer with the refusals.
+        #[serde(default)]
+        draft: Option<std::path::PathBuf>,
     },
     /// Refresh these resources.
     Refresh(Vec<String>),
+    /// Read the settings and the graph again, check all resources and ask all guards. Answers when that is done.
+    Recheck,
     /// The metrics, as one text.
     Metrics,
     /// The status, the edges and the last events, for the page.
@@ -35,6 +40,6 @@ pub struct PendingWork {
     pub drift: String,
     /// The difference of its contents, as `plan` shows it.
     pub diff: Option<String>,
-    /// Why its `check` command refuses the present file.
+    /// Why its `check` command refuses the draft.
     pub refusal: Option<String>,
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_engine::report::VertexState;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +109,19 @@ pub struct PeerStatus {
     /// Those with problems, up to a limit.
     pub resources: Vec<ResourceProblem>,
     pub more_resources: u64,
+}
+
+impl PeerStatus {
+    /// What the host does not repair although nothing has failed, as a fragment that follows its name.
+    pub fn standstill(&self) -> Option<String> {
+        let all = self.graph.as_ref().map_or(0, |graph| graph.vertices);
+        let describe = |(state, words): (VertexState, &str)| {
+            self.counts.get(state.word()).map(|count| format!("{count} of {all} {words}"))
+        };
+        let parts = [(VertexState::Paused, "paused"), (VertexState::WouldChange, "would change without noop")];
+        let parts: Vec<_> = parts.into_iter().filter_map(describe).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

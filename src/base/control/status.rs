@@ -43,7 +43,10 @@ pub struct AgentStatus {
     pub pauses: Vec<PauseStatus>,
     /// Why the agent changes nothing.
     pub checks_only: Option<String>,
+    /// What is not in force.
     pub warnings: Vec<String>,
+    /// What is worth knowing, such as the warnings of the graph. It does not count for `status --check`.
+    pub notes: Vec<String>,
     pub watches: WatchStatus,
     /// Absent if other hosts were not to be asked; empty without a mesh.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -300,3 +300,18 @@ pub struct StatusArgs {
     #[command(flatten)]
     pub output: OutputArgs,
 }
+
+/// `mgmt recheck`
+#[derive(Debug, ArgGroup)]
+#[command(after_help = "It reads the settings and the graph again, checks all resources, also those that are only \
+    polled, tries the failed ones again, and asks the guards of commands. It repairs what it finds, and runs no \
+    command that has succeeded and has no `meta.poll`. Then it prints the status, and exits with 1 if something has \
+    failed or is refused.")]
+pub struct RecheckArgs {
+    /// The agent to ask.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}

@@ -71,8 +71,8 @@ pub struct FleetArgs {
 /// `mgmt validate`
 #[derive(Debug, Args)]
 pub struct ValidateArgs {
-    /// The graph files, directories or Puppet catalogs (`-`: standard input)
-    #[arg(value_name = "FILE", required_unless_present = "puppet")]
+    /// The graph files, directories or Puppet catalogs (`-`: standard input) [default: the graph of the service]
+    #[arg(value_name = "FILE")]
     pub files: Vec<String>,
     /// Report unknown keys as warnings instead of errors, as `run` does
     #[arg(long)]
@@ -94,9 +94,9 @@ pub struct ValidateArgs {
 /// `mgmt values` and `mgmt expand`
 #[derive(Debug, Args)]
 pub struct ShowSiteArgs {
-    /// The graph file or directory (`-`: standard input)
+    /// The graph file or directory (`-`: standard input) [default: the graph of the service]
     #[arg(value_name = "FILE")]
-    pub file: String,
+    pub file: Option<String>,
     /// The host.
     #[command(flatten)]
     pub fleet: FleetArgs,

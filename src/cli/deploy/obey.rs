@@ -1,9 +1,10 @@
 //! `mgmt obey`: sets the site whose versions this host takes. Only root on the host can do that.
 
-use mgmt_agent::deploy::host::directory::{DeployDirectory, save_versioned};
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::records::{HostStage, OfferReport};
 use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::service::versioned::save_versioned;
 use mgmt_base::control::status::DeployStatus;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};

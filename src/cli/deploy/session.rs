@@ -4,7 +4,6 @@
 
 use std::path::PathBuf;
 
-use mgmt_agent::deploy::host::directory::{load_versioned, save_versioned};
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::hash::ContentHash;
@@ -14,6 +13,7 @@ use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::site::{ObeyedSite, check_name};
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;

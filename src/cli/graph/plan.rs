@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use mgmt_agent::kinds::per_boot::BootRecords;
 use serde::Serialize;
 
 use mgmt_agent::kinds::KINDS;
@@ -20,6 +21,7 @@ use mgmt_engine::Graph;
 use mgmt_site::assemble;
 
 use crate::cli::args;
+use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
 use crate::cli::graph::{problems, puppet};
 use crate::cli::print::{Colour, ResultStyle, versioned};
@@ -29,16 +31,24 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 /// # Errors
 /// The graph is wrong, or output cannot be written.
 pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let mut source = args.source.resolve()?;
-    args.source.warn_of_service_labels(&source);
+    let service = ServiceView::find(&args.host_dir)?;
+    let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
     options.site = args.source.site.options();
+    service.complete(source.file(), &mut options.site);
     options.site.catalog = args.source.puppet.options();
     options.no_autoedge = args.no_autoedges;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
-    let host = source::local_host(&host_dir, &source, true)?;
+    let mut host = source::local_host(&host_dir, &source, true)?;
+    if source.file().is_some_and(|graph| service.runs(graph)) {
+        let services = std::sync::Arc::get_mut(&mut host).expect("nothing else uses the host yet");
+        services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::read_only(&host_dir.path()));
+        if service.is_noop() {
+            tracing::warn!("the settings of the service say `noop`: it makes none of these changes");
+        }
+    }
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
     let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let assembled = match &source {

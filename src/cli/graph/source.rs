@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
-use mgmt_agent::service::settings::{SETTINGS_FILE, SettingsSource};
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Printable;
@@ -22,6 +21,7 @@ use mgmt_site::site_files::graph_path;
 use serde::Serialize;
 
 use crate::cli::args;
+use crate::cli::graph::service_view::ServiceView;
 
 impl args::GraphSourceArgs {
     /// The graph that the arguments name: `FILE`, `yaml FILE`, `empty` or `--file FILE`.
@@ -58,22 +58,17 @@ impl args::GraphSourceArgs {
         }
     }
 
-    /// Only the service reads its settings. Without its labels, the same graph has other resources.
-    pub(super) fn warn_of_service_labels(&self, source: &GraphSource) {
-        let GraphSource::File(graph) = source else { return };
-        if let Some(options) = missing_label_options(SETTINGS_FILE.as_ref(), graph, &self.site.facts.label) {
-            tracing::warn!("the service runs this graph with labels that this command does not read: add{options}");
+    /// Like [`Self::resolve`], but without arguments it is the graph of the service.
+    ///
+    /// # Errors
+    /// As there, or as for [`ServiceView::graph`].
+    pub fn resolve_or_service(&self, service: &ServiceView) -> Result<GraphSource, Failure> {
+        if self.graph.is_some() || self.file.is_some() || self.puppet.puppet.is_some() {
+            return self.resolve();
         }
+        let graph = service.graph()?;
+        Ok(GraphSource::File(if super::puppet::is_puppet_code(&graph) { graph } else { graph_path(&graph) }))
     }
-}
-
-/// The options for the labels that are set in `settings` and not `given`, if the service runs this graph.
-fn missing_label_options(settings: &Path, graph: &Path, given: &[(String, String)]) -> Option<String> {
-    let service = SettingsSource { file: settings.to_owned(), options: Vec::new() }.load().settings();
-    let missing = service.labels.iter().filter(|(name, _)| given.iter().all(|(other, _)| other != *name));
-    let options: String = missing.map(|(name, value)| format!(" --label {name}={}", Printable(value))).collect();
-    let is_same = || Some(graph.canonicalize().ok()? == graph_path(&service.graph).canonicalize().ok()?);
-    (!options.is_empty() && is_same()?).then_some(options)
 }
 
 /// Whether this is a program in the language of the original mgmt, or the word that stands before one.
@@ -129,11 +124,13 @@ pub fn prepare_run(
     subdirectory: Option<&str>,
 ) -> Result<(GraphSource, HostDir, AssembleOptions, LockedHostDir), Failure> {
     let graph_source = source.resolve()?;
-    source.warn_of_service_labels(&graph_source);
     let mut host_dir = HostDir::from_args(host_dir_args)?;
     let mut options = assemble_options(&graph_source, &host_dir.hostname)?;
     options.strict = source.strict;
     options.site = source.site.options();
+    if let Some(graph) = graph_source.file() {
+        ServiceView::find(host_dir_args)?.complete(Some(graph), &mut options.site);
+    }
     options.site.catalog = source.puppet.options();
     options.noop = common.noop;
     options.parallel_max = common.sema.and_then(|count| count.0);
@@ -244,22 +241,5 @@ pub fn raise_file_limit() {
     let new_limit = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, new_limit) {
         tracing::debug!("cannot raise the limit of open files: {error}");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_labels_of_the_service_are_missed_only_in_its_graph() {
-        let root = tempfile::tempdir().expect("a temporary directory");
-        let (settings, graph) = (root.path().join("agent.yaml"), root.path().join("graph.d"));
-        std::fs::create_dir(&graph).expect("a directory");
-        assert_eq!(missing_label_options(&settings, &graph, &[]), None, "there are no settings");
-        std::fs::write(&settings, "labels: {role: web}").expect("a file");
-        assert_eq!(missing_label_options(&settings, &graph, &[]).as_deref(), Some(" --label role=web"));
-        assert_eq!(missing_label_options(&settings, &graph, &[("role".to_owned(), "db".to_owned())]), None);
-        assert_eq!(missing_label_options(&settings, root.path(), &[]), None, "it is another graph");
     }
 }

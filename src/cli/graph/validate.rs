@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::cli::args;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
 use crate::cli::graph::problems::print_problems;
+use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source;
 use crate::cli::print::versioned;
 
@@ -26,11 +27,19 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     args.files.iter().try_for_each(|file| source::check_language(file))?;
     let reader = SiteReader::new(&args.fleet)?;
     let fleet = (args.all_hosts || args.fleet.mesh.is_some()).then(|| load_fleet(&args.fleet)).transpose()?;
+    let service = ServiceView::find(&args.fleet.host_dir)?;
+    let files = match args.files.is_empty() && args.puppet.puppet.is_none() {
+        true => vec![service.graph()?.display().to_string()],
+        false => args.files.clone(),
+    };
     let mut reports = Vec::new();
     let code = args.puppet.puppet.as_ref().map(|path| path.display().to_string());
-    for (file, is_code) in args.files.iter().map(|file| (file, false)).chain(code.iter().map(|file| (file, true))) {
+    for (file, is_code) in files.iter().map(|file| (file, false)).chain(code.iter().map(|file| (file, true))) {
         let mut site = reader.open(Path::new(file))?;
         (site.options.strict, site.options.site.is_review) = (!args.no_strict, true);
+        if fleet.is_none() {
+            service.complete(Some(Path::new(file)), &mut site.options.site);
+        }
         site.options.site.catalog = args.puppet.options();
         let _catalog = site.compile_puppet_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
         let Some(fleet) = &fleet else {

@@ -21,8 +21,8 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
     (
         "Operate this host",
         &[
-            "status", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "who", "page", "metrics", "audit",
-            "setup", "agent",
+            "status", "recheck", "doctor", "events", "logs", "pause", "resume", "edit", "undo", "who", "page",
+            "metrics", "audit", "setup", "agent",
         ],
     ),
     ("Many hosts", &["deploy", "on", "obey"]),

@@ -8,9 +8,11 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
+use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::facts::HostFacts;
 use serde::Serialize;
 
+use crate::cli::graph::service_view::ServiceView;
 use crate::cli::{args, print};
 
 /// What `--json` prints.
@@ -33,7 +35,9 @@ pub fn run(args: &args::FactsArgs, out: &mut dyn Write) -> Result<Exit, Failure>
         args.output.print(&print::versioned(&fleet), out)?;
         return Ok(if fleet.silent.is_empty() { Exit::Done } else { Exit::TryAgain });
     }
-    let facts = HostFacts::collect(&args.facts.settings());
+    let mut options = SiteOptions { facts: args.facts.settings(), ..SiteOptions::default() };
+    ServiceView::find(&args.host_dir)?.complete(None, &mut options);
+    let facts = HostFacts::collect(&options.facts);
     if args.output.is_data() {
         args.output.print(&FactsRecord { format_version: 1, facts: &facts }, out)?;
     } else {

@@ -1,11 +1,13 @@
 //! `mgmt metrics` and `mgmt status --check`, for monitoring systems.
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
 use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::control::members::MemberRole;
 use mgmt_base::control::status::{AgentStatus, MeshStage, ResourceStatus};
-use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::control::{ControlClient, connect_to_agent, find_agent_of_other_user};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
@@ -33,8 +35,43 @@ pub(in crate::cli) fn metrics(args: &HostDirArgs, out: &mut dyn Write) -> Result
     print::text(&own, out).map(|()| Exit::Done)
 }
 
+/// Whether a command line, which may be wrong, asks for `status --check`.
+pub(in crate::cli) fn is_check(arguments: &[OsString]) -> bool {
+    ["status", "--check"].iter().all(|word| arguments.iter().any(|argument| argument == word))
+}
+
+/// A monitoring system knows four exit codes, and reads standard output.
+pub(in crate::cli) fn refuse_usage() -> ExitCode {
+    drop(writeln!(std::io::stdout(), "MGMT UNKNOWN: the command line is wrong; see mgmt status --help"));
+    ExitCode::from(PluginResult::Unknown as u8)
+}
+
+/// The notes of the agent, and the other hosts that repair less than they seem to.
+pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
+    // If every host asked every other one at each check, the cost would grow with the square of their number.
+    let is_master = status.mesh.as_ref().is_some_and(|mesh| mesh.quorum && mesh.role == Some(MemberRole::Master));
+    let hosts = match is_master.then(|| connect_to_agent(args).and_then(ControlClient::mesh_status)) {
+        None => Vec::new(),
+        Some(Err(failure)) => vec![format!("the other hosts are not known: {}", failure.message)],
+        Some(Ok(mesh)) => {
+            let others = mesh.peers.iter().flatten().filter(|peer| peer.member.host != status.hostname);
+            others.filter_map(|peer| Some(format!("{} has {}", peer.member.host, peer.standstill()?))).collect()
+        }
+    };
+    status.notes.iter().cloned().chain((!hosts.is_empty()).then(|| some_of(hosts))).collect()
+}
+
 pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode {
     let (result, text, figures) = match connect_to_agent(args).and_then(ControlClient::local_status) {
+        Err(failure) if !rustix::process::geteuid().is_root() && find_agent_of_other_user().is_some() => {
+            let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/mgmt".into());
+            let rule = format!("USER ALL=(root) NOPASSWD: {} status --check", program.display());
+            (
+                PluginResult::Unknown,
+                format!("{}. This line of sudoers allows it: {rule}", failure.message),
+                String::new(),
+            )
+        }
         Err(failure) => (PluginResult::Unknown, failure.message, String::new()),
         Ok(status) => {
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
@@ -44,8 +81,8 @@ pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode
                 problems.push((PluginResult::Critical, "the mesh has no quorum, or this host is not in it".to_owned()));
             }
             let result = problems.iter().map(|(result, _)| *result).max().unwrap_or(PluginResult::Ok);
-            let texts: Vec<_> =
-                problems.into_iter().map(|(_, text)| text).chain([format!("{right} of {all} right")]).collect();
+            let texts = problems.into_iter().map(|(_, text)| text).chain([format!("{right} of {all} right")]);
+            let texts: Vec<_> = texts.chain(notes(args, &status).iter().map(|note| format!("note: {note}"))).collect();
             let figures = [VertexState::Failed, VertexState::Held, VertexState::Paused, VertexState::Contested]
                 .map(|state| format!(" {}={}", state.word(), status.count(state)))
                 .concat();

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::control::members::{MemberRole, MemberState, PeerStatus};
 use mgmt_base::control::status::{
     AgentStatus, ExchangeStatus, HostUsage, MeshStage, MeshStatus, PublishStage, ResourceStatus, StoreUsage,
@@ -16,7 +17,8 @@ use mgmt_base::wording::{describe_drift, describe_fault, state_label};
 use mgmt_engine::report::VertexState;
 
 use crate::cli::args;
-use crate::cli::print::{Colour, ResultStyle, cell};
+use crate::cli::host::monitoring::{PluginResult, agent_problems};
+use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 
 /// The states in which a resource keeps its host from being converged.
 const UNSETTLED: [VertexState; 4] =
@@ -28,14 +30,27 @@ const UNSETTLED: [VertexState; 4] =
 /// There is no agent, or output cannot be written.
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(args.all, args.local)?;
+    print_status(&status, &args.output, style).map(|()| Exit::Done)
+}
+
+/// Runs `mgmt recheck`.
+///
+/// # Errors
+/// There is no agent, or output cannot be written.
+pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Failure> {
+    let agent = connect_to_agent(&args.host_dir)?;
+    tracing::info!("checking everything; the agent continues after ^C");
+    agent.request_host::<()>(HostControlRequest::Recheck)?;
+    let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
+    print_status(&status, &args.output, style)?;
+    let has_failed = agent_problems(&status).iter().any(|(result, _)| *result == PluginResult::Critical);
+    Ok(if has_failed { Exit::Failed } else { Exit::Done })
+}
+
+fn print_status(status: &Verbatim<AgentStatus>, output: &OutputArgs, style: ResultStyle) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    let result = if args.output.is_data() {
-        args.output.write(&status, &mut out)
-    } else {
-        write!(out, "{}", text(&status, style))
-    };
-    result.map_err(|e| Failure::output(&e))?;
-    Ok(Exit::Done)
+    let result = if output.is_data() { output.write(status, &mut out) } else { write!(out, "{}", text(status, style)) };
+    result.map_err(|e| Failure::output(&e))
 }
 
 /// The status as text.
@@ -85,14 +100,15 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
     lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), style)
 }
 
-/// Why nothing is changed, the warnings of the agent, and the pauses.
+/// Why nothing is changed, the warnings and notes of the agent, and the pauses.
 fn pause_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
     let line = |colour, mark: &str, text: &str| style.line(colour, mark, &Escaped(text).to_string());
     let refusal = status.checks_only.iter().map(|why| line(Colour::Red, "checking only, changing nothing: ", why));
     let warnings = status.warnings.iter().map(|warning| line(Colour::Yellow, "warning: ", warning));
     let pauses =
         status.pauses.iter().map(|pause| line(Colour::Yellow, &format!("{}: ", Printable(&pause.target)), &pause.text));
-    refusal.chain(warnings).chain(pauses).collect()
+    let notes = status.notes.iter().map(|note| line(Colour::Cyan, "note: ", note));
+    refusal.chain(warnings).chain(notes).chain(pauses).collect()
 }
 
 fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
@@ -155,6 +171,9 @@ fn members_table(peers: &[PeerStatus], style: ResultStyle) -> String {
         }
         if let Some(error) = graph.and_then(|graph| graph.error.as_ref()) {
             problems += &format!("  {host}: the graph file cannot be loaded any more: {}\n", Escaped(error));
+        }
+        if let Some(standstill) = peer.standstill() {
+            problems += &format!("  {host}: {standstill}\n");
         }
         for problem in &peer.resources {
             let (standing, name) = (Printable(state_label(&problem.standing)), Printable(&problem.resource));

@@ -1,26 +1,31 @@
-//! `mgmt edit`: opens a managed file in an editor, under a pause.
+//! `mgmt edit`: opens a managed file in an editor, under a pause. A file with a `check` is edited as a draft beside it,
+//! which takes its place only if the check accepts it.
 
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_agent::service::pauses::{BootMoment, HostPause};
 use mgmt_agent::service::selector::ResourceSelector;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::time::unix_ms;
 use mgmt_engine::resource::ContentChange;
-use mgmt_resources::system::files::if_present;
+use mgmt_resources::kinds::file::DRAFT_PREFIX;
+use mgmt_resources::safety::undo::change::UndoChange;
+use mgmt_resources::safety::undo::{UndoStore, copy_beside};
+use mgmt_resources::system::files::{if_present, ignore_missing, sync_directory};
 
 use crate::cli::args::EditArgs;
 use crate::cli::editor::editor_command;
 use crate::cli::print::ResultStyle;
 
-use super::dialog::{print_diff, print_line};
-use super::local::{OperatedHost, no_such_resource, operator_name, print_graph_reminder};
+use super::dialog::{confirm, print_diff, print_line};
+use super::local::{OperatedHost, no_such_resource, operator_name, print_graph_reminder, refresh_services};
 use super::pause::end_pauses;
 
 /// A larger file is not compared.
@@ -35,45 +40,102 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     };
     let target = ResourceSelector::Path(path.clone());
     let (resources, before) = (target.select(&index), ShownFile::read(&path)?);
-    let earlier = host.pauses.in_force()?.into_iter().find(|pause| pause.target == target);
+    let has_check = resources.iter().any(|resource| resource.has_check);
+    if has_check && !host.has_agent() {
+        let why = "has a `check`, which only a running agent can run";
+        let remedy = "start it, or use `mgmt pause`, and edit and check the file by hand";
+        return Err(Failure::new(Exit::Unavailable, format!("{} {why}: {remedy}", path.display())));
+    }
     let message = args.terms.message.clone().or_else(|| Some("mgmt edit".to_owned()));
-    let renew = || {
-        host.store_pause(
-            HostPause::new(target.clone(), args.terms.length, operator_name(), message.clone(), &index),
-            true,
-        )
-    };
+    let new_pause = || HostPause::new(target.clone(), args.terms.length, operator_name(), message.clone(), &index);
+    let earlier = host.pauses.in_force()?.into_iter().find(|pause| pause.is_same(&new_pause()));
+    let renew = || host.store_pause(new_pause(), true);
     host.record_pause(&renew()?)?;
     host.notify_agent()?;
-    let status = run_editor(&path, args.terms.length / 4, || renew().map(drop))?;
+    let edit = |file: &Path| run_editor(file, args.terms.length / 4, || renew().map(drop));
+    let result = if has_check { edit_draft(&host, &path, &resources, edit) } else { edit(&path) };
     let (pause, after) = (renew()?, ShownFile::read(&path)?);
-    let mut has_failed = !status.success();
-    if has_failed {
-        print_line(format!("the editor ended with {status}; set EDITOR to choose another one"))?;
-    }
+    let exit = match result {
+        Ok(()) => Exit::Done,
+        Err(failure) => print_line(&failure.message).map(|()| failure.exit)?,
+    };
     if before == after {
         match earlier {
             Some(earlier) => print_line(format!("unchanged; still {}", host.store_pause(earlier, false)?))?,
             None => end_pauses(&host, &[pause]).and_then(|()| print_line("unchanged; resumed"))?,
         }
-        return Ok(Exit::from_result(has_failed, false, false));
+        return Ok(exit);
     }
     host.record("edited", &target, vec![path], "by hand")?;
     print_diff(&before.diff(after, &resources), style)?;
-    let pending = host.preview(&resources, true)?;
-    for (resource, refusal) in pending.iter().filter_map(|work| Some((&work.resource, work.refusal.as_ref()?))) {
-        has_failed = true;
-        print_line(format!("{resource}: your version is in place, but fails its check: {refusal}"))?;
-    }
-    if !host.has_agent() {
-        print_line("no agent runs, so no check command has run")?;
-    } else if pending.is_empty() && earlier.is_none() && resources.iter().all(|resource| resource.members.is_none()) {
+    let pending = host.preview(&resources, None)?;
+    refresh_services(&host, &resources)?;
+    let is_whole_file = resources.iter().all(|resource| resource.members.is_none());
+    if host.has_agent() && pending.is_empty() && earlier.is_none() && is_whole_file {
         end_pauses(&host, &[pause])?;
-        return print_line("the graph agrees with your version; resumed")
-            .map(|()| Exit::from_result(has_failed, false, false));
+        return print_line("the graph agrees with your version; resumed").map(|()| exit);
     }
-    print_graph_reminder(&resources, pause.time_left(&BootMoment::now()))?;
-    Ok(Exit::from_result(has_failed, false, false))
+    print_graph_reminder(&resources, pause.time_left(&BootMoment::now())).map(|()| exit)
+}
+
+/// Lets the operator edit a copy, and puts it into place if all checks accept it. No edited draft is ever removed.
+fn edit_draft(
+    host: &OperatedHost,
+    path: &Path,
+    resources: &[&IndexedResource],
+    edit: impl Fn(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    // Editors choose their mode by the ending. Programs that include a directory leave hidden files out, and so do purges.
+    let ending = path.extension().map(|ending| format!(".{:.20}", ending.to_string_lossy())).unwrap_or_default();
+    let name = PathBuf::from(format!("{DRAFT_PREFIX}{}-{}{ending}", unix_ms(), std::process::id()));
+    let (draft, before) = (path.with_file_name(&name), ShownFile::read(path)?);
+    if before.contents.is_some() {
+        copy_beside(path, &name).map_err(|error| Failure::path("make a draft beside", path, &error))?;
+    }
+    let (copied, is_unchanged) =
+        (ShownFile::read(&draft)?, |file: &Path, old: &ShownFile| ShownFile::read(file).map(|now| now == *old));
+    let keep = |failure: Failure| {
+        Failure::new(
+            failure.exit,
+            format!("{}. Your version is not installed; it is in {}", failure.message, draft.display()),
+        )
+    };
+    loop {
+        let edited = edit(&draft);
+        if is_unchanged(&draft, &copied)? {
+            return ignore_missing(std::fs::remove_file(&draft))
+                .map_err(|error| Failure::path("remove", &draft, &error))
+                .and(edited);
+        }
+        match edited.and_then(|()| check_draft(host, resources, &draft)) {
+            Ok(()) if is_unchanged(path, &before)? => break,
+            Ok(()) => return Err(keep(Failure::new(Exit::TryAgain, "another program has changed the file meanwhile"))),
+            Err(failure) if io::stdin().is_terminal() => {
+                print_line(&failure.message)?;
+                confirm("Edit it again?", false).map_err(keep)?;
+            }
+            Err(failure) => return Err(keep(failure)),
+        }
+    }
+    let store = UndoStore::in_directory(&host.directory);
+    store.set_limits(RetentionLimits::load(&host.directory).undo);
+    let change = UndoChange::begin(Some(&store).filter(|_| resources.iter().all(|resource| !resource.sensitive)));
+    let install = || {
+        std::fs::File::open(&draft)?.sync_all()?;
+        change.replacing(rustix::fs::CWD, path, path, || std::fs::rename(&draft, path))?;
+        change.finish();
+        sync_directory(path.parent().unwrap_or(path))
+    };
+    install().map_err(|error| keep(Failure::path("replace", path, &error)))
+}
+
+fn check_draft(host: &OperatedHost, resources: &[&IndexedResource], draft: &Path) -> Result<(), Failure> {
+    let refused = host.preview(resources, Some(draft))?;
+    match refused.iter().find_map(|work| Some((&work.resource, work.refusal.as_ref()?))) {
+        Some((resource, refusal)) => Err(Failure::new(Exit::Failed, format!("{resource}: {refusal}"))),
+        None if host.has_agent() => Ok(()),
+        None => Err(Failure::new(Exit::Unavailable, "the agent has ended, so the check has not run")),
+    }
 }
 
 fn single_file(target: &ResourceSelector, resources: &[&IndexedResource]) -> Result<PathBuf, Failure> {
@@ -88,7 +150,7 @@ fn single_file(target: &ResourceSelector, resources: &[&IndexedResource]) -> Res
         .ok_or_else(|| Failure::new(Exit::Usage, "name one regular file; for other resources, use `mgmt pause`"))
 }
 
-fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Failure>) -> Result<ExitStatus, Failure> {
+fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
     let failure = |error| Failure::path("edit", path, &error);
     mgmt_agent::run::runtime()?.block_on(async {
         // ^C belongs to the editor.
@@ -96,7 +158,9 @@ fn run_editor(path: &Path, interval: Duration, renew: impl Fn() -> Result<(), Fa
         let mut editor = tokio::process::Command::from(editor_command(path).1).spawn().map_err(failure)?;
         loop {
             if let Ok(status) = tokio::time::timeout(interval, editor.wait()).await {
-                return status.map_err(failure);
+                let status = status.map_err(failure)?;
+                let why = || format!("the editor ended with {status}; set EDITOR to choose another one");
+                return if status.success() { Ok(()) } else { Err(Failure::new(Exit::Failed, why())) };
             } else if let Err(failure) = renew() {
                 tracing::warn!("the pause is not renewed: {}", failure.message);
             }

@@ -146,7 +146,7 @@ pub(in crate::cli) fn who(args: &WhoArgs) -> Result<Exit, Failure> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum VerifyRecord<'a> {
-    Intact { whole: bool, compared: bool, first: u64, head: String },
+    Intact { whole: bool, compared: bool, first: u64, head: String, missed: u64 },
     Broken { whole: bool, why: &'a str },
 }
 
@@ -155,23 +155,26 @@ pub(in crate::cli) fn verify(args: &VerifyArgs) -> Result<Exit, Failure> {
     let result = verify_history(&files, args.head.as_ref());
     if args.output.is_data() {
         let record = match &result {
-            Ok((lines, head)) => VerifyRecord::Intact {
+            Ok(chain) => VerifyRecord::Intact {
                 whole: true,
                 compared: args.head.is_some(),
-                first: *lines.start(),
-                head: head.to_string(),
+                first: *chain.lines.start(),
+                head: chain.head.to_string(),
+                missed: chain.missed,
             },
             Err(failure) => VerifyRecord::Broken { whole: false, why: &failure.message },
         };
         args.output.print(&print::versioned(record), &mut stdout())?;
         return result.map(|_| Exit::Done);
     }
-    let (lines, head) = result?;
+    let chain = result?;
     match &args.head {
         Some(outside) => {
             print_line(format!("the history is intact, and agrees with the given head up to entry {}", outside.seq))?;
         }
         None => print_line("the history is intact in itself; --head compares it with a copy from outside")?,
     }
-    print_line(format!("entries {} to {}, head {head}", lines.start(), lines.end())).map(|()| Exit::Done)
+    chain.losses().into_iter().try_for_each(|losses| print_line(format!("but it is not complete: {losses}")))?;
+    print_line(format!("entries {} to {}, head {}", chain.lines.start(), chain.lines.end(), chain.head))
+        .map(|()| Exit::Done)
 }

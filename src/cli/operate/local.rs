@@ -1,7 +1,8 @@
 //! The host that a command means: its state directory, and its agent if one runs.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_agent::service::history::entry::HistoryEntry;
@@ -123,21 +124,26 @@ impl OperatedHost {
         self.ask(HostControlRequest::ReadPauses)
     }
 
-    pub(super) fn preview(&self, resources: &[&IndexedResource], validate: bool) -> Result<Vec<PendingWork>, Failure> {
+    /// What the end of a pause would do to these resources. With a draft of their file: the checks that refuse it.
+    pub(super) fn preview(
+        &self,
+        resources: &[&IndexedResource],
+        draft: Option<&Path>,
+    ) -> Result<Vec<PendingWork>, Failure> {
         let mut pending = Vec::new();
         for batch in resources.chunks(PREVIEW_BATCH) {
             let resources = batch.iter().map(|resource| resource.id.0.to_string()).collect();
-            pending
-                .extend(self.ask::<Vec<_>>(HostControlRequest::Preview { resources, validate })?.into_iter().flatten());
+            let request = HostControlRequest::Preview { resources, validate: false, draft: draft.map(Into::into) };
+            pending.extend(self.ask::<Vec<_>>(request)?.into_iter().flatten());
         }
         Ok(pending)
     }
 
-    /// Stores a pause in the place of an earlier one of the same target. With `only_extends`, a longer one stays.
+    /// Stores a pause in the place of this operator's earlier one of the same target. With `only_extends`, a longer one stays.
     pub(super) fn store_pause(&self, mut pause: HostPause, only_extends: bool) -> Result<HostPause, Failure> {
         let now = BootMoment::now();
         self.pauses.change(|pauses| {
-            match pauses.iter().position(|other| other.target == pause.target).map(|number| pauses.remove(number)) {
+            match pauses.iter().position(|other| other.is_same(&pause)).map(|number| pauses.remove(number)) {
                 Some(earlier) if only_extends && earlier.time_left(&now) > pause.time_left(&now) => pause = earlier,
                 Some(earlier) => pause.succeed(earlier),
                 None => {}
@@ -206,4 +212,21 @@ pub(super) fn print_graph_reminder(resources: &[&IndexedResource], left: Duratio
     print_line(format!(
         "The graph still wants the other version ({places}). It comes back at {time} unless you change that line."
     ))
+}
+
+/// Lets the services read a file that was changed by hand.
+pub(super) fn refresh_services(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
+    let notified = resources.iter().flat_map(|resource| &resource.notifies).map(|id| &id.0);
+    let (services, mut others): (BTreeSet<_>, BTreeSet<_>) = notified.partition(|id| id.kind.as_str() == "svc");
+    if !services.is_empty() {
+        match host.ask::<()>(HostControlRequest::Refresh(services.iter().map(ToString::to_string).collect()))? {
+            Some(()) => print_line(format!("refreshing {}", some_of(services)))?,
+            None => others.extend(services),
+        }
+    }
+    if others.is_empty() {
+        Ok(())
+    } else {
+        print_line(format!("not refreshed, do it by hand if needed: {}", some_of(others)))
+    }
 }

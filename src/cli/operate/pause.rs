@@ -63,6 +63,10 @@ pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
             (_, covered) => print_line(format!("{pause}: {}", some_of(covered.iter().map(|resource| &resource.id.0))))?,
         }
     }
+    for old in earlier.iter().filter(|old| pauses.iter().any(|new| new.target == old.target)) {
+        let fate = if pauses.iter().any(|new| new.is_same(old)) { "this replaces" } else { "this leaves in force" };
+        print_line(format!("{fate} the earlier pause of {}: {old}", old.target))?;
+    }
     let paused = paused_vertices(&host.pauses.in_force()?, &index);
     let enforced: BTreeSet<_> = covered
         .iter()
@@ -134,8 +138,16 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
                     || (selects_all && (names_all(target) || (is_by_name(target) && !covered.is_empty())))
             })
     };
-    let (ending, staying): (Vec<_>, Vec<_>) = pauses.into_iter().partition(is_meant);
+    let (mut ending, mut staying): (Vec<_>, Vec<_>) = pauses.into_iter().partition(is_meant);
+    // An operator who ends a pause of their own does not mean that of a colleague, too.
+    let is_own = |pause: &HostPause| pause.by == operator_name() && !pause.is_remote;
+    if !args.targets.is_empty() && ending.iter().any(is_own) {
+        staying.extend(ending.extract_if(.., |pause| !is_own(pause)));
+    }
     if !ending.is_empty() {
+        for pause in ending.iter().filter(|pause| !is_own(pause)) {
+            print_line(format!("this ends the pause of another operator: {}, {pause}", pause.target))?;
+        }
         let (before, after) = (paused_vertices(&ending, &index), paused_vertices(&staying, &index));
         let freed: Vec<_> = index
             .resources
@@ -174,7 +186,7 @@ fn show_and_confirm(
         print_line("no agent runs: `mgmt plan FILE` shows what the next run replaces")?;
         return confirm("End the pause?", yes);
     }
-    let pending = host.preview(freed, false)?;
+    let pending = host.preview(freed, None)?;
     for work in &pending {
         print_line(format!("{}: {}", work.resource, describe_drift(&work.drift)))?;
         work.diff.iter().try_for_each(|diff| print_diff(diff, style))?;
@@ -187,7 +199,7 @@ fn show_and_confirm(
 }
 
 pub(super) fn end_pauses(host: &OperatedHost, ending: &[HostPause]) -> Result<(), Failure> {
-    host.pauses.change(|pauses| pauses.retain(|pause| ending.iter().all(|ended| ended.target != pause.target)))?;
+    host.pauses.change(|pauses| pauses.retain(|pause| ending.iter().all(|ended| !ended.is_same(pause))))?;
     for pause in ending {
         host.record("resumed", &pause.target, pause.paths(), format!("the pause of {}", pause.by))?;
     }

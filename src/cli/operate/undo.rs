@@ -9,11 +9,11 @@ use mgmt_agent::service::index::IndexedResource;
 use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_agent::service::pauses::{BootMoment, HostPause};
 use mgmt_agent::service::selector::{ResourceSelector, is_within};
-use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rfc3339;
-use mgmt_resources::safety::undo::{KeptVersion, UndoChange, UndoStore};
+use mgmt_resources::safety::undo::change::UndoChange;
+use mgmt_resources::safety::undo::{KeptVersion, UndoStore};
 use mgmt_resources::system::paths::{RealPaths, normalize_path};
 use serde::Serialize;
 
@@ -22,7 +22,7 @@ use crate::cli::print::{self, ResultStyle};
 
 use super::dialog::{confirm, print_diff, print_line};
 use super::edit::ShownFile;
-use super::local::{OperatedHost, operator_name, print_graph_reminder};
+use super::local::{OperatedHost, operator_name, print_graph_reminder, refresh_services};
 
 const UNDO_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// With more files, only their names are shown.
@@ -51,11 +51,16 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     } else if versions.is_empty() {
         let (size, days) = (store.limits().file_size >> 10, store.limits().days);
         let rule = format!(
-            "replaced files of up to {size} KiB are kept for {days} days, unless they are sensitive or the disk is nearly full"
+            "replaced files of up to {size} KiB are kept for {days} days, unless they are sensitive; a nearly full disk keeps only the newest"
         );
         return Err(Failure::new(Exit::Failed, format!("no earlier version of {path:?} is kept: {rule}")));
     } else {
-        return restore(&host, &store, &path, &choose(&versions, args.to)?, args.yes, style);
+        let (chosen, is_complete) = choose(&versions, args.to)?;
+        let exit = match chosen.is_empty() {
+            true => print_line("nothing to restore for that time; --list shows the versions").map(|()| Exit::Done)?,
+            false => restore(&host, &store, &path, &chosen, args.yes, style)?,
+        };
+        return Ok(if is_complete { exit } else { Exit::Failed });
     }
     Ok(Exit::Done)
 }
@@ -101,19 +106,65 @@ fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
 }
 
 /// For each path, the version that was there at `time`, or before the last change. Directories precede their members.
-fn choose(versions: &[KeptVersion], time: Option<SystemTime>) -> Result<Vec<&KeptVersion>, Failure> {
-    let time = time.or(versions.last().map(|last| last.replaced_at));
-    let mut chosen = BTreeMap::new();
-    for version in versions.iter().filter(|version| Some(version.replaced_at) >= time) {
-        chosen.entry(&version.path).or_insert(version);
+/// Also returns whether all of them are kept.
+fn choose(versions: &[KeptVersion], time: Option<SystemTime>) -> Result<(Vec<&KeptVersion>, bool), Failure> {
+    let Some(time) = time.or(versions.last().map(|last| last.replaced_at)) else { return Ok((Vec::new(), true)) };
+    let mut later: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for version in versions.iter().filter(|version| version.replaced_at >= time) {
+        later.entry(&version.path).or_default().push(version);
     }
-    if chosen.is_empty() {
-        return Err(Failure::new(
-            Exit::Failed,
-            "nothing was replaced there since that time: --list shows the versions",
-        ));
+    let (mut chosen, mut later_ones, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    for (path, later) in later {
+        match version_at(&later, time).map_err(|error| Failure::path("read the versions of", path, &error))? {
+            VersionAt::Kept(version) => chosen.push(version),
+            VersionAt::Present => print_line(format!("{}: only repaired edits came since that time", path.display()))?,
+            VersionAt::Later(version) => {
+                later_ones.push(path.display());
+                chosen.push(version);
+            }
+            VersionAt::Unknown => unknown.push(path.display()),
+        }
     }
-    Ok(chosen.into_values().collect())
+    if !later_ones.is_empty() {
+        print_line(format!(
+            "{}: written after that time; this is the oldest version that is kept",
+            some_of(later_ones)
+        ))?;
+    }
+    if !unknown.is_empty() {
+        print_line(format!(
+            "{}: no version of that time is kept, because another program has overwritten it. --list shows the later \
+             ones, and --to with a time from there restores one",
+            some_of(&unknown)
+        ))?;
+    }
+    Ok((chosen, unknown.is_empty()))
+}
+
+enum VersionAt<'v> {
+    Kept(&'v KeptVersion),
+    /// The repairs since then have only put it back.
+    Present,
+    /// The path had been written since, but not against the graph: this is what mgmt found there first.
+    Later(&'v KeptVersion),
+    Unknown,
+}
+
+/// What was at a path at `time`. `later` has the versions that were replaced since, the oldest first.
+fn version_at<'v>(later: &[&'v KeptVersion], time: SystemTime) -> std::io::Result<VersionAt<'v>> {
+    if later[0].in_place_since()? <= time {
+        return Ok(VersionAt::Kept(later[0]));
+    }
+    // An edit has overwritten it, and the repair of that edit has written it again.
+    for (number, edit) in later.iter().enumerate() {
+        match later.get(number + 1) {
+            _ if edit.strayed_at.is_none() && number == 0 => return Ok(VersionAt::Later(edit)),
+            _ if edit.strayed_at.is_none() => return Ok(VersionAt::Unknown),
+            Some(next) if next.took_place_of(edit) => return Ok(VersionAt::Kept(next)),
+            _ => {}
+        }
+    }
+    Ok(VersionAt::Present)
 }
 
 fn restore(
@@ -127,10 +178,10 @@ fn restore(
     let (index, target) = (host.index()?, ResourceSelector::Path(path.to_owned()));
     let resources = affected(target.select(&index), chosen);
     let is_sensitive = resources.iter().any(|resource| resource.sensitive);
-    let room = UndoChange::begin(Some(store).filter(|_| !is_sensitive));
+    let room = UndoChange::preview(Some(store).filter(|_| !is_sensitive));
     for version in chosen {
-        let is_lost = version.path.symlink_metadata().is_ok_and(|present| !room.reserve(present.len()));
-        let loss = if is_lost { "; the present one cannot be kept" } else { "" };
+        let refusal = version.path.symlink_metadata().ok().and_then(|present| room.refusal(present.len()));
+        let loss = refusal.map(|why| format!("; the present one cannot be kept: {why}")).unwrap_or_default();
         print_line(format!(
             "{}: the version replaced at {}{loss}",
             version.path.display(),
@@ -194,20 +245,4 @@ fn wait_for_repairs(host: &OperatedHost, resources: &[&IndexedResource]) -> Resu
             "the path is paused now, but an earlier repair still runs: repeat the command",
         ))
     })
-}
-
-fn refresh_services(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
-    let notified = resources.iter().flat_map(|resource| &resource.notifies).map(|id| &id.0);
-    let (services, mut others): (BTreeSet<_>, BTreeSet<_>) = notified.partition(|id| id.kind.as_str() == "svc");
-    if !services.is_empty() {
-        match host.ask::<()>(HostControlRequest::Refresh(services.iter().map(ToString::to_string).collect()))? {
-            Some(()) => print_line(format!("refreshing {}", some_of(services)))?,
-            None => others.extend(services),
-        }
-    }
-    if others.is_empty() {
-        Ok(())
-    } else {
-        print_line(format!("not refreshed, do it by hand if needed: {}", some_of(others)))
-    }
 }

@@ -35,7 +35,7 @@ pub(in crate::cli) fn run(
         return print_settings(&settings_source.load());
     }
     let program = prepare_process()?;
-    let loaded = settings_source.load();
+    let loaded = settings_source.load_whole();
     let (settings, is_valid) = (loaded.settings(), loaded.problems.is_empty());
     let host_dir = HostDir::from_args(&HostDirArgs { hostname: settings.hostname.clone(), ..args.host_dir.clone() })?;
     let state = LockedHostDir::acquire(&host_dir, None)?;

@@ -8,6 +8,8 @@ use mgmt_agent::service::program::RUNNING_PROGRAM;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
+use mgmt_resources::system::selinux;
+use rustix::fs::FileType;
 
 use crate::cli::args::SetupArgs;
 
@@ -95,7 +97,10 @@ impl SetupStep {
     fn carry_out(&self) -> io::Result<()> {
         let write = |path: &str, mode, bytes: &[u8]| match fs::read(path) {
             Ok(present) if present == bytes => Ok(()),
-            _ => replace_file(Path::new(path), mode, Durability::Durable, |file| file.write_all(bytes)).map(drop),
+            _ => {
+                let replace = || replace_file(Path::new(path), mode, Durability::Durable, |file| file.write_all(bytes));
+                selinux::creating(Path::new(path), FileType::RegularFile, replace).map_err(io::Error::other)?.map(drop)
+            }
         };
         match self {
             Self::CreateDirectory(path) => fs::create_dir_all(path),

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::cli::args::ShowSiteArgs;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
+use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::{problems, source};
 use crate::cli::print;
 
@@ -30,15 +31,18 @@ struct ExpansionRecord<'a> {
 
 /// Assembles the graph for the host that the arguments name, and prints its problems.
 fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
-    source::check_language(&args.file)?;
+    args.file.iter().try_for_each(|file| source::check_language(file))?;
+    let service = ServiceView::find(&args.fleet.host_dir)?;
+    let file = args.file.as_ref().map_or_else(|| service.graph(), |file| Ok(file.into()))?;
     let (host_dir, reader) = (HostDir::from_args(&args.fleet.host_dir)?, SiteReader::new(&args.fleet)?);
-    let mut site = reader.open(args.file.as_ref())?;
+    let mut site = reader.open(&file)?;
     let assembled = if args.fleet.mesh.is_some() {
         let fleet = load_fleet(&args.fleet)?;
         check_member(&fleet, &host_dir.hostname)?;
         let mesh = site.settle(&fleet)?;
         site.assemble_for(&host_dir.hostname, &fleet, &mesh)
     } else {
+        service.complete(Some(&file), &mut site.options.site);
         site.options.hostname.clone_from(&host_dir.hostname);
         site.assemble_here(&source::load_known_exports(&host_dir, &args.fleet.host_dir)?.0)
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
-use mgmt_resources::system::glob;
+use mgmt_resources::system::paths::glob;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::unknown_keys::DELETE_GRAPH_LINE;

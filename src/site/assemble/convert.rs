@@ -8,7 +8,7 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocati
 use mgmt_base::host_name::normalize_hostname;
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::{ParamType, ParamValue};
-use mgmt_resources::system::glob;
+use mgmt_resources::system::paths::glob;
 
 use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;

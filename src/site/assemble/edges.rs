@@ -70,6 +70,12 @@ pub(super) fn add_edges(
                 order.extend((from_number != to_number).then(|| Edge::order(from_number, to_number)));
             } else if matches!((from, to), (EdgeEnd::Own(_), EdgeEnd::Own(_))) {
                 graph.connect(from_number, to_number, edge.notify);
+                if edge.notify && vertices.relations[from_number].ticks && vertices.relations[to_number].needs_refresh {
+                    let message = format!("a tick is no refresh, so {} never runs {}", edge.from, edge.to);
+                    let hint = "remove `refreshonly`: the command then runs at the start and at each tick; \
+                                or use a `cron`, which does not run at the start";
+                    problems.push(GraphProblem::warning(edge.location, &edge.subject, message).hint(hint.to_owned()));
+                }
             } else if from_number != to_number {
                 optional.push(Edge::dependency(from_number, to_number, edge.notify));
             }

@@ -326,6 +326,7 @@ impl VertexBuilder<'_> {
         declared: &mut DeclaredResource<'_>,
         graph_paths: &Arc<GraphPaths>,
     ) -> (Option<BuiltResource>, Vec<ParamProblem>) {
+        let is_first_format = declared.format == GraphFormat::First;
         let DeclaredResource { id, info, first_dialect, params, meta, confined_to, exported_name, rejections, .. } =
             declared;
         let context = BuildContext {
@@ -333,6 +334,7 @@ impl VertexBuilder<'_> {
             name: &id.name,
             original_name: exported_name.as_deref().unwrap_or(&id.name),
             original_format: *first_dialect,
+            is_first_format,
             sensitive: meta.sensitive,
             autogroup: meta.autogroup,
             removals: meta.removals,

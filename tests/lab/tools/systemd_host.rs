@@ -64,6 +64,12 @@ impl SystemdHost {
         script("systemd-host", &["start", &self.name]);
     }
 
+    /// Shuts down in order, and boots again.
+    pub(crate) fn reboot(&self) {
+        script("systemd-host", &["stop", &self.name]);
+        script("systemd-host", &["start", &self.name]);
+    }
+
     /// The path of a file of the host on this machine. Changes through it raise events on the host.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))

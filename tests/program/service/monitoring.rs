@@ -30,7 +30,9 @@ fn the_series_count_what_happened() {
             "mgmt_converged 0\n",
         ],
     );
-    assert_has(&http(address, "GET /healthz", "any"), &["200 OK"]);
+    assert_has(&http(address, "GET http://any/healthz", "other"), &["200 OK"]);
+    let head = http(address, "HEAD /healthz", "any");
+    assert!(head.starts_with("HTTP/1.1 200 OK") && head.ends_with("\r\n\r\n"), "{head}");
     assert_has(&host.ends(2, "status --check").out, &["MGMT CRITICAL: 1 failed: exec[broken]", "| resources=4"]);
     let start = || {
         host.ok("metrics")

@@ -1,5 +1,6 @@
 //! `pause`, `resume` and `edit`.
 
+use mgmt_testkit::process::ProgramOutput;
 use mgmt_testkit::wait::wait_until;
 
 use super::helpers::NOTIFYING;
@@ -126,9 +127,31 @@ fn edit_renews_its_pause_checks_the_result_and_names_the_line() {
     let _agent = host.service();
     assert_has(&host.with_editor("true", "edit a").out, &["unchanged; resumed"]);
     host.ok("status --check");
-    let edited = host.with_editor("echo wrong >a; sleep 5; touch", "edit a --for 4s");
-    assert_eq!(edited.code, 1);
-    assert_has(&edited.out, &["+wrong", "fails its check", "graph.yaml:3"]);
+    host.write_script("editor", "#!/bin/sh\ncat new >$1; sleep $(cat time)");
+    let edit = |text: &str, time: &str| {
+        host.write("new", text);
+        host.write("time", time);
+        host.with_editor("./editor", "edit a --for 4s")
+    };
+    edit("wrong", "0").shows(1, &["Your version is not installed", ".mgmt-edit-"]);
+    assert_eq!(host.shell("cat a .mgmt-edit-*"), "rightwrong");
+    edit("also right", "5").shows(0, &["+also right", "graph.yaml:3"]);
+    assert_eq!(host.read("a"), "also right");
+}
+
+#[test]
+fn the_pause_of_one_operator_outlasts_that_of_another() {
+    let host = site(NOTIFYING);
+    let _agent = host.service();
+    let by = |operator: &str, line: &str| ProgramOutput::run(host.command(line.split(' ')).env("SUDO_USER", operator));
+    by("alice", "pause a --for 3d -m migration").expect_code(0);
+    host.write("a", "by hand");
+    by("bob", "pause a --for 2s").shows(0, &["leaves in force", "alice"]);
+    by("bob", "resume a").expect_code(0);
+    assert_has(&host.ok("recheck"), &["migration"]);
+    assert_eq!(host.read("a"), "by hand");
+    by("alice", "pause a --for 1h").shows(0, &["this replaces", "migration"]);
+    by("bob", "resume a --yes").shows(0, &["ends the pause of another operator"]);
 }
 
 #[test]

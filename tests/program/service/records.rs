@@ -1,5 +1,7 @@
 //! The undo store and the history.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use super::helpers::{NOTIFYING, http};
 use crate::site::{assert_has, site};
 
@@ -51,6 +53,21 @@ fn versions_are_listed_chosen_and_forgotten() {
     assert_has(&host.ends(1, "undo a").err, &["no earlier version"]);
     host.write("a", vec![b'x'; (1 << 20) + 1]);
     assert_has(&host.ok("plan graph.yaml"), &["cannot be undone"]);
+}
+
+#[test]
+fn undo_to_a_time_passes_over_later_edits_and_a_kept_version_is_a_file_of_its_own() {
+    let host = site("resources: {file: [{path: a, content: good}]}");
+    let _agent = host.service();
+    let time = host.shell("sleep 0.05; date -u +%FT%T.%3NZ; sleep 0.05");
+    host.write("a", "junk");
+    host.wait_for_file("a", "good");
+    let old = std::fs::File::open(host.path("a")).unwrap();
+    host.edit("graph.yaml", "good", "bad");
+    host.wait_for_file("a", "bad");
+    mgmt_testkit::wait::wait_until("no link hides the replacement", || old.metadata().unwrap().nlink() == 0);
+    host.ok(&format!("undo a --to {time}"));
+    assert_eq!(host.read("a"), "good");
 }
 
 #[test]

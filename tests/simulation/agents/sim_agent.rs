@@ -256,7 +256,7 @@ impl SimAgent {
                             (Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap())), Some((ticket, fix)))
                         }
                         Ok(CheckResult::Unknown(what)) => (Err(Fault::new(what)), None),
-                        Ok(CheckResult::NotReady(what)) => (Ok(CheckSummary::NotReady(what.into_owned())), None),
+                        Ok(CheckResult::NotReady(what)) => (Ok(CheckSummary::NotReady(what)), None),
                         Err(fault) => (Err(fault), None),
                     };
                     (ScheduleEvent::Checked(ticket, found), fix)

@@ -15,8 +15,9 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal};
 
 use crate::kinds::file;
-use crate::safety::undo::UndoChange;
+use crate::safety::undo::change::UndoChange;
 use crate::system::checksum::{Checksum, ChecksumHasher};
+use crate::system::selinux;
 
 /// The file in an unpacked directory that records which archive it came from.
 pub(crate) const MARKER_FILE: &str = ".mgmt-archive";
@@ -136,6 +137,7 @@ impl StagingDir {
 
     /// Swaps the staging directory with the one at `path`. The old one is then here, and is removed on drop.
     pub(super) fn swap_into_place(&self, path: &Path, replaces: bool) -> Result<(), Fault> {
+        selinux::label_tree(&self.path, path)?;
         let flags = if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
         renameat_with(CWD, &self.path, CWD, path, flags).map_err(|error| match error {
             Errno::INVAL | Errno::NOSYS if replaces => {

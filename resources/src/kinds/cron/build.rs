@@ -148,7 +148,9 @@ fn build_crontab(params: &mut Params, context: &BuildContext<'_>) -> Result<Buil
         relations.wants.push(DependencyKey::User(user.clone()));
         add_command_relations(&mut relations, &cmd);
     }
-    Ok(BuiltResource { resource: Arc::new(Crontab::new(user, entry, context)), relations, warnings: Vec::new() })
+    let crontab = Crontab::new(user, entry, context);
+    relations.also_writes = crontab.spool_files().into();
+    Ok(BuiltResource { resource: Arc::new(crontab), relations, warnings: Vec::new() })
 }
 
 fn build_timer(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -223,6 +225,7 @@ fn parse_job(
 fn relations(stem: &str, job: Option<&CronJob>, timer: PathBuf, service: PathBuf) -> ResourceRelations {
     let mut relations = ResourceRelations { owns: Some(timer.clone()), ..ResourceRelations::default() };
     relations.wants.push(DependencyKey::NearestParent(timer.clone()));
+    relations.also_writes.push(service.clone());
     let Some(job) = job else { return relations };
     let units = ["timer", "service"].map(|suffix| DependencyKey::Unit(format!("{stem}.{suffix}")));
     relations.provides = [timer, service].map(DependencyKey::Path).into_iter().chain(units).collect();

@@ -15,6 +15,7 @@ use crate::host::HostRef;
 use crate::kind::BuildContext;
 use crate::kinds::cron::crontab_entry::{CrontabEntry, EditedCrontab};
 use crate::safety::restore_point::PathChange;
+use crate::safety::undo::change::UndoChange;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
 use crate::system::tools::{Tool, format_status};
@@ -86,12 +87,15 @@ impl Resource for Crontab {
         })
     }
 
-    async fn apply(&self, drift: CrontabDrift, _: &ApplyContext) -> Result<Applied, Fault> {
+    async fn apply(&self, drift: CrontabDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let _lock = EDIT_LOCK.lock().await;
         let Some(version) = self.new_version().await? else { return Ok(Applied::Unchanged) };
         let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-        let files = drift.spool_files.into_iter().filter(|path| path.parent().is_some_and(is_directory));
-        self.host.safety.restore_point.keep_paths(files.map(|path| (path, PathChange::Entry)))?;
+        let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
+        self.host.safety.restore_point.keep_paths(files.clone().map(|path| (path.clone(), PathChange::Entry)))?;
+        let undo = UndoChange::for_repair(self.host.safety.undo.as_ref().filter(|_| !self.sensitive), context.cause);
+        files.filter(|path| !is_directory(path)).for_each(|path| undo.keep_copy(path));
+        undo.finish_in_batch(&self.host.fsync).await;
         let output = self.tool("-").input(version.after).run().await?;
         if self.sensitive && !output.status.success() {
             return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))));
@@ -108,7 +112,7 @@ impl Crontab {
     }
 
     /// The possible files of the crontab.
-    fn spool_files(&self) -> [PathBuf; 3] {
+    pub(super) fn spool_files(&self) -> [PathBuf; 3] {
         SPOOL_DIRS.map(|directory| Path::new(directory).join(&self.user))
     }
 

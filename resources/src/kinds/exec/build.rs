@@ -25,15 +25,25 @@ pub static INFO: KindInfo = KindInfo {
 Runs `cmd` once after each start of mgmt, and again on every event: a change in `watchfiles` or `mtimes`, a line from
 `watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
-the last success. With `refreshonly`, only a refresh causes a run.
+the last success. With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
+
+In a graph file without `graph: NAME`, an agent watches `creates`: if the path has been gone for 3 seconds, the
+command runs again, unless it has `refreshonly`. That run waits while the resource is paused, while a program changes
+packages, during a shutdown, and while the file system of the path is not mounted. If the path keeps vanishing within
+ten minutes of the last time, the delay doubles from the seventh loss on, up to 51 minutes.
+
+No event tells that a guard would answer differently. So an agent asks the guards again: after the first run of the
+command, every 30 minutes, and at `mgmt recheck`. If one wants the command to run, `mgmt status` reports that, and the
+command does not run. To have it run, set `poll` in `meta`.
+Commands with `poll` or `refreshonly` are left out of these rounds.
 
 With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
 the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.
 
-A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its environment
-contains PATH, HOME, USER, LANG=C.UTF-8 and `env`, and MGMT_FENCE with the fencing token if the resource holds a
-semaphore that hosts share. The output goes to the log line by line, up to 1,000 lines or 256 KiB a run. The error of a
-failed command contains its last lines of output.
+A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its
+environment contains PATH, HOME, USER, LANG=C.UTF-8 and `env`, and MGMT_FENCE with the fencing token if the resource
+holds a semaphore that hosts share. The output goes to the log line by line, up to 1,000 lines or 256 KiB a run. The
+error of a failed command contains its last lines of output, and an earlier one that seems to name the cause.
 
 If mgmt stops the command, or it runs longer than `timeout`, its whole process group gets SIGTERM, and SIGKILL 10
 seconds later. Background processes of a command that ends by itself keep running and do not delay it. Redirect their
@@ -182,7 +192,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     let exec = build_exec(params, context, &mut issues);
     match exec {
         Some(exec) if issues.problems.is_empty() => {
-            let relations = relations(&exec);
+            let also_writes = exec.creates.iter().filter(|_| exec.watches_creates).cloned().collect();
+            let relations = ResourceRelations { needs_refresh: exec.refreshonly, also_writes, ..relations(&exec) };
             Ok(BuiltResource { resource: Arc::new(exec), relations, warnings: issues.warnings })
         }
         _ => Err(issues.problems),
@@ -222,6 +233,7 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
     if settings.isolation.is_some() && command.as_ref().is_some_and(|line| line.input.is_some()) {
         issues.problems.push(ParamProblem::new("stdin", "cannot be combined with isolate"));
     }
+    let refreshonly = params.bool("refreshonly").unwrap_or(false);
     Some(Exec {
         name: context.name.to_owned(),
         refreshcmd,
@@ -232,7 +244,8 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
         nifcmd: command_line(params, &NIFCMD, Vec::new(), issues),
         donecmd: command_line(params, &DONECMD, Vec::new(), issues),
         timeout: timeout(params, issues),
-        refreshonly: params.bool("refreshonly").unwrap_or(false),
+        refreshonly,
+        watches_creates: !(refreshonly || context.is_first_format || context.host.single_run),
         watchfiles: paths(params.texts("watchfiles")),
         creates: path(params.non_empty_text("creates")),
         mtimes: paths(params.texts("mtimes")),

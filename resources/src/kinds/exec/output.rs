@@ -15,6 +15,11 @@ const TAIL_BYTES_MAX: usize = 64 * 1024;
 /// How many of the last lines an error message shows, and how much of each.
 const SHOWN_LINES_MAX: usize = 3;
 const SHOWN_CHARS_MAX: usize = 200;
+/// Of this many lines before those, the first one with such a word is shown too. Without one, the very first line is
+/// shown, if only a few are left out.
+const SEARCHED_LINES_MAX: usize = 50;
+const ERROR_WORDS: [&str; 6] = ["error", "fatal", "failed", "cannot", "denied", "not found"];
+const SHORT_OUTPUT_LINES_MAX: usize = 8;
 
 /// One of the two output streams of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,8 +163,16 @@ fn push_tail(tail: &mut VecDeque<u8>, bytes: &[u8]) {
 
 fn last_lines(tail: &mut VecDeque<u8>) -> Vec<String> {
     let bytes = tail.make_contiguous();
-    let lines = bytes.rsplit(|byte| *byte == b'\n').map(|line| line.trim_ascii()).filter(|line| !line.is_empty());
-    let mut shown: Vec<String> = lines.take(SHOWN_LINES_MAX).map(shorten).collect();
+    let mut lines = bytes.rsplit(|byte| *byte == b'\n').map(|line| line.trim_ascii()).filter(|line| !line.is_empty());
+    let mut shown: Vec<String> = lines.by_ref().take(SHOWN_LINES_MAX).map(shorten).collect();
+    let earlier: Vec<String> = lines.take(SEARCHED_LINES_MAX).map(shorten).collect();
+    let names_error = |line: &String| ERROR_WORDS.iter().any(|word| line.to_lowercase().contains(word));
+    let is_short = (1..=SHORT_OUTPUT_LINES_MAX).contains(&earlier.len());
+    // Many programs name the cause first, and then give advice.
+    if let Some(cause) = earlier.iter().rposition(names_error).or_else(|| is_short.then(|| earlier.len() - 1)) {
+        shown.extend((cause > 0).then(|| "…".to_owned()));
+        shown.push(earlier[cause].clone());
+    }
     shown.reverse();
     shown
 }

@@ -53,11 +53,18 @@ pub(super) struct ExecTuning {
     pub(super) grace: Duration,
     /// The first delay before a failed `watchcmd` is restarted.
     pub(super) restart_delay: Duration,
+    /// How long `creates` has to be gone before the command runs again. A program may replace it in two steps.
+    pub(super) creates_grace: Duration,
 }
 
 impl Default for ExecTuning {
     fn default() -> Self {
-        Self { mgmt_program: PathBuf::from("/proc/self/exe"), grace: STOP_GRACE, restart_delay: Duration::from_secs(1) }
+        Self {
+            mgmt_program: PathBuf::from("/proc/self/exe"),
+            grace: STOP_GRACE,
+            restart_delay: Duration::from_secs(1),
+            creates_grace: Duration::from_secs(3),
+        }
     }
 }
 

@@ -87,6 +87,7 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         ifequals: None,
         nifcmd: None,
         creates: None,
+        watches_creates: false,
         mtimes: Vec::new(),
         donecmd: None,
     };

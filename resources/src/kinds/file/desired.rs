@@ -157,6 +157,11 @@ pub(super) fn parse_spec(
         options,
     };
     warnings.extend(useless_options(&desired, purge));
+    let is_empty_file = desired.entry_type == DesiredType::File(DesiredContents::Unmanaged) && desired.create;
+    let is_executable = || desired.mode.as_ref().is_some_and(|mode| mode.bits(0, false) & 0o100 != 0);
+    if is_empty_file && !desired.options.keeps_type() && !desired.slow && is_executable() && !desired.path.exists() {
+        warnings.push(ParamProblem::new("path", "becomes an empty file; for a directory, end it with a slash"));
+    }
     Ok((desired, warnings))
 }
 

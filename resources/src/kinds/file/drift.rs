@@ -5,6 +5,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::kinds::file::attributes::{self, OwnerIds, executable_as, file_type, k
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::parent_dir::ParentDir;
-use crate::kinds::file::tree::TreeStep;
+use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::system::accounts::Accounts;
 
 /// The desired permission bits of an existing file, once it has the desired owners.
@@ -83,7 +84,7 @@ pub(crate) struct FileDrift {
     pub(super) present: Option<Stat>,
     /// What has to be done below a directory.
     pub(super) steps: Vec<TreeStep>,
-    /// In a plan: an addition to the text, if the repair cannot be undone.
+    /// In a plan: an addition to the text, if the repair cannot be undone or lays something open.
     pub(super) remark: String,
 }
 
@@ -145,7 +146,7 @@ impl fmt::Display for FileDrift {
         }
         // If a directory is missing, all its members are missing too, and are not listed.
         if self.differences.contains(&FileDifference::Missing) {
-            return Ok(());
+            return f.write_str(&self.remark);
         }
         for step in self.steps.iter().take(MEMBERS_SHOWN_MAX) {
             write!(f, "{separator}{step}")?;
@@ -193,9 +194,46 @@ impl FileDrift {
         }
     }
 
+    /// The warning for a repair after which all users can read what they cannot read in the source.
+    pub(super) fn open_copy_warning(&self) -> Option<String> {
+        let desired = &*self.desired;
+        let is_public = |bits: u32| bits & 0o004 != 0;
+        let path = match (&desired.entry_type, self.repair) {
+            _ if desired.mode.is_some() || !desired.options.source_modes => return None,
+            (DesiredType::Directory(Some(source)), _) => {
+                let is_private =
+                    |step: &TreeStep| source.join(&step.path).metadata().is_ok_and(|file| !is_public(file.mode()));
+                let is_opened = |step: &&TreeStep| {
+                    matches!(step.action, TreeAction::Copy { mode, .. } if is_public(mode)) && is_private(step)
+                };
+                desired.path.join(&self.steps.iter().find(is_opened)?.path)
+            }
+            (_, FileRepair::Write { .. }) if is_public(self.final_bits()) && desired.has_private_source() => {
+                desired.path.clone()
+            }
+            _ => return None,
+        };
+        Some(format!("all users may read {}, but not its source; set mode, such as '0600'", path.display()))
+    }
+
+    /// The paths that the repair changes.
+    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let (path, is_changed) = (&self.desired.path, !self.differences.is_empty());
+        is_changed.then(|| path.clone()).into_iter().chain(self.steps.iter().map(|step| path.join(&step.path)))
+    }
+
     /// Whether the repair must not replace an entry that has appeared since the check.
     pub(super) fn only_creates(&self) -> bool {
         self.present.is_none() && self.desired.options.keeps_type()
+    }
+
+    /// Whether the repair removes a directory at the path, with its members.
+    pub(super) fn removes_directory(&self) -> bool {
+        let is_removed = matches!(
+            self.repair,
+            FileRepair::Remove | FileRepair::Write { remove_first: true, .. } | FileRepair::Link { remove_first: true }
+        );
+        is_removed && self.present.as_ref().is_some_and(|stat| file_type(stat) == FileType::Directory)
     }
 
     /// The regular file that a new version replaces.

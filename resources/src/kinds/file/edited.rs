@@ -160,8 +160,8 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         EditedFile { path: self.file.desired.path.clone(), part: Arc::new(ManagedEdit(Arc::clone(&self.edit))) }
     }
 
-    pub(crate) fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        self.file.validate_present()
+    pub(crate) fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.file.validate_draft(draft)
     }
 
     pub(crate) fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -10,9 +10,12 @@
 //! Mounts on the way are crossed, because only root can create them. This module must not know what is done with an
 //! entry.
 
+use crate::system::selinux;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
+use mgmt_engine::resource::Fault;
+use rustix::fs::FileType;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, openat, statat};
 use rustix::io::Errno;
 
@@ -46,5 +49,12 @@ impl<'a> EntryRef<'a> {
     /// Opens the entry, which has to be a directory.
     pub(super) fn open_directory(self) -> Result<OwnedFd, Errno> {
         self.open(OFlags::DIRECTORY)
+    }
+}
+
+impl EntryRef<'_> {
+    /// Creates a directory with its SELinux label. The inner error is that of `mkdir`.
+    pub(super) fn create_directory(self, mode: Mode) -> Result<Result<(), Errno>, Fault> {
+        selinux::creating(self.path, FileType::Directory, || rustix::fs::mkdirat(self.dir, self.name, mode))
     }
 }

@@ -16,7 +16,7 @@ use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::protected::is_mount_point;
-use crate::safety::undo::UndoChange;
+use crate::safety::undo::change::UndoChange;
 
 /// The greatest depth of a tree. Each level holds a descriptor and a stack frame.
 pub(super) const DEPTH_MAX: usize = 200;

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::path::PathBuf;
 
-use rustix::fs::{AtFlags, Mode, Stat, mkdirat};
+use rustix::fs::{AtFlags, Mode, Stat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
@@ -26,7 +26,7 @@ use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
 use crate::kinds::file::{remove, stale_temp, steps};
 use crate::safety::restore_point::PathChange;
-use crate::safety::undo::UndoChange;
+use crate::safety::undo::change::UndoChange;
 use crate::system::files::fsync::SyncDirectory;
 
 /// Whether a repair may block a worker thread for too long.
@@ -50,14 +50,30 @@ pub(super) async fn apply_repair(
     if host.safety.restore_point.is_open() {
         host.safety.restore_point.keep_paths(changed_paths(drift))?;
     }
+    let store = host.safety.undo.as_ref();
+    let mut may_make_room = true;
     loop {
-        let result = try_repair(host, drift, context).await;
+        let undo = UndoChange::for_repair(store.filter(|_| !drift.desired.sensitive), context.cause);
+        let result = try_repair(host, drift, &undo, context).await;
+        undo.finish_in_batch(&host.fsync).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
-        let store = host.safety.undo.as_ref().filter(|_| is_full);
+        let store = store.filter(|_| is_full && std::mem::take(&mut may_make_room));
         // If no room can be made, the full disk is the failure to report.
-        if !matches!(store.map(|store| store.make_room(drift.desired.parent())), Some(Ok(true))) {
+        if !matches!(store.map(|store| store.make_room(drift.desired.parent(), written_bytes(drift))), Some(Ok(true))) {
             return result;
         }
+    }
+}
+
+/// The size of the contents that a repair writes.
+fn written_bytes(drift: &FileDrift) -> u64 {
+    match (drift.repair, &drift.desired.entry_type) {
+        (FileRepair::Write { length, .. }, _) => length,
+        (_, DesiredType::Directory(Some(source))) => {
+            let copies = drift.steps.iter().filter(|step| matches!(step.action, TreeAction::Copy { .. }));
+            copies.filter_map(|step| source.join(&step.path).metadata().ok()).map(|file| file.len()).sum()
+        }
+        _ => 0,
     }
 }
 
@@ -80,11 +96,12 @@ fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
     paths
 }
 
-pub(super) fn begin_undo<'h>(host: &'h HostServices, desired: &FileSpec) -> UndoChange<'h> {
-    UndoChange::begin(host.safety.undo.as_ref().filter(|_| !desired.sensitive))
-}
-
-async fn try_repair(host: &HostServices, drift: &FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+async fn try_repair(
+    host: &HostServices,
+    drift: &FileDrift,
+    undo: &UndoChange<'_>,
+    context: &ApplyContext,
+) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
     let parent_dir = match drift.repair {
         FileRepair::Directory { missing_parents, .. } if missing_parents > 0 => {
@@ -96,14 +113,16 @@ async fn try_repair(host: &HostServices, drift: &FileDrift, context: &ApplyConte
         stale_temp::clean_directory(desired.parent(), || parent_dir.directory(desired));
     }
     match drift.repair {
-        FileRepair::Write { remove_first, .. } => write_file(host, drift, parent_dir, remove_first, context).await,
-        FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, context).await,
-        FileRepair::Directory { remove_first, missing_parents } => {
-            repair_directory(host, drift, parent_dir, (remove_first, missing_parents), context).await
+        FileRepair::Write { remove_first, .. } => {
+            write_file(host, drift, parent_dir, remove_first, undo, context).await
         }
-        FileRepair::Members => repair_members_only(host, drift, parent_dir, context).await,
-        FileRepair::Attributes => repair_attributes(host, drift, parent_dir, context).await,
-        FileRepair::Remove => remove_entry(host, drift, parent_dir, context).await,
+        FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, undo, context).await,
+        FileRepair::Directory { remove_first, missing_parents } => {
+            repair_directory(host, drift, parent_dir, (remove_first, missing_parents), undo, context).await
+        }
+        FileRepair::Members => repair_members_only(host, drift, parent_dir, undo, context).await,
+        FileRepair::Attributes => repair_attributes(host, drift, parent_dir, undo, context).await,
+        FileRepair::Remove => remove_entry(host, drift, parent_dir, undo, context).await,
         FileRepair::Sync => sync_file_system(host, desired, parent_dir).await,
     }
 }
@@ -113,6 +132,7 @@ async fn write_file(
     drift: &FileDrift,
     parent_dir: ParentDir,
     remove_first: bool,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -144,12 +164,14 @@ async fn write_file(
         return Ok(Applied::Unchanged);
     }
     if remove_first {
-        remove_present(host, desired, &parent_dir, &context.stop)?;
+        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
     }
-    if !temporary.persist(entry, drift.only_creates(), &begin_undo(host, desired))? {
+    if !temporary.persist(entry, drift.only_creates(), undo)? {
         return Ok(Applied::Unchanged);
     }
     let (length, file) = (temporary.length, temporary.into_file());
+    // On another file system, the old version has to be durable before its replacement is.
+    undo.finish_in_batch(&host.fsync).await;
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
@@ -173,11 +195,8 @@ fn with_version<T>(drift: &FileDrift, write: impl FnOnce(&NewFileVersion<'_>) ->
 }
 
 fn warn_of_open_copy(drift: &FileDrift) {
-    let desired = &*drift.desired;
-    let has_chosen_mode = desired.mode.is_some() || !desired.options.source_modes;
-    if !has_chosen_mode && drift.final_bits() & 0o004 != 0 && desired.has_private_source() {
-        let path = desired.path.display();
-        tracing::warn!("all users may read {path}, but not its source; set mode, such as '0600'");
+    if let Some(warning) = drift.open_copy_warning() {
+        tracing::warn!("{warning}");
     }
 }
 
@@ -192,6 +211,7 @@ async fn write_link(
     drift: &FileDrift,
     parent_dir: ParentDir,
     remove_first: bool,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -204,14 +224,15 @@ async fn write_link(
     };
     let mut temporary = TempFile::link(entry, target, ids)?;
     if remove_first {
-        remove_present(host, desired, &parent_dir, &context.stop)?;
+        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
     }
-    if !temporary.persist(entry, drift.only_creates(), &begin_undo(host, desired))? {
+    if !temporary.persist(entry, drift.only_creates(), undo)? {
         return Ok(Applied::Unchanged);
     }
     drop(temporary);
     sync(host, desired, parent_dir, None).await?;
-    Ok(Applied::changed(format!("linked to {}", target.display())))
+    let remark = if desired.path.exists() { "" } else { ", which does not exist" };
+    Ok(Applied::changed(format!("linked to {}{remark}", target.display())))
 }
 
 async fn repair_directory(
@@ -219,14 +240,15 @@ async fn repair_directory(
     drift: &FileDrift,
     parent_dir: ParentDir,
     (remove_first, missing_parents): (bool, usize),
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
     if remove_first {
-        remove_present(host, desired, &parent_dir, &context.stop)?;
+        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
     }
     create_directory(parent_dir.entry_or_fault(desired)?, drift.ids, drift.final_bits())?;
-    let members = repair_members(host, drift, &parent_dir, context)?;
+    let members = repair_members(host, drift, &parent_dir, undo, context)?;
     match missing_parents > 0 || members > 0 {
         true => sync_members(host, desired, parent_dir).await?,
         false => {
@@ -242,9 +264,10 @@ async fn repair_members_only(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    let members = repair_members(host, drift, &parent_dir, context)?;
+    let members = repair_members(host, drift, &parent_dir, undo, context)?;
     sync_members(host, &drift.desired, parent_dir).await?;
     Ok(Applied::changed(members_change_text("", members)))
 }
@@ -253,6 +276,7 @@ async fn repair_attributes(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -260,7 +284,7 @@ async fn repair_attributes(
         wanted_bits(desired, drift.ids, stat)
     })?;
     if !drift.steps.is_empty() {
-        let members = repair_members(host, drift, &parent_dir, context)?;
+        let members = repair_members(host, drift, &parent_dir, undo, context)?;
         sync_members(host, desired, parent_dir).await?;
         return Ok(Applied::changed(members_change_text("attributes set", members)));
     }
@@ -290,9 +314,10 @@ async fn remove_entry(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    remove_present(host, &drift.desired, &parent_dir, &context.stop)?;
+    remove_present(host, &drift.desired, &parent_dir, undo, &context.stop)?;
     sync(host, &drift.desired, parent_dir, None).await?;
     Ok(Applied::changed("removed"))
 }
@@ -311,32 +336,32 @@ fn remove_present(
     host: &HostServices,
     desired: &FileSpec,
     parent_dir: &ParentDir,
+    undo: &UndoChange<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let (path, entry) = (&desired.path, parent_dir.entry_or_fault(desired)?);
     ProtectedPaths::new(&host.protected_paths).check_removable(entry, &ParentDir::resolved_path(desired))?;
-    let undo = begin_undo(host, desired);
     let is_absent = matches!(desired.entry_type, DesiredType::Absent { .. });
-    match remove::unlink(entry, AtFlags::empty(), &undo) {
+    match remove::unlink(entry, AtFlags::empty(), undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         // A directory has taken the place of the entry since the check.
         Err(Errno::ISDIR) if is_absent && desired.options.keep_directories => return Ok(()),
         Err(Errno::ISDIR | Errno::PERM) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    match remove::unlink(entry, AtFlags::REMOVEDIR, &undo) {
+    match remove::unlink(entry, AtFlags::REMOVEDIR, undo) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::NOTDIR) => return Err(Fault::path("remove", path, Errno::PERM)),
         // Making room for another entry takes only `force`, as in the check.
         Err(Errno::NOTEMPTY | Errno::EXIST) if desired.force && (desired.recurse || !is_absent) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, &undo, stop)
+    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, undo, stop)
 }
 
 /// Creates a parent directory. If another program has just created it, it is left as it is.
 fn create_parent(entry: EntryRef<'_>) -> Result<(), Fault> {
-    match mkdirat(entry.dir, entry.name, Mode::from_raw_mode(DIRECTORY_MODE)) {
+    match entry.create_directory(Mode::from_raw_mode(DIRECTORY_MODE))? {
         Ok(()) => attributes::repair_directory(entry, OwnerIds::default(), DIRECTORY_MODE),
         Err(Errno::EXIST) => Ok(()),
         Err(error) => Err(Fault::path("create", entry.path, error)),
@@ -347,7 +372,7 @@ fn create_parent(entry: EntryRef<'_>) -> Result<(), Fault> {
 fn create_directory(entry: EntryRef<'_>, ids: OwnerIds, mode: u32) -> Result<(), Fault> {
     // Until the directory has its owner, no other user may enter it.
     let initial_mode = if ids.is_empty() { mode } else { 0o700 };
-    match mkdirat(entry.dir, entry.name, Mode::from_raw_mode(initial_mode)) {
+    match entry.create_directory(Mode::from_raw_mode(initial_mode))? {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(Fault::path("create", entry.path, error)),
     }
@@ -358,18 +383,20 @@ fn repair_members(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: &ParentDir,
+    undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<usize, Fault> {
     if drift.steps.is_empty() {
         return Ok(0);
     }
+    warn_of_open_copy(drift);
     let keep_good = drift.desired.durable && context.cause != Cause::Drift;
     steps::apply_steps(
         drift,
         parent_dir.entry_or_fault(&drift.desired)?,
         &ProtectedPaths::new(&host.protected_paths),
         keep_good,
-        &begin_undo(host, &drift.desired),
+        undo,
         &context.stop,
     )?;
     Ok(drift.steps.len())

@@ -22,6 +22,8 @@ use rustix::process::{Pid, geteuid, getpid, test_kill_process};
 const TEMP_PREFIX: &str = ".mgmt~";
 /// The prefix of the directories in which archives are unpacked. The next run removes those of an interrupted one.
 pub(crate) const UNPACK_PREFIX: &str = ".mgmt-unpack-";
+/// The prefix of the drafts of `mgmt edit`. They hold the work of a person, so only that person removes them.
+pub const DRAFT_PREFIX: &str = ".mgmt-edit-";
 /// The number of directories that are remembered as clean. Leftover files in any further directory stay until the next
 /// start. Cleaning a directory twice could remove a file that this process is writing.
 const CLEANED_DIRECTORIES_MAX: usize = 65_536;
@@ -51,6 +53,7 @@ pub(super) fn is_in_use(name: &OsStr) -> bool {
         name_bytes.iter().nth_back(8) == Some(&b';') && name_bytes.iter().rev().take(8).all(u8::is_ascii_hexdigit);
     is_temporary(name)
         || name_bytes.starts_with(UNPACK_PREFIX.as_bytes())
+        || name_bytes.starts_with(DRAFT_PREFIX.as_bytes())
         || name_bytes.ends_with(b".dpkg-new")
         || name_bytes.ends_with(b".dpkg-tmp")
         || is_of_rpm

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, mkdirat, openat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, openat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
@@ -23,7 +23,7 @@ use crate::kinds::file::remove::{open_subdirectory, remove, unlink};
 use crate::kinds::file::stale_temp;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
-use crate::safety::undo::UndoChange;
+use crate::safety::undo::change::UndoChange;
 
 /// The directory in which the present step works. All steps of one directory follow each other.
 struct StepDirectory {
@@ -96,7 +96,7 @@ fn apply_step(
         TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, |_| *mode).map(drop),
         TreeAction::Directory(mode) => {
             remove_old()?;
-            match mkdirat(directory, name, Mode::RWXU) {
+            match entry.create_directory(Mode::RWXU)? {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(Fault::path("create", path, error)),
             }

@@ -11,7 +11,7 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, FlockOperation, Mode, OFlags, RenameFlags, Stat, fchmod, fchown, flock, fstat, openat, renameat,
+    AtFlags, FileType, FlockOperation, Mode, OFlags, RenameFlags, Stat, fchmod, fchown, flock, fstat, openat, renameat,
     renameat_with, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
@@ -22,7 +22,8 @@ use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::stale_temp;
-use crate::safety::undo::UndoChange;
+use crate::safety::undo::change::UndoChange;
+use crate::system::selinux;
 
 /// A new version of a file.
 pub(super) struct NewFileVersion<'a> {
@@ -84,7 +85,8 @@ impl<'a> TempFile<'a> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         loop {
             let name = entry.name.with_file_name(stale_temp::temp_name());
-            let file: File = match openat(entry.dir, &name, flags, Mode::RUSR | Mode::WUSR) {
+            let create = || openat(entry.dir, &name, flags, Mode::RUSR | Mode::WUSR);
+            let file: File = match selinux::creating(entry.path, FileType::RegularFile, create)? {
                 Ok(file) => file.into(),
                 // Left behind by an earlier process with the same ID.
                 Err(Errno::EXIST | Errno::INTR) => continue,
@@ -112,7 +114,7 @@ impl<'a> TempFile<'a> {
     pub(super) fn link(entry: EntryRef<'a>, target: &Path, ids: OwnerIds) -> Result<Self, Fault> {
         let name = loop {
             let name = entry.name.with_file_name(stale_temp::temp_name());
-            match symlinkat(target, entry.dir, &name) {
+            match selinux::creating(entry.path, FileType::Symlink, || symlinkat(target, entry.dir, &name))? {
                 Ok(()) => break name,
                 Err(Errno::EXIST) => {}
                 Err(error) => return Err(Fault::path("create a symbolic link beside", entry.path, error)),

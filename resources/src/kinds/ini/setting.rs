@@ -1,13 +1,14 @@
 //! Edits the text of an INI file so that one setting is right. Pure.
 
 use mgmt_engine::resource::Fault;
+use std::path::Path;
 
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::text_file::{PartChange, edit_text};
 use crate::system::lines::TextLines;
 
 /// The wanted setting. Section, key and value have no blanks around them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct IniSetting {
     /// `None` is the part before the first section.
     pub(super) section: Option<String>,
@@ -15,9 +16,50 @@ pub(super) struct IniSetting {
     /// `None` accepts any value.
     pub(super) value: Option<String>,
     pub(super) separator: String,
+    /// Whether a new line gets the separator that the other lines have.
+    pub(super) follows_file: bool,
+    pub(super) syntax: FileSyntax,
+    /// Whether a key with several different values gets the wanted one in all its lines.
+    pub(super) sets_all: bool,
     pub(super) absent: bool,
     /// Whether a missing file is created.
     pub(super) create: bool,
+}
+
+/// Who reads the file, as far as its path tells.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum FileSyntax {
+    #[default]
+    Ini,
+    /// A shell, which allows no blanks around `=`.
+    Shell,
+    /// `ssh` or `sshd`.
+    Ssh,
+}
+
+impl FileSyntax {
+    pub(super) fn of(path: &Path) -> Self {
+        let mut names = path.iter().rev().take(2).map(|name| name.to_string_lossy());
+        if ["/etc/default", "/etc/sysconfig", "/etc/environment", "/etc/locale.conf"]
+            .iter()
+            .any(|start| path.starts_with(start))
+        {
+            Self::Shell
+        } else if names.any(|name| name.starts_with("ssh_config") || name.starts_with("sshd_config") || name == ".ssh")
+        {
+            Self::Ssh
+        } else {
+            Self::Ini
+        }
+    }
+
+    pub(super) const fn usual_separator(self) -> &'static str {
+        match self {
+            Self::Ini => " = ",
+            Self::Shell => "=",
+            Self::Ssh => " ",
+        }
+    }
 }
 
 /// A line with the wanted key, in its parts.
@@ -35,31 +77,87 @@ type NumberedLine<'a> = (usize, &'a [u8]);
 
 impl FileEdit for IniSetting {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
-        edit_text(before, self.absent, self.create, |lines| Ok(self.edit(lines)))
+        edit_text(before, self.absent, self.create, |lines| self.edit(lines))
     }
 }
 
 impl IniSetting {
-    fn edit(&self, lines: &mut TextLines<'_>) -> PartChange {
+    fn edit(&self, lines: &mut TextLines<'_>) -> Result<PartChange, Fault> {
         let section = self.section_lines(lines);
         let found: Vec<_> = section.iter().filter_map(|(number, line)| Some((*number, self.parse(line)?))).collect();
+        let all: Vec<&[u8]> = lines.texts(0, lines.count()).collect();
+        if self.absent || self.value.is_some() {
+            found.iter().try_for_each(|(number, line)| self.check_whole(&all, *number, line))?;
+        }
         if self.absent {
             let numbers: Vec<usize> = found.iter().map(|(number, _)| *number).collect();
             let removed = lines.remove(|number, _| numbers.binary_search(&number).is_ok());
-            return removed.then_some(("present, wanted absent", "key removed"));
+            return Ok(removed.then_some(("present, wanted absent", "key removed")));
         }
-        if found.is_empty() {
-            let last = self.line_above_new_key(&section);
-            self.add(lines, last);
-            return Some(("key is missing", "key added"));
+        let Some((first, first_line)) = found.first() else {
+            let (above, line) = (self.line_above_new_key(&section, &all), self.new_line(&section, &all));
+            self.add(lines, above, &line);
+            return Ok(Some(("key is missing", "key added")));
+        };
+        let Some(value) = self.value.as_deref() else { return Ok(None) };
+        if let Some((other, _)) = found.iter().find(|(_, line)| line.value != first_line.value && !self.sets_all) {
+            return Err(Fault::new(format!(
+                "the key has different values in lines {} and {}, perhaps as a list. Manage one line with `line`, or give \
+                 all of them the value with `repeated: all`",
+                first + 1,
+                other + 1
+            )));
         }
-        let value = self.value.as_deref()?;
         let differing = found.iter().filter(|(_, line)| line.value != value.as_bytes());
         let replacements: Vec<_> = differing.map(|(number, line)| (*number, self.with_value(line, value))).collect();
         for (number, line) in &replacements {
             lines.replace(*number, line);
         }
-        (!replacements.is_empty()).then_some(("value differs", "value set"))
+        Ok((!replacements.is_empty()).then_some(("value differs", "value set")))
+    }
+
+    /// Fails if the line with this number is only a part of a setting. Programs differ in which lines they join, so a
+    /// guess could remove another setting, or leave a part of this one behind.
+    fn check_whole(&self, all: &[&[u8]], number: usize, line: &KeyLine<'_>) -> Result<(), Fault> {
+        let follows = number.checked_sub(1).filter(|above| ends_with_backslash(all[*above]));
+        match follows.or_else(|| {
+            self.last_line_of(all, number, line.value.is_empty() && line.has_separator).ne(&number).then_some(number)
+        }) {
+            None => Ok(()),
+            Some(first) => Err(Fault::new(format!(
+                "the value in line {} continues on the next line, which `ini` cannot edit. Join the lines, or manage the \
+                 whole file with `file`",
+                first + 1
+            ))),
+        }
+    }
+
+    /// The last line of the value that begins in the line with this number.
+    fn last_line_of(&self, all: &[&[u8]], number: usize, is_empty: bool) -> usize {
+        let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
+        let is_indented = |line: &[u8]| {
+            // Many files indent some of their keys.
+            let is_setting = section_name(line).is_some() || (split_setting(line).is_some() && !is_empty);
+            !self.has_blank_separator()
+                && self.syntax == FileSyntax::Ini
+                && depth(line) > depth(all[number])
+                && !is_setting
+        };
+        let mut last = number;
+        for (next, line) in all.iter().enumerate().skip(number + 1) {
+            let is_joined = ends_with_backslash(all[last]);
+            if comment_text(line).is_some() || (is_blank(line) && !is_joined) {
+                continue;
+            } else if is_blank(line) || !(is_joined || is_indented(line)) {
+                break;
+            }
+            last = next;
+        }
+        last
+    }
+
+    fn has_blank_separator(&self) -> bool {
+        self.separator.trim_ascii().is_empty()
     }
 
     /// The lines of all sections with the wanted name, including their headers.
@@ -70,20 +168,41 @@ impl IniSetting {
             current = section_name(line).or(current);
             current == wanted
         };
-        lines.texts(0, lines.count()).enumerate().filter(is_in_section).collect()
+        let lines = lines.texts(0, lines.count()).enumerate();
+        lines.take_while(|(_, line)| !self.starts_block(line)).filter(is_in_section).collect()
+    }
+
+    /// Whether the settings from this line on hold only for some users or hosts.
+    fn starts_block(&self, line: &[u8]) -> bool {
+        let word = line
+            .trim_ascii_start()
+            .split(|byte| byte.is_ascii_whitespace() || *byte == b'=')
+            .next()
+            .unwrap_or_default();
+        match self.syntax {
+            FileSyntax::Ssh => word.eq_ignore_ascii_case(b"Match") || word.eq_ignore_ascii_case(b"Host"),
+            _ => word == b"Match" && self.has_blank_separator() && self.section.is_none() && self.key != "Match",
+        }
     }
 
     /// Splits a line if it has the wanted key. No key starts like a comment or a header.
     fn parse<'a>(&self, line: &'a [u8]) -> Option<KeyLine<'a>> {
-        let after_key = line.trim_ascii_start().strip_prefix(self.key.as_bytes())?;
+        let is_ssh = self.syntax == FileSyntax::Ssh;
+        let (key, after_key) = line.trim_ascii_start().split_at_checked(self.key.len())?;
+        (key == self.key.as_bytes() || (is_ssh && key.eq_ignore_ascii_case(self.key.as_bytes()))).then_some(())?;
         let after_blanks = after_key.trim_ascii_start();
         if after_blanks.is_empty() {
             return Some(KeyLine { start: line.trim_ascii_end(), value: &[], end: &[], has_separator: false });
         }
+        let after_gap = (after_blanks.len() < after_key.len()).then_some(after_blanks);
         let rest = match self.separator.trim_ascii() {
-            "" if after_blanks.len() == after_key.len() => return None,
-            symbol => after_blanks.strip_prefix(symbol.as_bytes())?.trim_ascii_start(),
+            _ if is_ssh => after_blanks.strip_prefix(b"=").or(after_gap)?,
+            "" => after_gap?,
+            // `fruit:model = x` is another key than `fruit`, and `url: a?b=c` is not.
+            "=" | ":" if split_setting(line).is_some_and(|(name, _)| name == key) => &after_blanks[1..],
+            symbol => after_blanks.strip_prefix(symbol.as_bytes())?,
         };
+        let rest = rest.trim_ascii_start();
         let value = rest.trim_ascii_end();
         Some(KeyLine { start: &line[..line.len() - rest.len()], value, end: &rest[value.len()..], has_separator: true })
     }
@@ -103,24 +222,51 @@ impl IniSetting {
         format!("{start}{gap}{value}{end}")
     }
 
-    /// The commented-out form of the key, or else the last line of the section that is not empty.
-    fn line_above_new_key(&self, section: &[NumberedLine<'_>]) -> Option<usize> {
+    /// The commented-out form of the key.
+    fn commented_form<'a>(&self, section: &[NumberedLine<'a>]) -> Option<(usize, KeyLine<'a>)> {
         let commented = section.iter().filter_map(|(number, line)| Some((*number, self.parse(comment_text(line)?)?)));
         // A comment with the key alone may be only a heading.
-        let commented = commented.min_by_key(|(_, line)| !line.has_separator).map(|(number, _)| number);
-        commented.or_else(|| section.iter().rfind(|(_, line)| !is_blank(line)).map(|(number, _)| *number))
+        commented.min_by_key(|(_, line)| !line.has_separator)
     }
 
-    /// Adds the key below the line with the number `above`. Without such a line, the section is missing or empty.
-    fn add(&self, lines: &mut TextLines<'_>, above: Option<usize>) {
-        let line = format!("{}{}{}", self.key, self.separator, self.value.as_deref().unwrap_or_default());
+    /// The commented-out form of the key, or else the last line of the section that is not empty. A line in the middle
+    /// of a value gives way to the end of that value.
+    fn line_above_new_key(&self, section: &[NumberedLine<'_>], all: &[&[u8]]) -> Option<usize> {
+        let last = || section.iter().rfind(|(_, line)| !is_blank(line)).map(|(number, _)| *number);
+        let above = self.commented_form(section).map(|(number, _)| number).or_else(last)?;
+        let mut end = None;
+        for (number, line) in section.iter().take_while(|(number, _)| *number <= above) {
+            if Some(*number) > end && split_setting(line).is_some() {
+                end = Some(self.last_line_of(all, *number, line.trim_ascii_end().ends_with(b"=")));
+            }
+        }
+        end.max(Some(above))
+    }
+
+    /// The line for a missing key.
+    fn new_line(&self, section: &[NumberedLine<'_>], all: &[&[u8]]) -> String {
+        let mut separators = all.iter().filter_map(|line| split_setting(line)).map(|(_, separator)| separator);
+        let of_file = separators.next().filter(|first| first.len() <= 3 && separators.all(|other| other == *first));
+        let of_file = of_file.filter(|_| self.follows_file && self.syntax == FileSyntax::Ini);
+        let separator = of_file.map_or(self.separator.as_str().into(), String::from_utf8_lossy);
+        let takes_value = self.syntax == FileSyntax::Shell
+            || self.commented_form(section).is_some_and(|(_, line)| line.has_separator);
+        match &self.value {
+            // MariaDB reads `skip-name-resolve = ` as off.
+            None if !takes_value => self.key.clone(),
+            value => format!("{}{separator}{}", self.key, value.as_deref().unwrap_or_default()),
+        }
+    }
+
+    /// Adds a line below the one with the number `above`. Without such a line, the section is missing or empty.
+    fn add(&self, lines: &mut TextLines<'_>, above: Option<usize>, line: &str) {
         match (above, &self.section) {
-            (Some(number), _) => lines.insert(number + 1, &[&line]),
-            (None, None) => lines.insert(0, &[&line]),
+            (Some(number), _) => lines.insert(number + 1, &[line]),
+            (None, None) => lines.insert(0, &[line]),
             (None, Some(name)) => {
                 let count = lines.count();
                 let needs_gap = !lines.texts(count.saturating_sub(1), count).all(is_blank);
-                lines.insert(count, &["", &format!("[{name}]"), &line][usize::from(!needs_gap)..]);
+                lines.insert(count, &["", &format!("[{name}]"), line][usize::from(!needs_gap)..]);
             }
         }
     }
@@ -131,6 +277,29 @@ pub(super) fn section_name(line: &[u8]) -> Option<&[u8]> {
     let rest = line.trim_ascii().strip_prefix(b"[")?;
     let is_end = |at: &usize| rest[*at] == b']' && matches!(rest[at + 1..].trim_ascii_start(), [] | [b'#' | b';', ..]);
     (0..rest.len()).find(is_end).map(|at| rest[..at].trim_ascii())
+}
+
+/// The key of a line that looks like a setting, and its separator with the blanks around it.
+fn split_setting(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let line = line.trim_ascii_start();
+    let equals = line.iter().position(|byte| *byte == b'=');
+    let colon = line.iter().position(|byte| *byte == b':').filter(|at| equals.is_none_or(|equals| *at < equals));
+    // A colon with text right after it belongs to an address, or to the name before an equals sign.
+    let is_separator = |at: &usize| match line.get(at + 1) {
+        Some(b'/') => false,
+        next => {
+            equals.is_none()
+                || (next.is_none_or(u8::is_ascii_whitespace) && !line[..*at].trim_ascii_end().contains(&b' '))
+        }
+    };
+    let at = colon.filter(is_separator).or(equals)?;
+    let key = line[..at].trim_ascii_end();
+    let is_name = !key.is_empty() && !key.contains(&b'/') && comment_text(key).is_none() && !key.starts_with(b"[");
+    is_name.then(|| (key, &line[key.len()..line.len() - line[at + 1..].trim_ascii_start().len()]))
+}
+
+fn ends_with_backslash(line: &[u8]) -> bool {
+    comment_text(line).is_none() && line.trim_ascii_end().ends_with(b"\\")
 }
 
 /// The text of a comment line after its comment signs.

@@ -10,7 +10,7 @@ use crate::bed::{self, TestBed};
 /// `k = v` in the section `s`.
 fn setting() -> IniSetting {
     let (section, value) = (Some("s".to_owned()), Some("v".to_owned()));
-    IniSetting { section, key: "k".into(), value, separator: " = ".into(), absent: false, create: false }
+    IniSetting { section, key: "k".into(), value, separator: " = ".into(), ..IniSetting::default() }
 }
 
 /// The edited text, or `=` if nothing changes. Checks that a second edit changes nothing.
@@ -29,13 +29,13 @@ fn assert_edits(setting: &IniSetting, cases: &[(&str, &str)]) {
 #[test]
 fn a_line_keeps_its_spelling() {
     assert_edits(
-        &setting(),
+        &IniSetting { sets_all: true, ..setting() },
         &[
             ("[s]\n\tk=v  \n", "="),
             (" [ s ] ; main\nk   =  v", "="),
             ("[s]\r\n  k\t=old \r\n", "[s]\r\n  k\t=v \r\n"),
             ("[s]\nk = v ; why\n", "[s]\nk = v\n"),
-            ("[s]\nk =\nk=\nk = \n k\n", "[s]\nk = v\nk=v\nk = v\n k = v\n"),
+            ("[s]\nk =\nk=\nk = \nk\n", "[s]\nk = v\nk=v\nk = v\nk = v\n"),
             ("k=0\n[s]\nk=1\n[t]\nk=2\n[s]\nk=3\n", "k=0\n[s]\nk=v\n[t]\nk=2\n[s]\nk=v\n"),
             ("\u{feff}[s]\nk=1", "\u{feff}[s]\nk=v"),
         ],
@@ -61,8 +61,50 @@ fn a_missing_key_is_added_to_its_section() {
 
 #[test]
 fn a_key_without_a_value_only_has_to_exist() {
-    assert_edits(&IniSetting { value: None, ..setting() }, &[("[s]\nk=1\n", "="), ("[s]\n", "[s]\nk = \n")]);
+    assert_edits(&IniSetting { value: None, ..setting() }, &[("[s]\nk=1\n", "="), ("[s]\n", "[s]\nk\n")]);
     assert_edits(&IniSetting { value: Some(String::new()), ..setting() }, &[("[s]\nk=1\n", "[s]\nk=\n")]);
+}
+
+#[test]
+fn what_is_more_than_one_line_is_refused() {
+    for (before, refusal) in [
+        ("[s]\nk = a\n  b\n", "line 2 continues"),
+        ("[s]\nk =\n  # first\n  b = c\n", "line 2 continues"),
+        ("[s]\nk = a \\\nb\n", "line 2 continues"),
+        ("[s]\nother = a \\\nk = b\n", "line 2 continues"),
+        ("[s]\nk = a\nk = b\n", "different values in lines 2 and 3"),
+    ] {
+        let fault = setting().new_version(Some(before.as_bytes())).unwrap_err().to_string();
+        assert!(fault.contains(refusal), "{before:?}: {fault}");
+    }
+    assert_edits(
+        &setting(),
+        &[
+            ("[s]\nk = a\n  other = b\n", "[s]\nk = v\n  other = b\n"),
+            ("[s]\no = a\n  b\n", "[s]\no = a\n  b\nk = v\n"),
+        ],
+    );
+}
+
+#[test]
+fn the_syntax_of_the_file_counts() {
+    let following = IniSetting { follows_file: true, ..setting() };
+    assert_edits(
+        &following,
+        &[
+            ("[s]\nk: a\n", "[s]\nk: v\n"),
+            ("[s]\no: a\n", "[s]\no: a\nk: v\n"),
+            ("[s]\nk:x = a\n", "[s]\nk:x = a\nk = v\n"),
+        ],
+    );
+    let ssh = IniSetting { section: None, separator: " ".into(), syntax: setting::FileSyntax::Ssh, ..setting() };
+    assert_edits(
+        &ssh,
+        &[
+            ("K=a\nMatch User b\n  k a\n", "K=v\nMatch User b\n  k a\n"),
+            ("o a\nmatch all\nk a\n", "o a\nk v\nmatch all\nk a\n"),
+        ],
+    );
 }
 
 #[test]
@@ -110,7 +152,7 @@ async fn settings_of_one_file_are_written_together() {
     assert_eq!(results, (Ok("key added".to_owned()), Ok("value set".to_owned())));
     let checked = built(&[("value", "3"), ("check", "grep -q never %")]);
     assert!(bed::converge(&checked.resource).await.unwrap_err().contains("its check has failed"));
-    assert_eq!(bed.read("f").unwrap(), "k = 1\n[s]\nk=2\n");
+    assert_eq!(bed.read("f").unwrap(), "k=1\n[s]\nk=2\n");
 }
 
 /// The lines that no edit of `k` in `s` may change, read without the parser of the kind.
@@ -134,7 +176,12 @@ proptest! {
         separator in " ?= ?| |\t",
         absent in any::<bool>(),
     ) {
-        let after = edited(&IniSetting { value, separator, absent, ..setting() }, &before);
+        let setting = IniSetting { value, separator, absent, sets_all: true, ..setting() };
+        if let Err(refusal) = setting.new_version(Some(before.as_bytes())) {
+            prop_assert!(refusal.to_string().contains("continues") && (before.contains("\n ") || before.contains("\n\t")));
+            return Ok(());
+        }
+        let after = edited(&setting, &before);
         if after != "=" {
             prop_assert_eq!(other_lines(&after), other_lines(&before));
         }

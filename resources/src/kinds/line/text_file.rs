@@ -37,8 +37,8 @@ impl<E: FileEdit> Resource for TextPartResource<E> {
         true
     }
 
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        self.0.validate_present()
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.0.validate_draft(draft)
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -66,11 +66,13 @@ pub(crate) fn build_resource(
         DependencyKey::NearestParent(path.to_path_buf()),
         DependencyKey::PackageOf(path.to_path_buf()),
     ];
-    let file = PartlyManagedFile::new(path, edit, context).with_check(CheckCommand::parse(params, true)?);
+    let check = CheckCommand::parse(params, true)?;
+    let has_check = check.is_some();
+    let file = PartlyManagedFile::new(path, edit, context).with_check(check);
     let edited_file = Some(file.edited_file());
     Ok(BuiltResource {
         resource: Arc::new(TextPartResource(file)),
-        relations: ResourceRelations { wants, edited_file, ..ResourceRelations::default() },
+        relations: ResourceRelations { wants, edited_file, has_check, ..ResourceRelations::default() },
         warnings: Vec::new(),
     })
 }

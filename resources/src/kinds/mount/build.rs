@@ -38,6 +38,8 @@ again. The root directory and directories that contain files of mgmt itself are 
 With `state: unmounted` the entry in /etc/fstab is left as it is. With `state: absent` it is removed. systemd reads
 /etc/fstab again after each change.
 
+Swap has no mount point, and is refused: write its entry into /etc/fstab with `line`.
+
 `state: in_fstab` manages only the entry, and neither mounts nor unmounts. `state: only_in_fstab` also unmounts. Give
 such an entry the option noauto, or the next boot mounts it, and files below `path` are not written until it is mounted.
 
@@ -104,6 +106,11 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     if needs_entry && !persist {
         problems.push(ParamProblem::new("persist", format!("false contradicts `state: {state}`")));
+    }
+    let is_mount_point = !path.ends_with("none") && !path.ends_with("swap") && state != "mounted";
+    if spec.as_ref().is_some_and(|spec| spec.fstype == "swap") && !is_mount_point {
+        let why = "swap has no mount point, so `mount` cannot manage it: write its entry into /etc/fstab with `line`";
+        problems.push(ParamProblem::new("fstype", why));
     }
     let numbers = ["dump", "pass"].map(|field| parse_number(params, field, persist, &mut problems));
     let remounts = params.text("refresh").as_deref() == Some("remount");

@@ -85,6 +85,8 @@ pub(super) enum UnreachableState {
 pub(super) struct UnitDrift {
     /// systemd has to reload the unit's files. Other differences are known only afterwards.
     pub(super) reload: bool,
+    /// There is no such unit. A generator may make it during the reload.
+    pub(super) is_missing: bool,
     /// The unit has to be enabled.
     pub(super) enable: bool,
     /// The unit has to be disabled. If true, it is enabled only until the next boot.
@@ -108,7 +110,9 @@ impl UnitDrift {
 impl fmt::Display for UnitDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut differences = Vec::new();
-        if self.reload {
+        if self.is_missing {
+            differences.push("is not known to systemd".to_owned());
+        } else if self.reload {
             differences.push("its unit file has changed on disk".to_owned());
         }
         if self.enable {

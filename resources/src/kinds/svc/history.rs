@@ -40,6 +40,8 @@ struct Inner {
     started: bool,
     /// The files on disk when systemd had just reloaded them, but still reported that a reload is needed.
     reload_pending: Option<UnitFileStamps>,
+    /// The inputs of generators when systemd was last told to look for the missing unit.
+    searched: Option<UnitFileStamps>,
     /// Whether the log already says that the unit cannot be enabled.
     warned: bool,
     /// Whether the log already says that another unit will start the stopped unit again.
@@ -91,6 +93,13 @@ impl Drop for ArmedWatches {
         // Dropped without the lock, because both take other locks.
         drop(watches);
     }
+}
+
+/// The inputs of the usual generators: quadlets, file systems, encrypted disks and init scripts.
+fn generator_stamps() -> UnitFileStamps {
+    let inputs = ["/etc/containers/systemd", "/etc/fstab", "/etc/crypttab", "/etc/init.d"].map(PathBuf::from);
+    let quadlets = crate::system::files::paths_in(&inputs[0]).unwrap_or_default();
+    stamps_of(inputs.into_iter().chain(quadlets))
 }
 
 impl UnitHistory {
@@ -222,6 +231,17 @@ impl UnitHistory {
         pending.is_some_and(|pending| pending == stamps())
     }
 
+    /// Records that systemd runs its generators in search of the missing unit.
+    pub(super) fn record_search(&self) {
+        self.lock().searched = Some(generator_stamps());
+    }
+
+    /// Whether a generator may make the missing unit, because they have not run since their input changed.
+    pub(super) fn may_be_generated(&self) -> bool {
+        let stamps = generator_stamps();
+        self.lock().searched.as_ref() != Some(&stamps)
+    }
+
     /// Records that enabling the unit has changed nothing.
     pub(super) fn record_not_enabled(&self, unit: &SystemdUnit) {
         self.lock().not_enabled = Some(unit.file_state.clone());
@@ -258,14 +278,19 @@ impl UnitHistory {
 
     /// Logs once that a unit cannot be enabled, which is no failure.
     pub(super) fn warn_not_enabled(&self, name: &str, desired: &DesiredUnitState, unit: &SystemdUnit) {
-        if desired.startup != Some(StartupState::Enabled) || unit.file_state == "enabled" {
+        let starts_at_boot = unit.file_state == "enabled" || (unit.file_state == "generated" && unit.is_wanted);
+        if desired.startup != Some(StartupState::Enabled) || starts_at_boot {
             return;
         }
         if !std::mem::replace(&mut self.lock().warned, true) {
             let state = &unit.file_state;
-            tracing::warn!(
-                "svc: {name} is {state}: it has no install section of its own, so there is nothing to enable"
-            );
+            let why = match state.as_str() {
+                "generated" => {
+                    "it does not start at boot, unless the file that it is made from gets `[Install]` and `WantedBy=`"
+                }
+                _ => "it has no install section of its own, so there is nothing to enable",
+            };
+            tracing::warn!("svc: {name} is {state}: {why}");
         }
     }
 }

@@ -18,6 +18,7 @@ fn unit() -> SystemdUnit {
         drop_in_paths: Vec::new(),
         source_path: None,
         triggered_by: Vec::new(),
+        is_wanted: false,
         needs_reload: false,
         job: None,
         can_start: true,

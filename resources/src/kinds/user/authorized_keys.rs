@@ -26,12 +26,12 @@ pub(super) fn parse_keys(texts: &[String], exact: bool) -> Result<AuthorizedKeys
         if line.contains("PRIVATE KEY") {
             return Err("contains a private key. Give the public one, from the file that ends with .pub".to_owned());
         }
-        let Some(key) = key_of(line.as_bytes()).filter(|_| !line.contains(char::is_control)) else {
+        if key_of(line.as_bytes()).is_none() || line.contains(char::is_control) {
             let start: String = line.chars().take(20).collect();
             return Err(format!("'{}…' is not a public key such as 'ssh-ed25519 AAAA… name'", start.escape_debug()));
-        };
-        // The last of two lines with one key counts.
-        keys.retain(|other| key_of(other.as_bytes()) != Some(key.clone()));
+        }
+        // sshd tries each line of a key. Of lines that differ only in their comment, the last one counts.
+        keys.retain(|other| without_comment(other) != without_comment(line));
         keys.push(line.to_owned());
     }
     Ok(AuthorizedKeys { lines: keys, exact })
@@ -49,27 +49,36 @@ fn key_of(line: &[u8]) -> Option<Vec<u8>> {
     words.windows(2).find(is_key).map(|pair| pair[1].to_vec())
 }
 
+/// The options and the key of a line.
+fn without_comment(line: &str) -> Vec<&str> {
+    let (key, mut words) = (key_of(line.as_bytes()), line.split_ascii_whitespace().collect::<Vec<_>>());
+    words.truncate(words.iter().position(|word| Some(word.as_bytes()) == key.as_deref()).map_or(0, |at| at + 1));
+    words
+}
+
 impl AuthorizedKeys {
     /// The new text of the file and what changes, or `None` if it is as wanted.
     pub(super) fn new_text(&self, before: &[u8]) -> Option<(Vec<u8>, String)> {
         let mut lines = TextLines::parse(before);
-        let (mut set, mut removed) = (0, 0);
+        let is_wanted = |line: &[u8]| self.lines.iter().any(|wanted| wanted.as_bytes() == line);
+        let mut set = 0;
         for wanted in &self.lines {
-            let key = key_of(wanted.as_bytes());
-            match lines.find(|line| key_of(line) == key) {
-                Some(number) => set += usize::from(lines.replace(number, wanted)),
-                None => {
-                    lines.insert(lines.count(), &[wanted]);
-                    set += 1;
-                }
+            if lines.find(|line| line == wanted.as_bytes()).is_some() {
+                continue;
             }
+            let key = key_of(wanted.as_bytes());
+            match lines.find(|line| key_of(line) == key && !is_wanted(line)) {
+                Some(number) => drop(lines.replace(number, wanted)),
+                None => lines.insert(lines.count(), &[wanted]),
+            }
+            set += 1;
         }
-        if self.exact {
-            let is_wanted = |line: &[u8]| self.lines.iter().any(|wanted| wanted.as_bytes() == line);
-            let others = lines.positions(|line| key_of(line).is_some() && !is_wanted(line));
-            removed = others.len();
-            lines.remove(|number, _| others.contains(&number));
-        }
+        // Another line with a wanted key would let it in without the wanted restrictions.
+        let keys: Vec<_> = self.lines.iter().filter_map(|wanted| key_of(wanted.as_bytes())).collect();
+        let is_managed = |key: Vec<u8>| self.exact || keys.contains(&key);
+        let others = lines.positions(|line| key_of(line).is_some_and(is_managed) && !is_wanted(line));
+        let removed = others.len();
+        lines.remove(|number, _| others.contains(&number));
         let change = match (set, removed) {
             (0, 0) => return None,
             (set, 0) => format!("{set} to set"),
@@ -122,5 +131,15 @@ mod tests {
             result(&format!("# x\n{ALICE}\n"), "1 to remove")
         );
         assert_eq!(edited(&keys(&[], true).unwrap(), &format!("{BOB}\n")), result("", "1 to remove"));
+    }
+
+    #[test]
+    fn a_wanted_key_has_exactly_the_wanted_lines() {
+        let wanted = ["from=\"a\" ssh-rsa AAAAk old", "from=\"a\" ssh-rsa AAAAk", "from=\"b\" ssh-rsa AAAAk"];
+        let keys = parse_keys(&wanted.map(str::to_owned), false).unwrap();
+        let (text, _) =
+            keys.new_text(b"ssh-rsa AAAAk 1\nssh-rsa AAAAother\nssh-rsa AAAAk 2\nssh-rsa AAAAk 3\n").unwrap();
+        assert_eq!(String::from_utf8_lossy(&text), format!("{}\nssh-rsa AAAAother\n{}\n", wanted[1], wanted[2]));
+        assert_eq!(keys.new_text(&text), None);
     }
 }

@@ -32,9 +32,11 @@ home directory get the new owner, and other files do not.
 
 `password` is a hash, never a plain password. It appears in no message, plan or process list.
 
-`authorized_keys` are written into .ssh/authorized_keys in the home directory. Other keys there stay unless `exact_keys`
-is set. The directory and the file belong to the user, with modes 0700 and 0600. Symbolic links below the home directory
-are not followed.
+`authorized_keys` are written into .ssh/authorized_keys in the home directory. Other keys there stay unless
+`exact_keys` is set. A listed key has exactly the listed lines, because sshd tries each line, and an old one would
+bypass a new restriction. To give a key two lines, list it twice with different options, such as `from=`. The
+directory and the file belong to the user, with modes 0700 and 0600. Symbolic links below the home directory are not
+followed.
 
 A removed user leaves its home directory behind. A user that is logged in or has running processes is not removed, and
 its `uid` and `homedir` are not changed. The resource fails, and mgmt tries again.
@@ -148,6 +150,13 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let host = HostRef(Arc::clone(context.host));
     let mut relations = relations(&name, absent, &desired);
+    relations.also_writes = ["/etc/passwd", "/etc/shadow", "/etc/group"].map(Into::into).into();
+    if desired.authorized_keys.is_some() {
+        // An existing user may live anywhere. The check reports accounts that cannot be read.
+        let present = context.host.accounts.local_user(&name).ok().flatten().map(|user| user.home);
+        let homes: BTreeSet<_> = present.into_iter().chain([home_of(&name, &desired)]).collect();
+        relations.also_writes.extend(homes.iter().map(|home| home.join(".ssh/authorized_keys")));
+    }
     let left_group = left_group(&name, absent, &desired, &host).filter(|key| !relations.provides.contains(key));
     relations.provides.extend(left_group);
     let wanted = if absent { WantedUser::Absent } else { WantedUser::Exists(Box::new(desired)) };

@@ -17,7 +17,9 @@ use mgmt_engine::resource::Fault;
 
 use crate::kinds::file::edited::EDIT_ATTEMPTS_MAX;
 use crate::kinds::user::authorized_keys::AuthorizedKeys;
+use crate::safety::undo::change::UndoChange;
 use crate::system::accounts::database::AccountUser;
+use crate::system::selinux;
 
 /// The directory with the keys, in the home directory.
 pub(super) const DIRECTORY: &str = ".ssh";
@@ -47,9 +49,9 @@ pub(super) fn difference(user: &AccountUser, keys: &AuthorizedKeys) -> Result<Op
 }
 
 /// Writes the wanted keys, and makes directory and file private to the user.
-pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fault> {
+pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange<'_>) -> Result<(), Fault> {
     for _ in 0..EDIT_ATTEMPTS_MAX {
-        if try_write(user, keys)? {
+        if try_write(user, keys, undo)? {
             return Ok(());
         }
     }
@@ -57,14 +59,15 @@ pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fau
 }
 
 /// Returns false, and leaves the file alone, if another program has changed it meanwhile.
-fn try_write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<bool, Fault> {
+fn try_write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange<'_>) -> Result<bool, Fault> {
     let path = user.home.join(DIRECTORY);
     let fault = |error: Errno| Fault::path("write keys into", &path, error);
     let (home, present) = read(user)?;
     let directory = match present.directory {
         Some(directory) => directory,
         None => {
-            mkdirat(&home, DIRECTORY, Mode::from_raw_mode(DIRECTORY_MODE)).map_err(fault)?;
+            let create = || mkdirat(&home, DIRECTORY, Mode::from_raw_mode(DIRECTORY_MODE));
+            selinux::creating(&path, FileType::Directory, create)?.map_err(fault)?;
             open_directory(home.as_fd(), &path)?.ok_or_else(|| fault(Errno::NOENT))?
         }
     };
@@ -78,14 +81,18 @@ fn try_write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<bool, Fault> {
         Err(error) => return Err(fault(error)),
     }
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut file = File::from(openat(&directory, NEW_FILE, flags, Mode::from_raw_mode(FILE_MODE)).map_err(fault)?);
+    let create = || openat(&directory, NEW_FILE, flags, Mode::from_raw_mode(FILE_MODE));
+    let mut file = File::from(selinux::creating(&path.join(FILE), FileType::RegularFile, create)?.map_err(fault)?);
     file.write_all(&text).map_err(|error| Fault::path("write keys into", &path, error))?;
     fchown(&file, uid, gid).and_then(|()| fsync(&file)).map_err(fault)?;
     if read(user)?.1.text != present.text {
         unlinkat(&directory, NEW_FILE, AtFlags::empty()).map_err(fault)?;
         return Ok(false);
     }
-    renameat(&directory, NEW_FILE, &directory, FILE).and_then(|()| fsync(&directory)).map_err(fault)?;
+    let rename = || renameat(&directory, NEW_FILE, &directory, FILE);
+    undo.replacing(directory.as_fd(), Path::new(FILE), &path.join(FILE), rename).map_err(fault)?;
+    undo.finish();
+    fsync(&directory).map_err(fault)?;
     Ok(true)
 }
 
@@ -161,6 +168,10 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
     use super::*;
+
+    fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fault> {
+        super::write(user, keys, &UndoChange::begin(None))
+    }
     use crate::kinds::user::authorized_keys::parse_keys;
 
     const KEY: &str = "ssh-ed25519 AAAAC3alice alice@desk";

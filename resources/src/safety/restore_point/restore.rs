@@ -12,7 +12,8 @@ use rustix::io::Errno;
 
 use crate::safety::restore_point::LIST_FILE;
 use crate::safety::restore_point::entry::{EarlierState, EarlierUnit, read_list};
-use crate::safety::undo::{KeptVersion, UndoChange, open_parent};
+use crate::safety::undo::change::UndoChange;
+use crate::safety::undo::{KeptVersion, open_parent};
 use crate::system::blocking::run_blocking;
 use crate::system::files::ignore_missing;
 use crate::system::tools::Tool;
@@ -125,8 +126,12 @@ fn restore_path(entry: &EarlierState, directory: &Path) -> io::Result<()> {
             open_parent(path).and_then(|(parent, name)| std::fs::remove_dir_all(descriptor_path(&parent).join(name))),
         ),
         EarlierState::Copy(path, number) => {
-            let version =
-                KeptVersion { replaced_at: UNIX_EPOCH, path: path.clone(), stored: directory.join(number.to_string()) };
+            let version = KeptVersion {
+                replaced_at: UNIX_EPOCH,
+                path: path.clone(),
+                stored: directory.join(number.to_string()),
+                strayed_at: None,
+            };
             version.restore(&UndoChange::begin(None))
         }
         EarlierState::Attributes(path, attributes) => ignore_missing(set_attributes(path, *attributes)),

@@ -2,11 +2,18 @@
 
 use std::fs;
 
+use mgmt_engine::Clock;
+
+use rustix::fs::CWD;
+
+use super::change::UndoChange;
 use super::*;
 
 fn write_and_remove(store: &UndoStore, path: &Path, text: &str) {
     fs::write(path, text).unwrap();
-    UndoChange::begin(Some(store)).replacing(CWD, path, path, || fs::remove_file(path)).unwrap();
+    let change = UndoChange::begin(Some(store));
+    change.replacing(CWD, path, path, || fs::remove_file(path)).unwrap();
+    change.finish();
 }
 
 fn texts(store: &UndoStore) -> Vec<String> {
@@ -65,5 +72,25 @@ fn no_version_follows_later_edits() {
     fs::hard_link(&path, &other).unwrap();
     write_and_remove(&store, &path, "old");
     fs::write(other, "later").unwrap();
+    assert_eq!(texts(&store), ["old"]);
+}
+
+#[test]
+fn a_version_is_independent_of_the_replaced_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, path) = (UndoStore::in_directory(folder.path()), folder.path().join("a"));
+    let mut writer = File::create(&path).unwrap();
+    write_and_remove(&store, &path, "old");
+    io::Write::write_all(&mut writer, b"later").unwrap();
+    assert_eq!(texts(&store), ["old"]);
+    assert_eq!(std::os::unix::fs::MetadataExt::nlink(&writer.metadata().unwrap()), 0, "watchers learn of its end");
+}
+
+#[test]
+fn no_version_is_given_up_for_a_repair_that_cannot_fit() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = UndoStore::in_directory(folder.path());
+    write_and_remove(&store, &folder.path().join("a"), "old");
+    assert!(!store.make_room(folder.path(), u64::MAX).unwrap());
     assert_eq!(texts(&store), ["old"]);
 }

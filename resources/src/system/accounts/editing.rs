@@ -40,6 +40,10 @@ impl AccountCommand {
 
     /// A run that stores the password of a user.
     pub(crate) fn set_password(user: &str, password: PasswordHash) -> Self {
+        // chpasswd of shadow 4.20 refuses `!!`. A lock without a hash is no secret, and may be an argument.
+        if password.reveal().chars().all(|character| matches!(character, '!' | '*')) {
+            return Self::new("usermod").arg("-p").arg(password.reveal()).arg("--").arg(user);
+        }
         let command = Self::new("chpasswd").arg("-e");
         Self { password: Some((user.to_owned(), password)), ..command }
     }

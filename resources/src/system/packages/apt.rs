@@ -4,6 +4,7 @@
 //! dpkg. They are never interrupted, not even when mgmt or its service ends.
 
 mod output;
+pub(super) mod sources;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use mgmt_engine::resource::Fault;
 
+use self::sources::LISTS_DIR;
 use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
 use crate::system::packages::command::{self, run_to_end};
 use crate::system::packages::dpkg::{CONFFILE_OPTIONS, Dpkg, ENVIRONMENT, split_architecture};
@@ -41,15 +43,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_TIMEOUT_SECONDS as u64);
 /// How many different problems are repaired in one transaction. Each kind of problem is repaired only once.
 const REPAIRS_MAX: u32 = 4;
 
-const LISTS_DIR: &str = "/var/lib/apt/lists";
-/// The package sources and their keys. A change of one of them is reason to refresh the lists at once.
-const SOURCE_DIRS: [&str; 5] = [
-    "/etc/apt/sources.list",
-    "/etc/apt/sources.list.d",
-    "/etc/apt/keyrings",
-    "/etc/apt/trusted.gpg.d",
-    "/usr/share/keyrings",
-];
 /// Files that determine the available versions.
 const SOURCES: [&str; 6] = [
     "/var/lib/dpkg/status",
@@ -75,7 +68,7 @@ impl AptBackend {
             dpkg: Dpkg::system(),
             units: PackageUnits::default(),
             version_cache: VersionCache::default(),
-            refresh_limit: ListRefreshLimit::new(&SOURCE_DIRS),
+            refresh_limit: ListRefreshLimit::new(&sources::SOURCE_PATHS),
         }
     }
 
@@ -188,7 +181,7 @@ impl AptBackend {
         action: PackageAction,
         members: &[PackageChange],
     ) -> Result<(), TransactionError> {
-        if let Some(holder) = self.dpkg.lock_holder() {
+        if let [Some(holder), _] = self.dpkg.lock_holders() {
             tracing::warn!("waiting for {holder}, which holds the lock of the package database");
         }
         let mut repaired = Vec::new();
@@ -262,7 +255,11 @@ fn transaction_arguments(action: PackageAction, members: &[PackageChange]) -> Ve
     for option in CONFFILE_OPTIONS {
         arguments.extend(["-o".to_owned(), format!("Dpkg::Options::={option}")]);
     }
-    if members.iter().any(|member| matches!(member.wanted, DesiredPackageState::Version(_))) {
+    // With a pin above 1000, apt takes an older version for the newest.
+    if members
+        .iter()
+        .any(|member| matches!(member.wanted, DesiredPackageState::Version(_) | DesiredPackageState::Newest))
+    {
         arguments.push("--allow-downgrades".to_owned());
     }
     let argument = |member: &PackageChange| match &member.wanted {

@@ -127,6 +127,24 @@ impl PackageBackend {
         }
     }
 
+    /// The files and directories whose changes the tool does not notice by itself. dnf reads a new source at once.
+    pub(super) fn source_paths(&self) -> &'static [&'static str] {
+        match self {
+            Self::Apt(_) => &apt::sources::SOURCE_PATHS,
+            _ => &[],
+        }
+    }
+
+    /// Whether a package source has changed since the lists were refreshed.
+    pub(super) fn has_changed_sources(&self) -> bool {
+        matches!(self, Self::Apt(_)) && apt::sources::are_newer_than_lists()
+    }
+
+    /// The address of a new package source of which this machine has no list.
+    pub(super) fn unread_source(&self) -> Option<String> {
+        matches!(self, Self::Apt(_)).then(apt::sources::new_source_without_lists).flatten()
+    }
+
     /// The command that releases a package from hold.
     pub(super) fn unhold_command(&self, name: &str) -> String {
         match self {
@@ -148,7 +166,9 @@ impl PackageBackend {
             return Ok(wanted.difference(&current, None));
         }
         let available = self.available_versions(&[name]).await?.remove(name).unwrap_or_default();
-        Ok(wanted.difference(&current, available.newest.as_deref()))
+        let is_unknown = || rustix::process::geteuid().is_root() && self.has_changed_sources();
+        let difference = wanted.difference(&current, available.newest.as_deref());
+        Ok(difference.or_else(|| is_unknown().then_some(PackageDrift::SourcesChanged)))
     }
 
     /// Notifies about changes that show in no file. Runs for as long as it is polled.

@@ -44,7 +44,7 @@ impl UninterruptibleCommand {
             Tool::new(self.name)
         };
         let tool = self.environment.iter().fold(tool, |tool, (name, value)| tool.env(name, value));
-        tool.args(&self.arguments).output_bytes_max(self.output_bytes_max).uninterrupted()
+        tool.args(&self.arguments).with_proxies().output_bytes_max(self.output_bytes_max).uninterrupted()
     }
 }
 

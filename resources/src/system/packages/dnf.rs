@@ -1,6 +1,6 @@
 //! The backend for Fedora and its derivatives: `dnf` and rpm.
 //!
-//! dnf asks no questions, waits for its own lock, and is never interrupted. Versions are written as in rpm: `1.2-3`, or
+//! dnf asks no questions, waits for other package tools, and is never interrupted. Versions are written as in rpm: `1.2-3`, or
 //! `1:1.2-3` with an epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep};
 
 use mgmt_engine::resource::Fault;
 
@@ -32,11 +33,31 @@ const DATABASES: [&str; 5] = ["rpmdb.sqlite", "rpmdb.sqlite-wal", "Packages.db",
 /// The time limit for a query. With slow mirrors, refreshing the lists takes minutes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
-/// The output formats: name, version and architecture, the same for both tools.
-const RPM_LINE: &str = "%{NAME}\\t%{EPOCHNUM}:%{VERSION}-%{RELEASE}\\t%{ARCH}\\n";
+/// The output formats: name, version and architecture, the same for both tools. rpm adds what the package provides.
+const RPM_LINE: &str = "%{NAME}\\t%{EPOCHNUM}:%{VERSION}-%{RELEASE}\\t%{ARCH}\\t[%{PROVIDENAME} ]\\n";
 /// dnf 4 ends each line itself, dnf 5 does not. Empty lines are skipped.
 const DNF_LINE: &str = "%{name}\t%{epoch}:%{version}-%{release}\t%{arch}\n";
 
+/// dnf 5 before 5.4 fails with this message while another transaction runs. It is tried again, for at most this time.
+const LOCKED_MESSAGE: &str = "Failed to obtain rpm transaction lock";
+const LOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// The starts of lines on standard error that tell of progress or give advice, and name no reason.
+const CHATTER: [&str; 13] = [
+    "(try to add",
+    "Unable to detect release version",
+    "Last metadata expiration",
+    "Updating and loading repositories",
+    "Repositories loaded",
+    "Failed to resolve the transaction",
+    "You can try to add",
+    "--",
+    "Total size of inbound",
+    "After this operation",
+    "Running transaction",
+    "Operation aborted",
+    "[",
+];
 /// How many steps from a removed package to its dependents are followed.
 const DEPENDENCY_DEPTH_MAX: usize = 20;
 
@@ -55,9 +76,16 @@ const GENERAL_ERRORS: [(&str, &str); 7] = [
 #[derive(Debug)]
 pub(super) struct DnfBackend {
     database_dir: OnceCell<PathBuf>,
-    installed: FileCache<RpmVersions>,
+    installed: FileCache<InstalledPackages>,
     version_cache: VersionCache,
     refresh_limit: ListRefreshLimit,
+}
+
+#[derive(Debug)]
+struct InstalledPackages {
+    versions: RpmVersions,
+    /// A package that provides each name.
+    providers: BTreeMap<String, String>,
 }
 
 /// Versions and architectures of packages by name.
@@ -101,55 +129,33 @@ impl DnfBackend {
         directories.iter().flat_map(|directory| DATABASES.map(|name| WatchedPath::Path(directory.join(name)))).collect()
     }
 
-    async fn installed(&self) -> Result<std::sync::Arc<RpmVersions>, Fault> {
+    /// All that checks need to know. Each run of rpm causes events in its database, which lead to the next check. So a
+    /// check must not run it while the database is unchanged.
+    async fn installed(&self) -> Result<std::sync::Arc<InstalledPackages>, Fault> {
         let directory = self.directory().await?;
         let paths = DATABASES.map(|name| directory.join(name));
         let read = || async {
             let tool = Tool::new("rpm").args(["-qa", "--qf", RPM_LINE]).env("LC_ALL", "C.UTF-8");
-            Ok(parse_packages(&tool.within(QUERY_TIMEOUT).output_bytes_max(64 << 20).run_successfully().await?.stdout))
+            let text = tool.within(QUERY_TIMEOUT).output_bytes_max(64 << 20).run_successfully().await?.stdout;
+            Ok(InstalledPackages { versions: parse_packages(&text), providers: parse_provides(&text) })
         };
         self.installed.get(&paths, read).await
     }
 
     pub(super) async fn current_states(&self, names: &[&str]) -> Result<BTreeMap<String, CurrentPackageState>, Fault> {
         let installed = self.installed().await?;
-        let mut missing = Vec::new();
         let mut states = BTreeMap::new();
         for name in names {
-            let version = version_of(&installed, name);
-            if version.is_none() {
-                missing.push(*name);
+            let version = version_of(&installed.versions, name);
+            let mut provided_by =
+                installed.providers.get(split_architecture(name).0).filter(|_| version.is_none()).cloned();
+            // A real package with the name has to be installed itself.
+            if provided_by.is_some() && !self.available_versions(&[name]).await?.is_empty() {
+                provided_by = None;
             }
-            states.insert((*name).to_owned(), CurrentPackageState { version, ..CurrentPackageState::default() });
-        }
-        if !missing.is_empty() {
-            self.add_providers(&missing, &mut states).await?;
+            states.insert((*name).to_owned(), CurrentPackageState { version, provided_by, ..Default::default() });
         }
         Ok(states)
-    }
-
-    /// Adds the installed packages that provide missing ones. A real package with the name has to be installed itself.
-    async fn add_providers(
-        &self,
-        missing: &[&str],
-        states: &mut BTreeMap<String, CurrentPackageState>,
-    ) -> Result<(), Fault> {
-        let plain_names: Vec<&str> = missing.iter().map(|name| split_architecture(name).0).collect();
-        let output = installed_providers(&plain_names).await?;
-        let lines = output.stdout.lines().chain(output.stderr.lines());
-        let unknown: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("no package provides ")).collect();
-        for (name, plain_name) in missing.iter().zip(&plain_names) {
-            if unknown.contains(plain_name) || !self.available_versions(&[name]).await?.is_empty() {
-                continue;
-            }
-            let output = installed_providers(&[plain_name]).await?;
-            if output.status.success()
-                && let Some(state) = states.get_mut(*name)
-            {
-                state.provided_by = output.stdout.lines().next().map(str::to_owned);
-            }
-        }
-        Ok(())
     }
 
     /// Looks up available versions with two runs of `dnf repoquery`: for all versions, and for updates.
@@ -169,8 +175,9 @@ impl DnfBackend {
         let (available, updates, installed) =
             (parse_packages(&available.stdout), parse_packages(&updates.stdout), self.installed().await?);
         let newest = |name: String| {
-            let newest =
-                [&updates, &installed, &available].into_iter().find_map(|packages| version_of(packages, &name))?;
+            let newest = [&updates, &installed.versions, &available]
+                .into_iter()
+                .find_map(|packages| version_of(packages, &name))?;
             let versions = vec![newest.clone()];
             Some((name, AvailableVersions { versions, newest: Some(newest), partial: true }))
         };
@@ -196,18 +203,18 @@ impl DnfBackend {
         output.map(|output| parse_packages(&output.stdout).into_keys().collect()).unwrap_or_default()
     }
 
-    /// The packages that a removal would remove too: all that need its members. dnf removes nothing to install another.
+    /// The packages that a transaction would remove: those that new ones make obsolete, or all that need removed ones.
     pub(super) async fn preview(
         &self,
         action: PackageAction,
         members: &[PackageChange],
     ) -> Result<TransactionPreview, TransactionError> {
+        if action == PackageAction::Install {
+            return self.preview_installation(members).await;
+        }
         let mut removed = Vec::new();
         let mut names: BTreeSet<String> = members.iter().map(spec).collect();
         for _ in 0..DEPENDENCY_DEPTH_MAX {
-            if action != PackageAction::Remove {
-                break;
-            }
             let tool =
                 Tool::new("rpm").args(["-e", "--test"]).args(&names).env("LC_ALL", "C.UTF-8").within(QUERY_TIMEOUT);
             let output = tool.run().await.map_err(|fault| TransactionError::general(fault.to_string()))?;
@@ -223,26 +230,50 @@ impl DnfBackend {
         Ok(TransactionPreview { removed })
     }
 
-    /// Runs one transaction. Installed packages need `upgrade` to get newer, the others `install`.
+    async fn preview_installation(&self, members: &[PackageChange]) -> Result<TransactionPreview, TransactionError> {
+        let mut removed = BTreeSet::new();
+        for (subcommand, members) in self.subcommands(PackageAction::Install, members).await? {
+            let specs: BTreeMap<_, _> = members.iter().map(|member| (spec(member), member.name.as_str())).collect();
+            let tool = Tool::new("dnf").args(["--assumeno", "--setopt=color=never", subcommand]).args(specs.keys());
+            // dnf 5 cuts names that do not fit into its table.
+            let tool = tool.env("LC_ALL", "C.UTF-8").env("FORCE_COLUMNS", "1000").with_proxies();
+            let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
+            let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
+            if !output.status.success() && !output.stdout.contains("Transaction Summary") {
+                return Err(explain_failure(&output, &format_status(output.status), &specs));
+            }
+            removed.extend(parse_removed(&output.stdout));
+        }
+        Ok(TransactionPreview { removed: removed.into_iter().collect() })
+    }
+
+    /// The runs of dnf for one transaction. Installed packages need `upgrade` to get newer, the others `install`.
+    async fn subcommands<'m>(
+        &self,
+        action: PackageAction,
+        members: &'m [PackageChange],
+    ) -> Result<Vec<(&'static str, Vec<&'m PackageChange>)>, TransactionError> {
+        let installed = self.installed().await.map_err(|fault| TransactionError::general(fault.to_string()))?;
+        let is_update = |member: &&PackageChange| {
+            member.wanted == DesiredPackageState::Newest && version_of(&installed.versions, &member.name).is_some()
+        };
+        let (updates, others): (Vec<_>, Vec<_>) = members.iter().partition(is_update);
+        let subcommand = if action == PackageAction::Remove { "remove" } else { "install" };
+        Ok([("upgrade", updates), (subcommand, others)]
+            .into_iter()
+            .filter(|(_, members)| !members.is_empty())
+            .collect())
+    }
+
+    /// Runs one transaction.
     pub(super) async fn run_transaction(
         &self,
         action: PackageAction,
         members: &[PackageChange],
     ) -> Result<(), TransactionError> {
-        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        let current =
-            self.current_states(&names).await.map_err(|fault| TransactionError::general(fault.to_string()))?;
-        let is_update = |member: &&PackageChange| {
-            member.wanted == DesiredPackageState::Newest
-                && current.get(&member.name).is_some_and(|state| state.version.is_some())
-        };
-        let (updates, others): (Vec<_>, Vec<_>) = members.iter().partition(is_update);
-        let subcommand = if action == PackageAction::Remove { "remove" } else { "install" };
         let mut errors = TransactionError::default();
-        for (subcommand, members) in [("upgrade", updates), (subcommand, others)] {
-            if !members.is_empty()
-                && let Err(error) = self.run(subcommand, &members).await
-            {
+        for (subcommand, members) in self.subcommands(action, members).await? {
+            if let Err(error) = self.run(subcommand, &members).await {
                 errors.add(error);
             }
         }
@@ -258,12 +289,16 @@ impl DnfBackend {
         }
         // No `--` before the names: dnf 5 refuses it, and no name of a package starts with a dash.
         let command = command.args(&specs.keys().collect::<Vec<_>>());
-        let mut may_retry = true;
+        let (mut may_retry, deadline) = (true, Instant::now() + LOCK_TIMEOUT);
         loop {
             let output =
                 run_to_end(command.clone()).await.map_err(|fault| TransactionError::general(fault.to_string()))?;
             if output.status.success() {
                 return Ok(());
+            }
+            if output.stderr.contains(LOCKED_MESSAGE) && Instant::now() < deadline {
+                sleep(LOCK_RETRY_DELAY).await;
+                continue;
             }
             let status = format_status(output.status);
             if status.starts_with("signal") && std::mem::take(&mut may_retry) {
@@ -282,16 +317,10 @@ impl DnfBackend {
     }
 }
 
-/// Asks rpm which installed packages provide these names.
-async fn installed_providers(names: &[&str]) -> Result<ToolOutput, Fault> {
-    let tool = Tool::new("rpm").args(["-q", "--whatprovides", "--qf", "%{NAME}\\n"]).args(names);
-    tool.env("LC_ALL", "C.UTF-8").within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await
-}
-
 /// Runs `dnf repoquery`.
 async fn repoquery(arguments: &[&str]) -> Result<ToolOutput, Fault> {
     let tool = Tool::new("dnf").args(["-q", "repoquery"]).args(arguments).env("LC_ALL", "C.UTF-8");
-    tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run_successfully().await
+    tool.with_proxies().within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run_successfully().await
 }
 
 /// The files that determine the available versions. dnf 5 has a directory for each source, with the lists below.
@@ -303,6 +332,7 @@ fn list_files() -> Vec<PathBuf> {
     let of_sources: Vec<_> = lists.iter().flat_map(|source| entries(&source.join("solv"))).collect();
     lists.extend(of_sources);
     lists.retain(|path| path.extension().is_some_and(|extension| extension == "solv"));
+    lists.extend(entries(Path::new("/etc/yum.repos.d")));
     lists.extend(["/etc/yum.repos.d", "/etc/dnf/dnf.conf"].map(PathBuf::from));
     lists.sort();
     lists
@@ -330,6 +360,35 @@ fn parse_packages(text: &str) -> RpmVersions {
         packages.entry(name.to_owned()).or_default().push((version, architecture.to_owned()));
     }
     packages
+}
+
+/// A package for each name in the fourth column. Names such as `libc.so.6()(64bit)` are no names of packages.
+fn parse_provides(text: &str) -> BTreeMap<String, String> {
+    let columns = text.lines().filter_map(|line| line.split('\t').next().zip(line.split('\t').nth(3)));
+    let pairs = columns.flat_map(|(package, names)| names.split_whitespace().map(move |name| (name, package)));
+    pairs
+        .filter(|(name, package)| name != package && !name.contains('('))
+        .map(|(name, package)| (name.into(), package.into()))
+        .collect()
+}
+
+/// The packages that the table of a transaction removes, or replaces by a package of another name.
+fn parse_removed(table: &str) -> BTreeSet<String> {
+    let (mut removed, mut added, mut is_removal) = (BTreeSet::new(), BTreeSet::new(), false);
+    for line in table.lines().take_while(|line| !line.starts_with("Transaction Summary")) {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            _ if !line.starts_with(' ') => is_removal = line.starts_with("Removing"),
+            // dnf 4 joins name and architecture, and has only the version besides.
+            ["replacing", name, _] => drop(removed.insert(name.rsplit_once('.').map_or(name, |(name, _)| name))),
+            ["replacing", name, ..] => drop(removed.insert(name)),
+            // dnf 4 continues the row of a long name in the next line.
+            [name, ..] if !line.starts_with("  ") => {
+                if is_removal { &mut removed } else { &mut added }.insert(name);
+            }
+            _ => {}
+        }
+    }
+    removed.difference(&added).map(|name| (*name).to_owned()).collect()
 }
 
 /// The version of a package in the architecture of this machine, or in the one that its name asks for. If several
@@ -372,8 +431,8 @@ fn explain_failure(output: &ToolOutput, status: &str, specs: &BTreeMap<String, &
         }
     }
     let hint = GENERAL_ERRORS.iter().find(|(part, _)| lines().any(|line| line.contains(part)));
-    let ignored = ["(try to add", "Unable to detect release version", "Last metadata expiration"];
-    let messages = output.stderr.lines().filter(|line| !ignored.iter().any(|start| line.starts_with(start)));
+    let is_progress = |line: &str| line.contains("% |") || CHATTER.iter().any(|start| line.trim().starts_with(start));
+    let messages = output.stderr.lines().filter(|line| !is_progress(line));
     let messages = join_lines(messages.map(strip_error_prefix));
     let message = match hint {
         Some((_, hint)) => format!("{hint}: {messages}"),
@@ -403,6 +462,16 @@ mod tests {
     use super::*;
     use crate::system::packages::change::PackageChange;
     use crate::system::packages::model::DesiredPackageState;
+
+    #[test]
+    fn a_table_names_what_is_replaced_by_another_package() {
+        let dnf4 = "Installing:\n new  noarch 1-1 lab 6 k\n     replacing  old.1.noarch 1-1\nRemoving dependent packages:\n \
+                    a-long-name\n      noarch 1-1 @lab 0\n\nTransaction Summary\n";
+        assert_eq!(Vec::from_iter(parse_removed(dnf4)), ["a-long-name", "old.1"]);
+        let dnf5 = "Upgrading:\n same noarch 0:2-1 lab 0 B\n   replacing same noarch 0:1-1 lab 0 B\nInstalling:\n \
+                    new noarch 0:1-1 lab 0 B\n   replacing old noarch 0:1-1 lab 0 B\n\nTransaction Summary:\n Replacing: 2\n";
+        assert_eq!(Vec::from_iter(parse_removed(dnf5)), ["old"]);
+    }
 
     #[test]
     fn versions_are_found_by_name_and_architecture() {

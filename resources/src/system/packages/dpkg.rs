@@ -8,10 +8,10 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::process::{Flock, FlockType, fcntl_getlk};
-
 use mgmt_engine::resource::Fault;
 
+use crate::system::files::writers::OtherProcess;
+use crate::system::files::writers::lock_holder;
 use crate::system::packages::command::{self, UninterruptibleCommand};
 use crate::system::packages::file_cache::FileCache;
 use crate::system::packages::model::CurrentPackageState;
@@ -105,13 +105,9 @@ impl Dpkg {
         pending_updates(&self.directory).is_ok_and(|updates| !updates.is_empty())
     }
 
-    /// The process that holds the lock for changing packages, such as `apt-get (process 12)`.
-    pub(super) fn lock_holder(&self) -> Option<String> {
-        let lock = fs::OpenOptions::new().read(true).write(true).open(self.directory.join("lock-frontend")).ok()?;
-        let conflict = fcntl_getlk(&lock, &Flock::from(FlockType::WriteLock)).ok()??;
-        let pid = conflict.pid?.as_raw_nonzero();
-        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        Some(format!("{} (process {pid})", if name.is_empty() { "another program" } else { name.trim() }))
+    /// The processes that hold the lock of front ends such as apt, and that of the database itself.
+    pub(super) fn lock_holders(&self) -> [Option<OtherProcess>; 2] {
+        ["lock-frontend", "lock"].map(|name| lock_holder(&self.directory.join(name)))
     }
 
     /// Whether packages of this architecture can be installed.
@@ -260,6 +256,13 @@ impl DpkgDatabase {
         // A package for all architectures matches each of them.
         let for_all_architectures = || entries.iter().find(|entry| &*entry.architecture == "all");
         exact.or_else(for_all_architectures).map(|entry| entry.state.clone()).unwrap_or_default()
+    }
+
+    /// The packages that are neither installed nor removed completely, each with its architecture.
+    pub(super) fn unfinished(&self) -> Vec<String> {
+        let entries = self.by_name.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let unfinished = entries.filter(|(_, entry)| entry.state.broken.is_some());
+        unfinished.map(|(name, entry)| format!("{name}:{}", entry.architecture)).collect()
     }
 
     /// An installed package that provides this name.

@@ -64,6 +64,8 @@ pub enum PackageDrift {
     VersionDiffers(String, String),
     /// The installed version, and the newest one that is available.
     Outdated(String, String),
+    /// It may be outdated: a package source is newer than the lists.
+    SourcesChanged,
 }
 
 impl fmt::Display for PackageDrift {
@@ -74,6 +76,7 @@ impl fmt::Display for PackageDrift {
             Self::Broken(state) => write!(f, "is {state}"),
             Self::UnitMissing(unit) => write!(f, "lacks its unit {}", unit.display()),
             Self::VersionDiffers(installed, wanted) => write!(f, "is {installed}, wanted {wanted}"),
+            Self::SourcesChanged => f.write_str("may be outdated: a package source is newer than the lists"),
             Self::Outdated(installed, newest) => write!(f, "is {installed}, the newest is {newest}"),
         }
     }

@@ -108,18 +108,29 @@ impl<'t> PackageTransaction<'t> {
             transaction.available = backend.available_versions(&names).await?;
             let lacks_lists =
                 members.iter().any(|member| transaction.exclusion(member, None).is_some_and(|why| why.temporary));
-            if lacks_lists && refresh == ListRefresh::Allowed {
+            let is_outdated = || backend.has_changed_sources() || backend.unread_source().is_some();
+            if refresh == ListRefresh::Allowed && (lacks_lists || is_outdated()) {
                 refresh_error = backend.refresh_lists().await;
                 transaction.available = backend.available_versions(&names).await?;
             }
             transaction.find_providers(members).await;
         }
+        let unread = refresh_error.as_ref().and_then(|error| Some((backend.unread_source()?, error)));
         let mut possible = Vec::new();
         for member in members {
-            if member.difference(&transaction.before, &transaction.available).is_none() {
-                transaction.outcomes.insert(member.name.clone(), Ok(None));
-            } else if let Some(exclusion) = transaction.exclusion(member, refresh_error.as_deref()) {
+            let is_right = member.difference(&transaction.before, &transaction.available).is_none();
+            let exclusion = transaction.exclusion(member, refresh_error.as_deref());
+            // An exact version is the same from any source.
+            let is_chosen = member.wanted == DesiredPackageState::Newest
+                || (member.wanted == DesiredPackageState::Installed && !is_right);
+            if let Some(exclusion) = exclusion {
                 transaction.outcomes.insert(member.name.clone(), Err(Fault::new(exclusion.message)));
+            } else if let Some((source, error)) = unread.as_ref().filter(|_| is_chosen) {
+                let why = format!("the new package source {source} may have another version, and cannot be read");
+                let fault = Fault::new(format!("{why}; correct or remove it: {error}"));
+                transaction.outcomes.insert(member.name.clone(), Err(fault));
+            } else if is_right {
+                transaction.outcomes.insert(member.name.clone(), Ok(None));
             } else {
                 possible.push(member.clone());
             }
@@ -177,9 +188,17 @@ impl<'t> PackageTransaction<'t> {
                 let shown = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
                 Some(Exclusion::temporary(format!("version {wanted} is not available, only {shown}{refresh_message}")))
             }
-            DesiredPackageState::Version(_) | DesiredPackageState::AnyRelease(_) => None,
+            DesiredPackageState::Version(wanted) | DesiredPackageState::AnyRelease(wanted) => {
+                let (epoch, _) = newest.as_ref().filter(|_| *partial && !wanted.contains(':'))?.split_once(':')?;
+                Some(Exclusion::permanent(format!("its versions have an epoch: write {epoch}:{wanted}")))
+            }
             _ if newest.is_none() => {
-                let message = "no package source offers it: its source was removed, or no package provides it";
+                let message = match versions.is_empty() {
+                    true => "no package source offers it: its source was removed, or no package provides it",
+                    false => {
+                        "no version may be installed: a pin below 0 forbids it, or its source was removed (see `apt-cache policy`)"
+                    }
+                };
                 Some(Exclusion::temporary(format!("{message}{refresh_message}")))
             }
             _ => None,
@@ -366,6 +385,10 @@ fn judge(
     let plain = |name: &str| name.split(':').next().unwrap_or_default().to_owned();
     let is_member =
         |name: &String| group.iter().any(|member| member.name == *name || plain(&member.name) == plain(name));
+    // One package of an installation may replace another one of it.
+    if action == PackageAction::Install && group.len() > 1 && removed.iter().any(is_member) {
+        return TransactionImpact::Split;
+    }
     let removed: Vec<_> = removed.into_iter().filter(|name| !is_member(name)).collect();
     let (endangered, others): (Vec<_>, Vec<_>) = removed.into_iter().partition(|name| wanted.wants_installed(name));
     match (endangered.is_empty(), group) {

@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
+use tokio::time::Instant;
 
 use crate::system::packages::file_cache::FileSetVersion;
 use crate::system::packages::model::{AvailableVersions, VersionsByPackage};
+
+/// A query of dnf causes events in its database. Without this, each failure would lead to the next query at once.
+const FAILURE_KEPT_TIME: Duration = Duration::from_secs(30);
 
 /// Available versions that were looked up. Simultaneous requests share one query.
 #[derive(Debug, Default)]
@@ -22,6 +27,7 @@ pub(super) struct VersionCache {
 struct QueryResults {
     lists_version: FileSetVersion,
     by_name: BTreeMap<String, Option<AvailableVersions>>,
+    failure: Option<(Instant, Fault)>,
 }
 
 impl VersionCache {
@@ -38,13 +44,18 @@ impl VersionCache {
         let mut results = self.results.lock().await;
         let lists_version = FileSetVersion::of(lists);
         if results.lists_version != lists_version {
-            *results = QueryResults { lists_version, by_name: BTreeMap::new() };
+            *results = QueryResults { lists_version, ..QueryResults::default() };
         }
         if names.iter().any(|name| !results.by_name.contains_key(*name)) {
+            if let Some((_, fault)) = results.failure.as_ref().filter(|(time, _)| time.elapsed() < FAILURE_KEPT_TIME) {
+                return Err(fault.clone());
+            }
             let mut missing = std::mem::take(&mut *requested());
             missing.extend(names.iter().map(|name| (*name).to_owned()));
             missing.retain(|name| !results.by_name.contains_key(name));
-            let mut found = query(missing.clone()).await?;
+            let found = query(missing.clone()).await;
+            results.failure = found.as_ref().err().map(|fault| (Instant::now(), fault.clone()));
+            let mut found = found?;
             results.by_name.extend(missing.into_iter().map(|name| {
                 let versions = found.remove(&name);
                 (name, versions)

@@ -17,6 +17,7 @@ use crate::system::bus::{Bus, error_name, error_text};
 use crate::system::systemd::calls::{
     LinkChange, MANAGER_INTERFACE, ManagerCalls, PENDING_CALLS_MAX, SYSTEMD_PATH, unreadable_reply,
 };
+use crate::system::systemd::changed_files;
 use crate::system::systemd::follow::{BusState, SignalListener};
 use crate::system::systemd::registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription, UnitSubscriptions};
 use crate::system::systemd::reloads::{LinkRequest, ReloadQueue};
@@ -163,12 +164,41 @@ impl ServiceManager {
     pub async fn read_unit(&self, unit: &str) -> Result<SystemdUnit, Fault> {
         let _read = self.reloads.begin_read();
         let calls = self.calls().await?;
-        let state = calls.read_unit(unit).await?;
+        let mut state = calls.read_unit(unit).await?;
         if self.registry.add_alias(unit, &state.id) {
             // Events for the unit's own name were not subscribed until now.
-            return calls.read_unit(unit).await;
+            state = calls.read_unit(unit).await?;
+        }
+        if state.needs_reload {
+            state.needs_reload = self.has_changed_files(&state, unit).await.unwrap_or(true);
         }
         Ok(state)
+    }
+
+    /// `None` if `NeedDaemonReload` is the better answer.
+    async fn has_changed_files(&self, unit: &SystemdUnit, alias: &str) -> Option<bool> {
+        let version: String = self.property("Version").await?;
+        let number = version.split(|digit: char| !digit.is_ascii_digit()).find(|digits| !digits.is_empty())?;
+        number.parse().ok().filter(|number: &u32| *number >= changed_files::FIRST_VERSION)?;
+        let loaded_at: u64 = self.property("UnitsLoadTimestamp").await?;
+        let directories: Vec<String> = self.property("UnitPath").await?;
+        let directories: Vec<_> = directories.into_iter().map(Into::into).collect();
+        // After the clock was set back, times prove nothing.
+        let is_past = std::time::UNIX_EPOCH + std::time::Duration::from_micros(loaded_at) <= mgmt_engine::Clock::wall();
+        is_past.then(|| changed_files::have_changed(unit, alias, &directories, loaded_at))
+    }
+
+    /// Whether the host is shutting down. False if systemd cannot be asked.
+    pub async fn is_stopping(&self) -> bool {
+        self.missing().is_none()
+            && self.property::<String>("SystemState").await.is_some_and(|state| state == "stopping")
+    }
+
+    /// A property of the manager; `None` if it has none of this name and type, or cannot be reached.
+    async fn property<T: TryFrom<zbus::zvariant::OwnedValue>>(&self, name: &str) -> Option<T> {
+        let reply =
+            self.call_at(SYSTEMD_PATH, "org.freedesktop.DBus.Properties", "Get", &(MANAGER_INTERFACE, name)).await;
+        reply.ok()?.body().deserialize::<zbus::zvariant::OwnedValue>().ok()?.try_into().ok()
     }
 
     /// Reads what a unit does at present.

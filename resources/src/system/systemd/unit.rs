@@ -71,6 +71,8 @@ pub struct SystemdUnit {
     pub source_path: Option<PathBuf>,
     /// The sockets, timers and other units that start it.
     pub triggered_by: Vec<String>,
+    /// Whether another unit, such as a target, wants it.
+    pub is_wanted: bool,
     /// Whether the files on disk have changed since systemd loaded them.
     pub needs_reload: bool,
     /// The ID of a waiting or running job of the unit.
@@ -128,6 +130,7 @@ impl SystemdUnit {
             drop_in_paths: parse_texts(properties.get("DropInPaths")).into_iter().map(PathBuf::from).collect(),
             source_path: path("SourcePath"),
             triggered_by: parse_texts(properties.get("TriggeredBy")),
+            is_wanted: ["WantedBy", "RequiredBy"].iter().any(|key| !parse_texts(properties.get(*key)).is_empty()),
             needs_reload: flag("NeedDaemonReload"),
             job: parse_job(properties.get("Job")),
             can_start: flag("CanStart"),
@@ -152,6 +155,7 @@ impl SystemdUnit {
             sub_state: String::new(),
             invocation_id: String::new(),
             job: None,
+            is_wanted: false,
             ..unit.clone()
         };
         UnitStateDigest::of(self) == UnitStateDigest::of(other) && without_digest(self) == without_digest(other)

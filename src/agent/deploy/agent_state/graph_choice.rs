@@ -62,6 +62,8 @@ pub(crate) enum SiteSwitch {
     Labels(HostLabels),
     /// Read the program and the settings of the service again.
     CheckProgram,
+    /// Read everything again, as at HUP.
+    Reload,
 }
 
 /// The reply says whether the service is about to start again, or why the request has failed.

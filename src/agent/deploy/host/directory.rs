@@ -12,29 +12,25 @@
 //! | `rescue` | the program that ran before a version on trial |
 //! | `scratch/` | versions while they are planned or unpacked |
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use mgmt_resources::safety::restore_point::restore;
-use mgmt_resources::system::files::{
-    Durability, create_private_directories, if_present, ignore_missing, replace_file, sync_directory,
-};
+use mgmt_resources::system::files::{create_private_directories, ignore_missing, sync_directory};
 use mgmt_resources::system::tools::Tool;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::site::ObeyedSite;
+use crate::service::versioned::load_versioned;
 
 use super::state::HostDeployState;
 
-const DEPLOY_FORMAT: u64 = 1;
 const UNDO_COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The labels of a token, as the host has found them when it joined. A master cannot change them afterwards.
@@ -49,40 +45,6 @@ pub struct PinnedLabels {
 /// The folder of one host.
 #[derive(Debug, Clone)]
 pub struct DeployDirectory(PathBuf);
-
-/// Reads a versioned file with one value.
-///
-/// # Errors
-/// It cannot be read, is damaged, or is too new.
-pub fn load_versioned<T: DeserializeOwned>(path: &Path, remedy: &str) -> Result<Option<T>, Failure> {
-    let Some(bytes) = if_present(std::fs::read(path)).map_err(|error| Failure::path("read", path, &error))? else {
-        return Ok(None);
-    };
-    let damaged = |error: serde_json::Error| {
-        Failure::new(Exit::Disk, format!("cannot read {}: {error}. {remedy}", path.display()))
-    };
-    let mut file: Value = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if file["format_version"].as_u64() > Some(DEPLOY_FORMAT) {
-        return Err(Failure::too_new(path.display()));
-    }
-    serde_json::from_value(file.get_mut("value").map(Value::take).unwrap_or_default()).map(Some).map_err(damaged)
-}
-
-/// Writes a versioned file with one value, durably.
-///
-/// # Errors
-/// It cannot be written.
-pub fn save_versioned(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
-    let text = format!("{}\n", json!({"format_version": DEPLOY_FORMAT, "value": value}));
-    let write = || {
-        if let Some(directory) = path.parent().filter(|directory| !directory.is_dir()) {
-            create_private_directories(directory)?;
-            directory.parent().map_or(Ok(()), sync_directory)?;
-        }
-        replace_file(path, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes()))
-    };
-    write().map(drop).map_err(|error| Failure::path("write", path, &error))
-}
 
 impl DeployDirectory {
     /// The folder in this state directory.

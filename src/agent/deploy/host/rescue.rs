@@ -18,7 +18,8 @@ use mgmt_resources::system::tools::Tool;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::program::RUNNING_PROGRAM;
 
-use super::directory::{DeployDirectory, save_versioned};
+use super::directory::DeployDirectory;
+use crate::service::versioned::save_versioned;
 
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const TIMER_INTERVAL_S: u64 = 10;

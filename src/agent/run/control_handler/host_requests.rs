@@ -1,7 +1,9 @@
 //! Answers the requests of an operator who works on this host, and those of a monitoring system.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use mgmt_base::control::host::{HostControlRequest, PendingWork};
 use mgmt_base::control::status::HostOverview;
@@ -9,8 +11,11 @@ use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_engine::Id;
+use mgmt_engine::report::VertexState;
+use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
+use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::run::plan::{PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest};
 use crate::service::metrics::AgentFigures;
@@ -35,14 +40,16 @@ impl AgentControlHandler {
                 self.pauses.recheck_held();
                 to_json(self.pauses.begun_work())
             }),
-            HostControlRequest::Preview { resources, validate } => {
-                to_json(self.preview(&parse_ids(&resources), validate).await)
+            HostControlRequest::Preview { resources, draft: Some(draft), .. } => {
+                to_json(self.check_draft(&parse_ids(&resources), &draft).await)
             }
+            HostControlRequest::Preview { resources, .. } => to_json(self.preview(&parse_ids(&resources)).await),
             HostControlRequest::Refresh(resources) => {
                 let ids = parse_ids(&resources);
                 self.engine.refresh(|id| ids.contains(id));
                 Value::Null
             }
+            HostControlRequest::Recheck => self.recheck().await.map(|()| Value::Null)?,
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
         })
@@ -58,7 +65,28 @@ impl AgentControlHandler {
         HostOverview { status, edges, events }
     }
 
-    async fn preview(&self, ids: &BTreeSet<Id>, validate: bool) -> Vec<PendingWork> {
+    /// Does at once what events, polls and retries would do some time. It runs no command that they would not run.
+    async fn recheck(&self) -> Result<(), Failure> {
+        self.deploys.switch(SiteSwitch::Reload).await.map_err(|why| Failure::new(Exit::Unavailable, why))?;
+        let graph = self.engine.graph();
+        self.engine.recheck(|id, state| {
+            graph.number(id).map(|number| &graph.vertices()[number]).is_some_and(|vertex| {
+                vertex.resource.check_effect() == CheckEffect::Compares
+                    || vertex.meta.poll.is_some()
+                    || state == VertexState::Failed
+            })
+        });
+        // Between two resources of a chain, nothing works for a moment.
+        let mut idle_looks = 0;
+        while idle_looks < 3 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            idle_looks = if self.engine.working().is_empty() { idle_looks + 1 } else { 0 };
+        }
+        self.guards.ask_all(&self.engine, &self.host).await;
+        Ok(())
+    }
+
+    async fn preview(&self, ids: &BTreeSet<Id>) -> Vec<PendingWork> {
         let (graph, index, mut pending) = (self.engine.graph(), self.records.index(), Vec::new());
         for details in self.engine.snapshot().vertices.into_iter().filter(|details| ids.contains(&details.id)) {
             let Some(number) = graph.number(&details.id) else { continue };
@@ -77,25 +105,30 @@ impl AgentControlHandler {
             let Some(drift) = drift.or_else(|| details.deferred_refresh.then(|| "a refresh is due".to_owned())) else {
                 continue;
             };
-            let mut work = PendingWork {
-                resource: vertex.id.to_string(),
-                drift,
-                diff: change.map(|change| format_diff(&change, DIFF_LINES_MAX)),
-                refusal: None,
-            };
-            if validate
-                && let Some(check) = vertex.resource.validate_present()
-                && let Err(fault) = check.await
-            {
-                work.refusal = Some(if vertex.meta.sensitive {
-                    "the reason is hidden: sensitive resource".to_owned()
-                } else {
-                    fault.to_string()
-                });
-            }
-            pending.push(work);
+            let diff = change.map(|change| format_diff(&change, DIFF_LINES_MAX));
+            pending.push(PendingWork { resource: vertex.id.to_string(), drift, diff, refusal: None });
         }
         pending
+    }
+
+    /// The resources whose check command refuses this version of their file.
+    async fn check_draft(&self, ids: &BTreeSet<Id>, draft: &Path) -> Vec<PendingWork> {
+        let (graph, mut refused) = (self.engine.graph(), Vec::new());
+        for vertex in ids.iter().filter_map(|id| graph.number(id)).map(|number| &graph.vertices()[number]) {
+            if let Some(check) = vertex.resource.validate_draft(draft)
+                && let Err(fault) = check.await
+            {
+                let hidden = "its check has failed; the reason is hidden: sensitive resource";
+                let refusal = Some(if vertex.meta.sensitive { hidden.to_owned() } else { fault.to_string() });
+                refused.push(PendingWork {
+                    resource: vertex.id.to_string(),
+                    drift: String::new(),
+                    diff: None,
+                    refusal,
+                });
+            }
+        }
+        refused
     }
 
     async fn metrics(&self) -> Result<String, Failure> {

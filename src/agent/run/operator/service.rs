@@ -18,6 +18,7 @@ use crate::run::file_watches::FileSetWatch;
 use crate::run::loading::untrusted_part;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::count_in_state;
+use crate::service::record::ServiceRecord;
 use crate::service::settings::AgentSettings;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(2);
@@ -46,12 +47,28 @@ impl Agent {
         {
             return Err(failure);
         }
+        self.save_service_record();
+        self.control.records.reserve_room_for_undo();
         self.reload();
         if !self.has_graph {
             self.engine.replace(Graph::new("empty"), &BTreeSet::new());
             self.notify_ready();
         }
         Ok(())
+    }
+
+    pub(in crate::run) fn save_service_record(&self) {
+        let Some(start) = &self.settings.service else { return };
+        let (site, versions) = (&self.settings.options.site, self.control.deploys.directory.path(""));
+        let record = ServiceRecord {
+            settings: start.source.clone(),
+            set: site.set.clone(),
+            host_key: site.facts.host_key.clone(),
+            deployed: self.settings.source.file().filter(|graph| graph.starts_with(versions)).map(Into::into),
+        };
+        let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
+        let consequence = "without a file, `mgmt plan` may mean another graph";
+        self.control.set_warning("record", failure.map(|failure| format!("{}; {consequence}", failure.message)));
     }
 
     /// Reads the settings and the program again.
@@ -75,7 +92,17 @@ impl Agent {
 
     pub(super) async fn reload_settings(&mut self) {
         let Some(start) = &self.settings.service else { return };
-        let loaded = tokio::task::block_in_place(|| start.source.load());
+        let gate = &mut self.operator.settings_gate;
+        let loaded = tokio::task::block_in_place(|| {
+            Some(start.source.load()).filter(|loaded| gate.is_whole(&loaded.files, || *loaded != start.source.load()))
+        });
+        self.control.set_warning("settings writer", gate.warning("the settings"));
+        let Some(loaded) = loaded else {
+            if start.settings.is_none() && self.control.pauses.state().problem().is_none() {
+                self.control.pauses.set_settings_problem(Some("the settings are being written".to_owned()));
+            }
+            return;
+        };
         if !loaded.problems.is_empty() {
             self.operator.restart.has_other_settings = false;
             // The refusal should reach monitoring, as far as the keys for that could be read.

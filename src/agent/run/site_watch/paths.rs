@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_resources::system::paths::{RealPaths, normalize_path, remote_mounts};
-use mgmt_site::site_files::is_graph_member;
+use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
 use notify::event::ModifyKind;
 use notify::{
     Config, Event, EventHandler, EventKind, EventKindMask, INotifyWatcher, PollWatcher, RecursiveMode, Watcher,
@@ -53,8 +53,11 @@ impl EventHandler for PathEventFilter {
             matches!(event.kind, EventKind::Create(_) | EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)));
         for (number, signal) in self.signals.iter().enumerate() {
             let has = |is_file| event.paths.iter().any(|path| wanted.entries[number].get(path) == Some(&is_file));
-            let is_member =
-                |path: &PathBuf| number == 0 && path.parent() == wanted.directory.as_deref() && is_graph_member(path);
+            let is_member = |path: &PathBuf| {
+                number == 0
+                    && path.parent() == wanted.directory.as_deref()
+                    && (is_graph_member(path) || is_misnamed_member(path))
+            };
             let is_on_the_way =
                 (event.need_rescan() && !wanted.entries[number].is_empty()) || (is_replaced && has(false));
             if is_on_the_way || has(true) || event.paths.iter().any(is_member) {

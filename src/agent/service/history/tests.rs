@@ -22,7 +22,7 @@ fn every_changed_byte_is_found_and_every_cut_is_continued() {
     let folder = tempfile::tempdir().unwrap();
     let files = HistoryFiles::open(folder.path()).unwrap();
     let (head, path) = (files.append(entries(3)).unwrap(), files.0.join("current.jsonl"));
-    assert_eq!(verify_history(&files, Some(&head)).unwrap().0, 1..=3);
+    assert_eq!(verify_history(&files, Some(&head)).unwrap().lines, 1..=3);
     let whole = fs::read(&path).unwrap();
     for position in 0..whole.len() {
         let mut changed = whole.clone();
@@ -48,12 +48,12 @@ fn the_chain_continues_while_old_files_go() {
     }
     let size: u64 = fs::read_dir(&files.0).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
     assert!((5000..=8000).contains(&size), "{size}");
-    assert_eq!(verify_history(&files, None).unwrap().1.seq, 100);
+    assert_eq!(verify_history(&files, None).unwrap().head.seq, 100);
     for _ in 0..2 {
         files.append(entries(1)).unwrap();
         files.rotate(limits, Clock::wall() + Duration::from_secs(91 * 86_400)).unwrap();
     }
-    assert_eq!(verify_history(&files, None).unwrap().0, 102..=102);
+    assert_eq!(verify_history(&files, None).unwrap().lines, 102..=102);
 }
 
 #[test]

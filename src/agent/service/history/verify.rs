@@ -3,19 +3,39 @@
 use std::ops::RangeInclusive;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::counted;
 
 use super::entry::{HistoryEntry, HistoryHead, verified_hash};
 use super::files::HistoryFiles;
 
-/// Returns the numbers of the lines, and the last one.
+/// A history whose lines follow each other.
+#[derive(Debug)]
+pub struct IntactChain {
+    /// The numbers of its lines.
+    pub lines: RangeInclusive<u64>,
+    /// The last one.
+    pub head: HistoryHead,
+    /// The lines that could never be written, as the chain itself notes.
+    pub missed: u64,
+    /// The entry with the last such note.
+    last_gap: u64,
+}
+
+impl IntactChain {
+    /// A sentence about the missed lines, if there are any.
+    pub fn losses(&self) -> Option<String> {
+        let (lines, entry) = (counted(self.missed, "line"), self.last_gap);
+        (self.missed > 0).then(|| format!("a full or slow disk has lost {lines}, the last before entry {entry}"))
+    }
+}
+
+/// Follows the chain from its first line.
 ///
 /// # Errors
 /// With [`Exit::Failed`]: there is no history, a line was changed or removed, or `outside` is not among the lines.
-pub fn verify_history(
-    files: &HistoryFiles,
-    outside: Option<&HistoryHead>,
-) -> Result<(RangeInclusive<u64>, HistoryHead), Failure> {
+pub fn verify_history(files: &HistoryFiles, outside: Option<&HistoryHead>) -> Result<IntactChain, Failure> {
     let (mut first, mut head) = (None, HistoryHead::default());
+    let (mut missed, mut last_gap) = (0_u64, 0);
     files.for_each_line(|path, number, line| {
         let broken = |why: String| Failure::new(Exit::Failed, format!("broken at {}:{number}: {why}", path.display()));
         let entry: HistoryEntry =
@@ -30,6 +50,9 @@ pub fn verify_history(
         let hash = verified_hash(&head.hash, line)
             .ok_or_else(|| broken(format!("entry {} does not match its hash", entry.seq)))?;
         head = HistoryHead { seq: entry.seq, hash };
+        if let Some(count) = entry.missed {
+            (missed, last_gap) = (missed.saturating_add(count), entry.seq);
+        }
         match outside {
             Some(outside) if outside.seq == head.seq && *outside != head => Err(broken(format!(
                 "entry {} has another hash than --head: it or an earlier one was rewritten",
@@ -46,7 +69,7 @@ pub fn verify_history(
         (Some(first), Some(seq)) if seq < first => {
             format!("cannot compare: the history begins at entry {first}, after --head. Use a later head")
         }
-        (Some(first), _) => return Ok((first..=head.seq, head)),
+        (Some(first), _) => return Ok(IntactChain { lines: first..=head.seq, head, missed, last_gap }),
     };
     Err(Failure::new(Exit::Failed, problem))
 }

@@ -229,7 +229,7 @@ pub const FACTS: ProseTopic = ProseTopic {
         key_doc("architecture", "", "As the kernel calls it: x86_64, aarch64."),
         key_doc("mounts", "", "device and fstype for each mount point."),
         key_doc("ssh_host_keys", "", "The public keys: ed25519, ecdsa, rsa."),
-        key_doc("labels", "", "Those of --label NAME=VALUE."),
+        key_doc("labels", "", "Those of the settings, of the token, and of --label NAME=VALUE."),
     ],
     example: r#"values:
   workers: "{{ facts.cpus * 2 }}""#,

@@ -10,8 +10,8 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
          options of `mgmt agent`. The later one wins, and every key is optional. A dot stands for a nested key.",
         "An edit counts at once. While a setting is wrong, the agent checks and reports, but changes nothing. \
          `mgmt agent --print-config` shows each value and where it comes from.",
-        "Only the service reads these files. For the same result, give `mgmt plan` and `mgmt apply` the labels with \
-         --label.",
+        "Without a file, `mgmt plan`, `validate`, `values` and `expand` mean the graph of the service, with its \
+         labels. `mgmt apply` and `mgmt run` use those labels for that graph too, but not `noop` or the limits.",
     ],
     keys: &[
         key_doc("graph", "/etc/mgmt/graph.d", "The graph: a file, a directory, or Puppet code."),

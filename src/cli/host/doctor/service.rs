@@ -15,7 +15,7 @@ use mgmt_mesh::admin::doctor::Finding;
 use mgmt_resources::system::files::paths_in;
 use mgmt_site::site_files::is_graph_member;
 
-use crate::cli::host::monitoring::{PluginResult, agent_problems};
+use crate::cli::host::monitoring::{PluginResult, agent_problems, notes};
 use crate::cli::operate::local::OperatedHost;
 
 /// `status` is `None` if no agent answers.
@@ -26,6 +26,8 @@ pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) ->
         ..Finding::warning("resources", text, "see mgmt status")
     };
     let mut findings: Vec<_> = status.into_iter().flat_map(agent_problems).map(to_finding).collect();
+    let notes = status.into_iter().flat_map(|status| notes(args, status));
+    findings.extend(notes.map(|note| Finding::warning("notes", note, "see mgmt status")));
     let results = [
         ("unit", check_unit(&mut findings)),
         ("graph", check_files(status, &mut findings)),
@@ -121,7 +123,10 @@ fn check_state(args: &HostDirArgs, findings: &mut Vec<Finding>) -> Result<(), Fa
     let history = HistoryFiles::open(&host.directory)?;
     if history.0.exists() {
         findings.push(match verify_history(&history, None) {
-            Ok((_, head)) => Finding::good("history", format!("it is complete up to entry {}", head.seq)),
+            Ok(chain) => match chain.losses() {
+                None => Finding::good("history", format!("it is complete up to entry {}", chain.head.seq)),
+                Some(losses) => Finding::warning("history", losses, "the journal has these lines: mgmt logs"),
+            },
             Err(failure) => Finding::warning(
                 "history",
                 failure.message,

@@ -109,6 +109,7 @@ function showHeader() {
   show("notices", [
     ...refusals.filter(Boolean).map(text => notice("bad", text)),
     ...state.warnings.map(text => notice("warn", text)),
+    ...(state.notes ?? []).map(text => notice("calm", text)),
     ...state.pauses.map(pause => notice("calm", `${pause.target}: ${pause.text}`)),
   ]);
 }
@@ -128,7 +129,9 @@ function render() {
   }, empty("The graph has no resources."));
   showList("mesh", state.peers.filter(peer => matches(peer.host, peer.role, peer.state)), peer => {
     const problems = (peer.resources ?? []).map(one => `${named(one.standing)}: ${one.resource}`);
-    return row(peer.host, peer.state, peer.leads ? "master, leads" : peer.role, peer.why, peer.graph?.error, ...problems);
+    const still = ["paused", "would change"].filter(word => peer.counts?.[word])
+      .map(word => `${peer.counts[word]} of ${peer.graph?.vertices} ${word}`);
+    return row(peer.host, peer.state, peer.leads ? "master, leads" : peer.role, peer.why, peer.graph?.error, ...still, ...problems);
   }, empty("This host is in no mesh."));
   showList("events", state.events.filter(([, text]) => matches(text)).reverse(),
     ([time, text]) => row(text, "", new Date(time).toLocaleString()), empty("None since the agent started."));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::Printable;
-use mgmt_resources::system::glob;
+use mgmt_resources::system::paths::glob;
 
 use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;

@@ -19,7 +19,9 @@ use crate::catalog::Catalog;
 use crate::document::{self, Document};
 use crate::jinja::{Marks, TemplateSet};
 use crate::known_exports::KnownExports;
-use crate::site_files::{SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, list_directory};
+use crate::site_files::{
+    SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, is_misnamed_member, list_directory,
+};
 
 /// Where a graph starts.
 enum SiteRoot {
@@ -43,9 +45,7 @@ pub struct GraphSite {
 fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
     let paths =
         list_directory(directory).map_err(|error| GraphProblem::error(None, "", format!("cannot be read: {error}")))?;
-    let is_misnamed =
-        |path: &Path| path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("yml") || ending == "YAML");
-    Ok(paths.into_iter().filter(|path| is_graph_member(path) || is_misnamed(path)).collect())
+    Ok(paths.into_iter().filter(|path| is_graph_member(path) || is_misnamed_member(path)).collect())
 }
 
 impl GraphSite {
@@ -112,6 +112,12 @@ impl GraphSite {
     /// The directory whose files are the graph.
     pub fn directory(&self) -> Option<&Path> {
         if let SiteRoot::Directory(path, _) = &self.root { Some(path) } else { None }
+    }
+
+    /// The files in that directory that look like graph files, and that nothing has read.
+    pub fn ignored_files(&self) -> Vec<&Path> {
+        let (SiteRoot::Directory(_, Ok(members)), read) = (&self.root, self.paths()) else { return Vec::new() };
+        members.iter().filter(|path| !read.contains(*path)).map(PathBuf::as_path).collect()
     }
 
     /// Whether any of its files has changed since it was read.

@@ -1,6 +1,7 @@
 //! A resource with `meta.window`. Outside of its windows it counts as right, so its successors run.
 
 use std::fmt;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +12,8 @@ use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, ContentChange, Drift, Fault, PackageOverlap,
-    PlannedEffect, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
+    PackageOverlap, PlannedEffect, Resource, ResourceWatch, Signal,
 };
 use tokio::time::Instant;
 
@@ -165,7 +166,11 @@ impl Resource for WindowedResource {
         self.inner.passes_refresh()
     }
 
-    fn validate_present(&self) -> Option<BoxedFuture<Result<(), Fault>>> {
-        self.inner.validate_present()
+    fn check_effect(&self) -> CheckEffect {
+        self.inner.check_effect()
+    }
+
+    fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
+        self.inner.validate_draft(draft)
     }
 }

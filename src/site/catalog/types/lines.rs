@@ -38,6 +38,7 @@ fn set_pattern(item: &mut CatalogItem, pattern: String) {
 pub(super) fn ini_setting(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Unsupported> {
     let mut item = CatalogItem::new("ini", &reader.resource.title);
     reader.skip(&["name"]);
+    item.set("repeated", Some("all".to_owned()));
     reader.only("provider", &["ruby"])?;
     reader.only("section_prefix", &["["])?;
     reader.only("section_suffix", &["]"])?;
@@ -45,7 +46,7 @@ pub(super) fn ini_setting(reader: &mut ParameterReader<'_>) -> Result<CatalogIte
     item.set("path", reader.text("path")?.filter(|path| path.starts_with('/')).ok_or("its path is not absolute")?);
     item.set("section", reader.text("section")?.filter(|section| !section.is_empty()));
     item.set("key", reader.text("setting")?.map(|key| key.trim().to_owned()));
-    item.set("separator", reader.text("key_val_separator")?.filter(|separator| separator != " = "));
+    item.set("separator", Some(reader.text("key_val_separator")?.unwrap_or_else(|| " = ".to_owned())));
     let value = reader.text("value")?;
     if reader.is_absent()? {
         item.set("state", "absent");

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use crate::kind::ParamProblem;
-use crate::system::glob::NameGlob;
+use crate::system::paths::glob::NameGlob;
 use crate::system::paths::normalize_path;
 
 /// Members that recursion leaves alone.

@@ -90,7 +90,7 @@ fn confined_paths_support_all_repairs() {
     assert_eq!(bench.converge(&[("path", "p/a/f"), ("mode", "0600")]).1, "mode set to 0600");
     assert_eq!(bench.converge_because(Cause::Drift, &[("path", "p/a/f"), ("content", "z")]).0, "content differs");
     let link = [("path", "p/a/l"), ("source", "/x"), ("symlink", "true"), ("state", "exists")];
-    assert_eq!(bench.converge(&link).1, "linked to /x");
+    assert_eq!(bench.converge(&link).1, "linked to /x, which does not exist");
     assert_eq!(bench.converge(&[("path", "p/n/m/"), ("state", "exists"), ("recurse", "true")]).1, "created");
     let tree = [("path", "p/n/"), ("source", "from/"), ("recurse", "true"), ("purge", "true")];
     assert_eq!(bench.converge(&tree).1, "4 members repaired");

@@ -54,7 +54,7 @@ fn without_replace_every_type_and_target_stays() {
         assert_eq!(bench.check(&tree), "converged");
     }
     let link = |path| [("path", path), ("source", "b"), ("symlink", "true"), ("mode", "0640"), EXISTS, KEEP];
-    assert_eq!(bench.converge(&link("new")).1, "linked to b");
+    assert_eq!(bench.converge(&link("new")).1, "linked to b, which does not exist");
     assert_eq!(bench.converge(&link("file")).1, "mode set to 0640");
 }
 

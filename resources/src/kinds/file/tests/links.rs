@@ -6,9 +6,9 @@ use super::*;
 fn a_link_is_created_and_replaced() {
     let bench = Bench::new();
     let link = |source| [("path", "a"), ("source", source), ("symlink", "true"), ("state", "exists")];
-    assert_eq!(bench.converge(&link("one")), ok("missing", "linked to one"));
+    assert_eq!(bench.converge(&link("one")), ok("missing", "linked to one, which does not exist"));
     assert_eq!(bench.converge(&link("one")).0, "converged");
-    assert_eq!(bench.converge(&link("two")), ok("points to one, wanted two", "linked to two"));
+    assert_eq!(bench.converge(&link("two")), ok("points to one, wanted two", "linked to two, which does not exist"));
     assert_eq!(fs::read_link(bench.path("a")).unwrap(), bench.path("two"));
     fs::remove_file(bench.path("a")).unwrap();
     bench.write("a", "x");
@@ -17,7 +17,7 @@ fn a_link_is_created_and_replaced() {
     bench.write("a/x", "x");
     assert!(bench.check(&link("one")).contains("there is a directory where a symbolic link is wanted"));
     let force = [("path", "a"), ("source", "one"), ("symlink", "true"), ("force", "true")];
-    assert_eq!(bench.converge(&force).1, "linked to one");
+    assert_eq!(bench.converge(&force).1, "linked to one, which does not exist");
 }
 
 #[test]

@@ -79,11 +79,11 @@ impl PlannedPurge<'_> {
     /// The files that would be removed, and how many of them the undo store would not keep.
     fn removed_files(&self, safety: &Safeguards) -> io::Result<(BTreeSet<String>, usize)> {
         let (mut items, mut unkept) = (BTreeSet::new(), 0);
-        let change = crate::safety::undo::UndoChange::begin(safety.undo.as_ref().filter(|_| !self.sensitive));
+        let change = crate::safety::undo::change::UndoChange::preview(safety.undo.as_ref().filter(|_| !self.sensitive));
         for step in self.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)) {
             _ = visit_files(&self.root.join(&step.path), 1, &mut |path, file| {
                 items.insert(path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned));
-                unkept += usize::from(!change.reserve(file.len()));
+                unkept += usize::from(change.refusal(file.len()).is_some());
                 ControlFlow::Continue(())
             })?;
         }
@@ -92,7 +92,7 @@ impl PlannedPurge<'_> {
 }
 
 /// Visits all but directories at and below a path. A symbolic link is followed only at depth 0.
-fn visit_files(
+pub(in crate::kinds::file) fn visit_files(
     path: &Path,
     depth: usize,
     visit: &mut dyn FnMut(&Path, &Metadata) -> ControlFlow<()>,

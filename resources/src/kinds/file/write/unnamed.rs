@@ -6,13 +6,14 @@ use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, openat};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat};
 
 use mgmt_engine::resource::{Fault, StopSignal};
 
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::write::NewFileVersion;
 use crate::system::paths::split_path;
+use crate::system::selinux;
 
 /// Returns the file and its length. `None` if it has to be done with a temporary name: the file system cannot do it this
 /// way, or an entry has appeared meanwhile. That way also reports what is wrong with the directory.
@@ -27,7 +28,8 @@ pub(in crate::kinds::file) fn create_file(
     }
     let directory = if entry.confined { Path::new(".") } else { split_path(entry.name).0 };
     let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
-    let Ok(file) = openat(entry.dir, directory, flags, Mode::RUSR | Mode::WUSR).map(File::from) else {
+    let create = || openat(entry.dir, directory, flags, Mode::RUSR | Mode::WUSR).map(File::from);
+    let Ok(file) = selinux::creating(entry.path, FileType::RegularFile, create)? else {
         return Ok(None);
     };
     let length = version.write(&file, entry, stop)?;

@@ -20,8 +20,8 @@ pub(super) enum RepairableProblem {
     Locked,
 }
 
-/// How dpkg describes a failing script of a package.
-const SCRIPT_FAILED: &str = "script subprocess returned error";
+/// How dpkg begins to describe a failing script of a package. The rest differs between its versions.
+const SCRIPT_FAILED: &str = "script subprocess ";
 /// How many lines of such a script are shown.
 const SCRIPT_LINES_MAX: usize = 3;
 

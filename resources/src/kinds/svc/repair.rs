@@ -1,0 +1,429 @@
+//! Brings a unit into its desired state, refreshes it, and explains failures.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use mgmt_engine::Clock;
+use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
+use tokio::time::Instant;
+
+use super::crashes::CRASHES_MAX;
+use super::decide::{RefreshAction, UnitDecision, UnitDrift};
+use super::refresh_command::RefreshCommand;
+use super::{Svc, describe_triggers};
+use crate::safety::restore_point::{EarlierState, PathChange};
+use crate::system::systemd::{ActiveState, InitScript, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
+use crate::system::tools::Tool;
+
+/// How many of the last lines of a failed unit's journal the error shows.
+const JOURNAL_LINES: &str = "5";
+/// The time limit for reading the journal, which may be busy. Without these lines, the failure is reported all the
+/// same.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of the journal's output is kept.
+const JOURNAL_BYTES_MAX: usize = 4 * 1024;
+/// How often one repair tells systemd to reload its files, if another program keeps changing them.
+const RELOADS_MAX: usize = 3;
+/// The value of `ExecMainCode` for a process that a signal has ended (`CLD_KILLED`).
+const ENDED_BY_SIGNAL: &str = "2";
+/// How long a service must run after its start in a run that ends soon.
+const SECOND_LOOK_DELAY: Duration = Duration::from_secs(1);
+/// How long it must run there after systemd has restarted it, and how often it is read meanwhile.
+const RESTARTED_RUN_MIN: Duration = Duration::from_secs(5);
+const RESTARTED_RUN_POLL: Duration = Duration::from_millis(25);
+
+impl Svc {
+    /// Repairs the differences that the check has found.
+    pub(super) async fn repair(&self, mut drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let mut summaries: Vec<String> = Vec::new();
+        for _ in 0..RELOADS_MAX {
+            if !drift.reload {
+                break;
+            }
+            self.history.record_outdated(&self.read_unit().await?);
+            let stamps = self.files.stamps();
+            if drift.is_missing {
+                self.history.record_search();
+            }
+            self.manager().reload().await?;
+            let unit = self.read_unit().await?;
+            if unit.needs_reload {
+                // For some units, systemd always reports that a reload is needed, such as a masked unit with drop-ins.
+                self.history.record_reload_pending(stamps);
+            } else {
+                summaries = vec!["unit files reloaded".to_owned()];
+            }
+            drift = match self.decide(&unit) {
+                Ok(UnitDecision::Drifted(drift)) => drift,
+                Err(fault) if drift.is_missing => return Err(fault),
+                // An impossible state is reported by the next check.
+                Ok(UnitDecision::Converged | UnitDecision::Wait(_)) | Err(_) => UnitDrift::default(),
+            };
+        }
+        // Disabling a unit removes its other names, which may include the one in the graph. So it is stopped before.
+        let mut stopped = None;
+        if drift.stop && self.run_job(JobType::Stop, "stop", context).await? {
+            let triggers = self.active_triggers(&self.read_unit().await?).await?;
+            stopped = Some(if triggers.is_empty() {
+                "stopped".to_owned()
+            } else {
+                self.history.record_trigger_warning();
+                format!("stopped, but {}", describe_triggers(&triggers))
+            });
+        }
+        summaries.extend(self.set_startup(&drift).await?.map(str::to_owned));
+        let mut refreshed = false;
+        if drift.start && self.start(&drift, context).await? {
+            summaries.push("started".to_owned());
+            refreshed = true;
+        }
+        summaries.extend(stopped);
+        if summaries.is_empty() {
+            return Ok(Applied::Unchanged);
+        }
+        Ok(Applied::Changed { summary: summaries.join(", ").into(), refreshed })
+    }
+
+    async fn set_startup(&self, drift: &UnitDrift) -> Result<Option<&'static str>, Fault> {
+        if drift.mask {
+            return self.mask().await.map(|()| Some("masked"));
+        }
+        if !drift.enable && drift.disable.is_none() {
+            return Ok(None);
+        }
+        let unit = self.checked_unit().await?;
+        if let Some(script) = InitScript::of(&unit) {
+            script.set_enabled(drift.enable).await?;
+            self.manager().reload().await?;
+            return Ok(Some(if drift.enable { "enabled" } else { "disabled" }));
+        }
+        let (change, summary) = match drift.disable {
+            None => (LinkChange::Enable, "enabled"),
+            Some(false) => (LinkChange::Disable, "disabled"),
+            Some(true) => (LinkChange::DisableRuntime, "disabled"),
+        };
+        let has_changed = self.manager().change_links_and_reload(&unit, change).await?;
+        if !has_changed && drift.enable {
+            self.history.record_not_enabled(&unit);
+        }
+        Ok(has_changed.then_some(summary))
+    }
+
+    /// The unit as the last read has found it.
+    async fn checked_unit(&self) -> Result<SystemdUnit, Fault> {
+        match self.history.subscriber().and_then(|subscriber| self.manager().seen_unit(subscriber)) {
+            Some(unit) => Ok(unit),
+            None => self.manager().read_unit(&self.unit).await,
+        }
+    }
+
+    async fn mask(&self) -> Result<(), Fault> {
+        let unit = self.checked_unit().await?;
+        let name = &unit.id;
+        let link = self.files.mask_link(name);
+        self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
+        let masked = self.manager().change_links_and_reload(&unit, LinkChange::Mask).await;
+        masked.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
+        // The file of a transient unit has priority over the link.
+        match self.manager().read_unit(name).await?.file_state.as_str() {
+            "masked" => Ok(()),
+            state => Err(Fault::new(format!("cannot mask {name}: it is still {state}"))),
+        }
+    }
+
+    /// Starts the unit. Returns false if another program has requested something else meanwhile.
+    async fn start(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
+        self.run_check(context).await?;
+        let held = self.manager().hold(&self.unit).await;
+        let started = self.start_held(drift, context).await;
+        // Without the hold, only the reason of an unmet condition may be missing.
+        if let Err(fault) = async { self.manager().release(held.map(|()| self.unit.as_str())?).await }.await {
+            tracing::debug!("svc: cannot hold {}: {fault}", self.unit);
+        }
+        started
+    }
+
+    async fn run_check(&self, context: &ApplyContext) -> Result<(), Fault> {
+        match &self.check {
+            Some(check) => check.run(None, &context.stop).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn start_held(&self, drift: &UnitDrift, context: &ApplyContext) -> Result<bool, Fault> {
+        let started_before = self.history.record_start();
+        let mut started = self.run_job(JobType::Start, "start", context).await;
+        if let Err(fault) = &started {
+            // systemd refuses a unit that has been started too often in a short time: the unit fails, and there was no
+            // new run. This limit is meant for units that fail again and again. A unit that others have stopped, or
+            // that failed before mgmt started, gets another attempt.
+            let unit = self.manager().read_activity(&self.unit).await?;
+            if unit.active != ActiveState::Failed || unit.invocation_id != drift.invocation_id {
+                return started;
+            }
+            if drift.failed && started_before {
+                return Err(Fault::new(format!(
+                    "{fault}; systemd refuses to start it again so soon (StartLimitBurst=)"
+                )));
+            }
+            self.manager().reset_failed(&self.unit).await?;
+            started = self.run_job(JobType::Start, "start", context).await;
+        }
+        if !started? {
+            return Ok(false);
+        }
+        let unit = self.manager().read_activity(&self.unit).await?;
+        if unit.active == ActiveState::Inactive && unit.job.is_none() {
+            // A signal has ended it without a failure: another program has stopped it again.
+            if self.manager().type_property(&self.unit, "ExecMainCode").await?.as_deref() == Some(ENDED_BY_SIGNAL) {
+                return Ok(false);
+            }
+            return Err(self.not_running_fault().await?);
+        }
+        self.confirm_running("start", context).await?;
+        Ok(true)
+    }
+
+    /// The fault for a unit that does not run although systemd has started it without an error.
+    async fn not_running_fault(&self) -> Result<Fault, Fault> {
+        let unmet = self.manager().unmet_conditions(&self.unit).await?;
+        Ok(Fault::new(if unmet.is_empty() {
+            format!(
+                "{} started and exited at once without an error. A oneshot service needs RemainAfterExit=yes, and one \
+                 that forks into the background needs Type=forking",
+                self.unit
+            )
+        } else {
+            format!("systemd does not start {}: {} is not met", self.unit, unmet.join(", "))
+        }))
+    }
+
+    /// Reads a service again some time after `action`. Only needed in a run that ends soon, because later events would
+    /// show a failure.
+    pub(super) async fn confirm_running(&self, action: &str, context: &ApplyContext) -> Result<(), Fault> {
+        if !self.host.single_run || !self.unit.ends_with(".service") {
+            return Ok(());
+        }
+        let before = self.manager().read_activity(&self.unit).await?;
+        if before.sub_state == "exited" {
+            return Ok(());
+        }
+        let restarts = self.restart_count().await?;
+        let until_deadline = context.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) / 2);
+        tokio::select! {
+            biased;
+            () = context.stop.wait_for(Urgency::Cancel) => return Ok(()),
+            () = tokio::time::sleep(until_deadline.map_or(SECOND_LOOK_DELAY, |time| time.min(SECOND_LOOK_DELAY))) => {}
+        }
+        let unit = self.manager().read_activity(&self.unit).await?;
+        let is_running = matches!(unit.active, ActiveState::Active | ActiveState::Reloading);
+        // With a job, another program is changing the unit.
+        if unit.job.is_some() || (is_running && self.restart_count().await? == restarts) {
+            self.history.set_unstable(false);
+            return Ok(());
+        }
+        self.history.set_unstable(true);
+        Err(self.explain(format!("{} ended within a second after its {action}", self.unit), &before).await)
+    }
+
+    /// Fails if the service keeps failing, although systemd restarts it each time.
+    pub(super) async fn check_crashes(&self, unit: &SystemdUnit) -> Result<(), Fault> {
+        // A run that ends soon cannot count for a minute. It relies on the restarts that systemd has counted.
+        let was_restarted = self.host.single_run && self.restart_count().await?.is_some_and(|count| count != "0");
+        let limit = if was_restarted { 1 } else { CRASHES_MAX };
+        let is_failing = || self.history.with_crashes(|crashes| crashes.are_at_least(limit, Instant::now()));
+        let unit = if was_restarted && !is_failing() { &self.follow_young_run().await? } else { unit };
+        if unit.awaits_restart() && self.unit_result().await.is_some_and(|result| result != "success") {
+            self.history.with_crashes(|crashes| crashes.record(&unit.invocation_id, Instant::now()));
+        }
+        if is_failing() {
+            let message =
+                format!("{0} keeps failing, and systemd keeps restarting it; see `journalctl -u {0}`", self.unit);
+            return Err(Fault::new(message));
+        }
+        Ok(())
+    }
+
+    /// Reads the service until it waits for a restart, or its present run has lasted long enough.
+    async fn follow_young_run(&self) -> Result<SystemdUnit, Fault> {
+        let start = self.manager().type_property(&self.unit, "ExecMainStartTimestamp").await?;
+        let start = UNIX_EPOCH + Duration::from_micros(start.and_then(|micros| micros.parse().ok()).unwrap_or(0));
+        let age = Clock::wall().duration_since(start).unwrap_or(Duration::ZERO);
+        let deadline = Instant::now() + RESTARTED_RUN_MIN.saturating_sub(age);
+        loop {
+            let unit = self.manager().read_unit(&self.unit).await?;
+            if unit.awaits_restart() || Instant::now() >= deadline {
+                return Ok(unit);
+            }
+            tokio::time::sleep(RESTARTED_RUN_POLL).await;
+        }
+    }
+
+    /// How often systemd has restarted the service by itself.
+    async fn restart_count(&self) -> Result<Option<String>, Fault> {
+        self.manager().type_property(&self.unit, "NRestarts").await
+    }
+
+    /// The `Result` property of the unit, such as `exit-code`.
+    async fn unit_result(&self) -> Option<String> {
+        self.manager().type_property(&self.unit, "Result").await.ok().flatten()
+    }
+
+    /// Carries out a refresh.
+    pub(super) async fn reload_or_restart(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        let mut unit = self.read_unit().await?;
+        if unit.needs_reload {
+            self.history.record_outdated(&unit);
+            self.manager().reload().await?;
+            unit = self.read_unit().await?;
+        }
+        if let Some(job) = unit.job {
+            // The present job may have started before the change that caused this refresh.
+            self.manager().wait_for_job(job, &context.stop).await?;
+            unit = self.read_unit().await?;
+        }
+        if !matches!(unit.active, ActiveState::Active | ActiveState::Reloading | ActiveState::Activating) {
+            return Ok(Applied::Unchanged);
+        }
+        if let Some(command) = &self.refreshcmd {
+            return self.run_refreshcmd(command, &unit, context).await;
+        }
+        self.run_check(context).await?;
+        // Between two automatic restarts, no process runs that could reload anything.
+        if !unit.awaits_restart() && self.reload_suffices(&unit)? {
+            match self.run_job(JobType::Reload, "reload", context).await {
+                Ok(true) => {
+                    self.confirm_running("reload", context).await?;
+                    return Ok(Applied::changed("reloaded"));
+                }
+                Ok(false) => return Err(job_replaced_fault("reload")),
+                // It has just ended, and systemd is about to restart it.
+                Err(_) if self.read_unit().await?.awaits_restart() => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        if !self.run_job(JobType::Restart, "restart", context).await? {
+            return Err(job_replaced_fault("restart"));
+        }
+        self.confirm_running("restart", context).await?;
+        Ok(Applied::changed("restarted"))
+    }
+
+    async fn run_refreshcmd(
+        &self,
+        command: &RefreshCommand,
+        unit: &SystemdUnit,
+        context: &ApplyContext,
+    ) -> Result<Applied, Fault> {
+        // No process runs, and the next one reads the new configuration.
+        if unit.awaits_restart() {
+            return Ok(Applied::Unchanged);
+        }
+        self.run_check(context).await?;
+        // The command may restart the unit.
+        self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
+        command.run(&context.stop).await?;
+        self.confirm_running("refreshcmd", context).await?;
+        Ok(Applied::changed("ran refreshcmd"))
+    }
+
+    /// Whether a refresh has to reload the running unit instead of restarting it.
+    fn reload_suffices(&self, unit: &SystemdUnit) -> Result<bool, Fault> {
+        match self.on_refresh {
+            Some(RefreshAction::Restart) => Ok(false),
+            Some(RefreshAction::Reload) if !unit.can_reload => {
+                Err(Fault::new(format!("{} does not support a reload; use `refresh: restart`", self.unit)))
+            }
+            Some(RefreshAction::Reload) => Ok(true),
+            None => Ok(unit.can_reload && !self.history.is_outdated(unit)),
+        }
+    }
+
+    /// Runs a job. Returns false if another program has cancelled or replaced it.
+    async fn run_job(&self, job_type: JobType, action: &str, context: &ApplyContext) -> Result<bool, Fault> {
+        if context.stop.urgency() >= Urgency::Cancel {
+            return Err(Fault::new(format!("cancelled before its {action}")));
+        }
+        if job_type != JobType::Reload {
+            self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
+        }
+        let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
+        let result = match result {
+            JobResult::Done => return Ok(true),
+            JobResult::Other(result) if result == "canceled" => return Ok(false),
+            JobResult::Cancelled => {
+                let unit = self.manager().read_unit(&self.unit).await?;
+                self.history.record_given_up(&unit);
+                tracing::warn!("svc: cancelled the {action} of {}: it took too long, or mgmt is stopping", self.unit);
+                return Err(Fault::new(format!("its {action} was cancelled before it finished")));
+            }
+            JobResult::Other(result) => result,
+            JobResult::Unknown => "unknown".to_owned(),
+        };
+        let unit = self.manager().read_activity(&self.unit).await?;
+        let is_in_state = match job_type {
+            JobType::Stop => matches!(unit.active, ActiveState::Inactive | ActiveState::Failed),
+            JobType::Start | JobType::Restart => unit.active == ActiveState::Active,
+            JobType::Reload => false,
+        };
+        if result == "unknown" && (is_in_state || job_type == JobType::Reload) {
+            return Ok(true);
+        }
+        Err(self.job_fault(action, &result, &unit).await)
+    }
+
+    /// The fault for a failed job, with systemd's reason, the unit's result and the last lines of its journal.
+    async fn job_fault(&self, action: &str, result: &str, unit: &UnitActivity) -> Fault {
+        let mut text = format!("its {action} job ended with '{result}'");
+        if result == "assert"
+            && let Ok(unmet) = self.manager().unmet_conditions(&self.unit).await
+        {
+            text.push_str(&format!(": {} is not met", unmet.join(", ")));
+        }
+        if result == "dependency" {
+            text.push_str(&format!(": a dependency has failed (see `systemctl list-dependencies {}`)", self.unit));
+        }
+        self.explain(text, unit).await
+    }
+
+    /// Adds the unit's result and the last lines of its journal to a fault.
+    async fn explain(&self, mut text: String, unit: &UnitActivity) -> Fault {
+        if let Some(unit_result) = self.unit_result().await
+            && unit_result != "success"
+            && !text.ends_with(&format!("'{unit_result}'"))
+        {
+            text.push_str(&format!(", Result={unit_result}"));
+        }
+        if let Some(lines) = self.journal_tail(unit).await {
+            text.push_str(&format!("; its journal: {lines}"));
+        }
+        Fault::new(text)
+    }
+
+    /// The last lines of this run's journal, joined into one line; `None` if there are none.
+    async fn journal_tail(&self, unit: &UnitActivity) -> Option<String> {
+        if self.sensitive || unit.invocation_id.is_empty() {
+            return None;
+        }
+        let invocation_id = &unit.invocation_id;
+        let mut tool = Tool::new("journalctl").args(["--no-pager", "--quiet", "-o", "cat", "-n", JOURNAL_LINES]);
+        if self.session {
+            tool = tool.arg("--user");
+        }
+        // Both the unit's own output and systemd's messages about it.
+        let id_field = if self.session { "USER_INVOCATION_ID" } else { "INVOCATION_ID" };
+        let tool = tool.args([
+            format!("_SYSTEMD_INVOCATION_ID={invocation_id}"),
+            "+".to_owned(),
+            format!("{id_field}={invocation_id}"),
+        ]);
+        // The failure is reported even without its journal.
+        let output = tool.within(JOURNAL_TIMEOUT).output_bytes_max(JOURNAL_BYTES_MAX).run_successfully().await.ok()?;
+        let lines: Vec<&str> = output.stdout.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let text: String = lines.join(" | ").chars().filter(|c| !c.is_control()).collect();
+        (!text.is_empty()).then_some(text)
+    }
+}
+
+fn job_replaced_fault(action: &str) -> Fault {
+    Fault::new(format!("its {action} was cancelled or replaced by another job"))
+}

@@ -1,0 +1,58 @@
+//! What the status says beside the states of resources.
+//!
+//! A warning means that something is not in force, and turns `status --check` to WARNING. A note is worth knowing, and
+//! leaves the check alone.
+
+use mgmt_base::diagnostic::{Escaped, GraphProblems, Severity};
+use mgmt_base::plural::counted;
+
+use crate::deploy::agent_state::locked;
+
+use super::AgentControlHandler;
+
+const GRAPH_WARNINGS_MAX: usize = 5;
+
+impl AgentControlHandler {
+    /// Sets or removes the warning about a topic. A new one is logged.
+    pub(crate) fn set_warning(&self, topic: &'static str, warning: Option<String>) {
+        let mut warnings = locked(&self.warnings);
+        let before = warnings.remove(topic);
+        if let Some(text) = warning {
+            if before.as_ref() != Some(&text) {
+                tracing::warn!("{}", Escaped(&text));
+            }
+            warnings.insert(topic, text);
+        }
+    }
+
+    pub(in crate::run) fn set_graph_warnings(&self, problems: &GraphProblems) {
+        let mut warnings = problems.iter().filter(|problem| problem.severity == Severity::Warning);
+        let mut lines: Vec<_> =
+            warnings.by_ref().take(GRAPH_WARNINGS_MAX).map(|problem| problems.headline(problem)).collect();
+        if let more @ 1.. = warnings.count() {
+            lines.push(format!("the graph has {}; `mgmt validate` shows all", counted(more as u64, "further warning")));
+        }
+        *locked(&self.graph_warnings) = lines;
+    }
+
+    /// The warnings and the notes.
+    pub(super) fn remarks(&self) -> (Vec<String>, Vec<String>) {
+        let objections = self.guards.objections(&self.engine);
+        let mut warnings = self.records.hooks.warnings(&self.host);
+        warnings.extend(locked(&self.warnings).values().cloned());
+        warnings.extend(objections.warnings);
+        if self.host.noop {
+            warnings.push("`noop` is on: drift is found, but not repaired".to_owned());
+        }
+        if let lost @ 1.. = self.records.history.missed() {
+            let lines = counted(lost, "line");
+            warnings.push(format!(
+                "the history has lost {lines} since the agent started, because the disk was full or slow"
+            ));
+        }
+        let mut notes = locked(&self.graph_warnings).clone();
+        notes.extend(objections.notes);
+        notes.extend(self.host.safety.undo.as_ref().and_then(|store| store.shortage_warning()));
+        (warnings, notes)
+    }
+}

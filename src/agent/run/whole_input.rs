@@ -1,0 +1,166 @@
+//! Decides whether the files of a graph or of the settings are complete, or have to be read again later.
+//!
+//! Half of a graph is often a valid graph, and an empty one always is. A purge would then remove what the rest declares.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_engine::Clock;
+use mgmt_resources::system::files::writers::{FileWriter, find_writers};
+use mgmt_site::assemble::GraphSite;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// A file that has vanished or become empty counts as such after this time. It may be in the hands of an editor or of git.
+const GONE_TIME: Duration = Duration::from_secs(3);
+/// The first delay before a writer is checked again. After [`NAMED_AFTER`], that time is the delay.
+const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A writer that takes longer is named in the status.
+const NAMED_AFTER: Duration = Duration::from_secs(1);
+/// A file that is replaced during this many reads in a row is taken as it was read.
+const CHANGED_READS_MAX: u32 = 10;
+/// How long a run waits for a writer at its start.
+const START_PATIENCE: Duration = Duration::from_secs(30);
+/// At a start, older files are not searched for writers. That would delay each run from cron on a busy server.
+const SEARCHED_AGE_MAX: Duration = Duration::from_secs(86_400);
+
+/// What is known about one set of files between two reads.
+#[derive(Default)]
+pub(super) struct InputGate {
+    /// The files that had contents when they were last used, and when those had been written.
+    filled: BTreeMap<PathBuf, SystemTime>,
+    gone_since: BTreeMap<PathBuf, Instant>,
+    writer: Option<(FileWriter, Instant)>,
+    /// After this time, a writer no longer counts. For files that a daemon may keep open.
+    patience: Option<Duration>,
+    is_named: bool,
+    changed_reads: u32,
+    retry_at: Option<Instant>,
+}
+
+/// `None` for a file that is missing or empty.
+fn written_at(path: &Path) -> Option<SystemTime> {
+    path.metadata().ok().filter(|file| file.len() > 0)?.modified().ok()
+}
+
+impl InputGate {
+    pub(super) fn with_patience(patience: Duration) -> Self {
+        Self { patience: Some(patience), ..Self::default() }
+    }
+
+    /// Notes that these files are in use.
+    pub(super) fn accept(&mut self, paths: &BTreeSet<PathBuf>) {
+        self.filled = paths.iter().filter_map(|path| Some((path.clone(), written_at(path)?))).collect();
+        (self.retry_at, self.changed_reads) = (None, 0);
+        self.gone_since.clear();
+    }
+
+    /// Whether files that were just read may be used. If not, [`InputGate::due`] tells when to read them again.
+    pub(super) fn is_whole(&mut self, paths: &BTreeSet<PathBuf>, have_changed: impl FnOnce() -> bool) -> bool {
+        let now = Instant::now();
+        let since = self.writer.take().map_or(now, |(_, since)| since);
+        self.writer = find_writers(paths).into_iter().next().map(|writer| (writer, since));
+        self.is_named = self.writer.is_some() && now >= since + NAMED_AFTER;
+        let gone = self.filled.keys().filter(|path| written_at(path).is_none());
+        self.gone_since = gone.map(|path| (path.clone(), self.gone_since.get(path).copied().unwrap_or(now))).collect();
+        let gone_until = self.gone_since.values().max().map(|since| *since + GONE_TIME).filter(|until| *until > now);
+        self.retry_at = if self.writer.is_some() && !self.is_out_of_patience() {
+            Some(now + WRITER_POLL_INTERVAL)
+        } else if gone_until.is_some() {
+            gone_until
+        // Asked last: a writer may have ended after the read, and before the search for it.
+        } else if self.changed_reads < CHANGED_READS_MAX && have_changed() {
+            self.changed_reads += 1;
+            Some(now + WRITER_POLL_INTERVAL)
+        } else {
+            self.accept(paths);
+            None
+        };
+        self.retry_at.is_none()
+    }
+
+    /// For files whose watch tells of a writer only when it closes them: lets one that never does be found.
+    pub(super) fn notice_writes(&mut self) {
+        if self.retry_at.is_none() && self.filled.iter().any(|(path, time)| written_at(path) != Some(*time)) {
+            self.retry_at = Some(Instant::now());
+        }
+    }
+
+    fn is_out_of_patience(&self) -> bool {
+        self.writer.as_ref().zip(self.patience).is_some_and(|((_, since), patience)| since.elapsed() >= patience)
+    }
+
+    /// Waits until the files should be read again. Never returns while they are complete. Cancel safe.
+    pub(super) async fn due(&mut self) {
+        loop {
+            let Some(moment) = self.retry_at else { return std::future::pending().await };
+            sleep_until(moment).await;
+            match &self.writer {
+                Some((writer, since))
+                    if writer.is_open()
+                        && (self.is_named || since.elapsed() < NAMED_AFTER)
+                        && !self.is_out_of_patience() =>
+                {
+                    self.retry_at =
+                        Some(Instant::now() + if self.is_named { NAMED_AFTER } else { WRITER_POLL_INTERVAL });
+                }
+                _ => return self.retry_at = None,
+            }
+        }
+    }
+
+    /// The warning about a writer that takes long. `subject` is what waits for it.
+    pub(super) fn warning(&self, subject: &str) -> Option<String> {
+        let (writer, _) = self.writer.as_ref().filter(|_| self.is_named && self.retry_at.is_some())?;
+        Some(format!("{writer}; no change of {subject} takes effect until it closes the file"))
+    }
+}
+
+/// For the start of a run: waits for the writer of a site that was just read. Returns whether to read it again.
+///
+/// # Errors
+/// The writer does not end.
+pub(super) async fn wait_for_writer(site: &GraphSite) -> Result<bool, Failure> {
+    let paths = site.paths();
+    let age =
+        |path: &PathBuf| Some(Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).unwrap_or_default());
+    let recent: Vec<_> = paths.iter().filter(|path| age(path).is_some_and(|age| age < SEARCHED_AGE_MAX)).collect();
+    // A program that passes its own temporary file has finished it, although it is still open.
+    let Some(writer) = find_writers(recent.iter().copied()).into_iter().find(|writer| !writer.process.is_ancestor())
+    else {
+        // A pipe cannot be read twice.
+        let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
+        return Ok(!recent.is_empty() && !paths.iter().any(is_pipe) && site.is_outdated());
+    };
+    tracing::warn!("{writer}; waiting for its end");
+    let deadline = Instant::now() + START_PATIENCE;
+    while writer.is_open() {
+        if Instant::now() >= deadline {
+            return Err(Failure::new(Exit::TryAgain, format!("{writer}: try again when it has ended")));
+        }
+        sleep(WRITER_POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_counts_as_gone_only_after_a_while() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, mut gate, start) = (folder.path().join("a"), InputGate::default(), Instant::now());
+        std::fs::write(&path, "x").unwrap();
+        assert!(gate.is_whole(&[path.clone()].into(), || false));
+        std::fs::write(&path, "").unwrap();
+        assert!(!gate.is_whole(&[path.clone()].into(), || false));
+        std::fs::remove_file(&path).unwrap();
+        assert!(!gate.is_whole(&BTreeSet::new(), || false));
+        gate.due().await;
+        assert_eq!(start.elapsed(), GONE_TIME);
+        assert!(!gate.is_whole(&BTreeSet::new(), || true), "it has changed since it was read");
+        assert!(gate.is_whole(&BTreeSet::new(), || false));
+    }
+}

@@ -1,0 +1,44 @@
+//! How the service was started, and which version it runs. Commands read it to mean the same graph as the service,
+//! also while that is stopped.
+
+use std::path::{Path, PathBuf};
+
+use mgmt_base::failure::Failure;
+use serde::{Deserialize, Serialize};
+
+use super::settings::SettingsSource;
+use crate::service::versioned::{load_versioned, save_versioned};
+
+const RECORD_FILE: &str = "service";
+
+/// The file `service` in the state directory of a host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceRecord {
+    /// Without the options for the mesh, which may have a token.
+    pub settings: SettingsSource,
+    /// Its `--set` options.
+    pub set: Vec<(String, String)>,
+    /// Its `--host-key`.
+    pub host_key: Option<PathBuf>,
+    /// The graph of the deployed version, which runs in place of that of the settings.
+    pub deployed: Option<PathBuf>,
+}
+
+impl ServiceRecord {
+    /// Reads it from the directory of a host. `None` if no service has run there.
+    ///
+    /// # Errors
+    /// It cannot be read, is damaged, or is too new.
+    pub fn load(directory: &Path) -> Result<Option<Self>, Failure> {
+        load_versioned(&directory.join(RECORD_FILE), "Remove it: the service writes it at its next start")
+    }
+
+    pub(crate) fn save(mut self, directory: &Path) -> Result<(), Failure> {
+        self.settings.options.retain(|(key, _)| !key.starts_with("mesh."));
+        match Self::load(directory) {
+            Ok(Some(saved)) if saved == self => Ok(()),
+            Err(failure) if failure.exit == mgmt_base::failure::Exit::Outdated => Err(failure),
+            _ => save_versioned(&directory.join(RECORD_FILE), &self),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Commands on a graph mean what the service means.
+
+use crate::site::{assert_has, site};
+
+const LABELLED: &str = "
+== agent.yaml
+labels: {role: web}
+== graph.d/a.yaml
+values: {greeting: plain}
+resources:
+  file:
+  - {path: ../conf/, state: exists, recurse: true, purge: true}
+  - {path: ../conf/web, content: '{{ greeting }}', hosts: ['role=web']}
+  exec: [{name: each boot, cmd: 'true'}]";
+
+#[test]
+fn without_a_file_they_take_its_graph_settings_and_options_also_while_it_is_stopped() {
+    let host = site(&format!("resources: {{file: [{{path: other, content: x, hosts: ['role=web']}}]}}{LABELLED}"));
+    assert_has(&host.ends(64, "plan").err, &["no service is set up"]);
+    let agent = host.agent("agent --config . --label zone=a --set greeting=set".split(' '));
+    agent.wait_for_log("converged after", 1);
+    for running in [Some(agent), None] {
+        host.ok("plan --detailed-exitcode");
+        host.ok("plan --detailed-exitcode graph.d");
+        assert_has(&host.ok("validate"), &["3 resources"]);
+        assert_has(&host.ok("values"), &["greeting: set"]);
+        assert_has(&host.ok("expand"), &["conf/web"]);
+        assert_has(&host.ok("facts"), &["role=web, zone=a"]);
+        assert_has(&host.ok("plan --label role=db"), &["would change"]);
+        assert_has(&host.ok("validate graph.yaml"), &["0 resources"]);
+        drop(running);
+    }
+    host.ok("apply graph.d");
+    assert_eq!(host.read("conf/web"), "set");
+    host.write("agent.yaml", "lables: {}");
+    assert_has(&host.ends(65, "plan").err, &["agent.yaml:1"]);
+}

@@ -30,7 +30,7 @@ pub fn is_graph_member(path: &Path) -> bool {
     !is_hidden && path.extension().is_some_and(|ending| ending == "yaml")
 }
 
-/// Whether a member of such a directory looks like a graph file, and is none because of its ending.
+/// Whether a file in such a directory is YAML with the wrong ending, such as `.yml`, and so is not read.
 pub fn is_misnamed_member(path: &Path) -> bool {
     let is_yaml =
         path.extension().is_some_and(|ending| ["yml", "yaml"].iter().any(|yaml| ending.eq_ignore_ascii_case(yaml)));

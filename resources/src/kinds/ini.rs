@@ -30,7 +30,8 @@ end belong to it. A key alone on its line has an empty value.
 The resource fails, and leaves the file alone, where one line is not the whole setting: if the value continues on the
 next line, after a backslash or by indentation, and if the key is in the section several times with different values,
 as in a list. With `repeated: all`, all lines of the key get the value. `state: absent` removes all of them. Sections
-with the same name count as one.
+with the same name count as one. It also fails if a line has the key in another case (unless `repeated` is `all`), or
+with only blanks after it while `separator` is not set.
 
 A missing key is added below its commented-out form in the section, such as `;port = 80`. Without one, it is added at
 the end of the section, above the empty lines there. A missing section is added at the end of the file. No section is
@@ -38,7 +39,11 @@ ever removed.
 
 In `sshd_config`, `ssh_config`, their directories and `.ssh`, case does not matter in keys, and the settings end at
 the first `Match` or `Host` line. The blocks below it are never changed. In /etc/default, /etc/sysconfig,
-/etc/environment and /etc/locale.conf, a new line has no blanks around `=`, as a shell needs it.
+/etc/environment and /etc/locale.conf, a new line has no blanks around `=`, as a shell needs it, and `export` may
+stand before a key.
+
+Only this file is read. A setting that wins from an included file, or under another name, is not noticed: for sshd, test
+the result with `sshd -T`.
 
 The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
 Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.
@@ -97,7 +102,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let (Some(path), true) = (path, problems.is_empty()) else { return Err(problems) };
     let section = setting.section.as_ref().map(|name| format!("[{name}] of ")).unwrap_or_default();
     let name = format!("the key {} in {section}{}", setting.key, path.display());
+    let is_split = |value: &String| value.contains([' ', '\t']) && !value.contains(['"', '\'', '\\', '#', '(']);
+    let needs_quotes = setting.syntax == FileSyntax::Shell && setting.value.as_ref().is_some_and(is_split);
     let mut built = build_resource(&path, setting, params, context)?;
+    let remedy = "has blanks, so a shell that reads this file runs the rest as a command: put quotes into the value";
+    built.warnings.extend(needs_quotes.then(|| ParamProblem::new("value", remedy)));
     built.relations.exclusive_name = Some(name);
     Ok(built)
 }

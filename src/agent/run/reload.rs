@@ -88,8 +88,15 @@ impl Agent {
         self.control.set_warning("graph writer", self.site_watch.edits.warning("the graph"));
         let Some(result) = result.map(with_logged_problems) else { return false };
         let is_empty = self.host.is_service && site.directory().is_some() && site.paths().is_empty();
-        match result {
-            Ok(_) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
+        let renamed = site.ignored_files().into_iter().find(|file| {
+            let old_name = file.with_extension("yaml");
+            !old_name.exists() && self.recorded_files().contains(&old_name)
+        });
+        let renamed =
+            renamed.map(|file| format!("{} is no longer read: end its name in .yaml, or remove it", file.display()));
+        match (result, renamed) {
+            (Ok(_), Some(why)) => self.reject(site, why),
+            (Ok(_), _) if is_empty && self.has_graph && !self.site.paths().is_empty() => {
                 self.reject(
                     site,
                     format!(
@@ -98,15 +105,16 @@ impl Agent {
                     ),
                 );
             }
-            Ok(loaded) => {
+            (Ok(loaded), _) => {
                 (self.site, self.site_watch.rejected_site) = (site, None);
                 self.accept(&loaded);
                 // Without a graph, the exports and pending refreshes of an earlier run stay.
                 if self.has_graph || !is_empty {
                     self.apply_graph(loaded);
+                    self.save_service_record();
                 }
             }
-            Err(problems) => self.reject(site, self.describe(&problems)),
+            (Err(problems), _) => self.reject(site, self.describe(&problems)),
         }
         self.follow_site(true);
         self.site_watch.rejected_site.is_none()

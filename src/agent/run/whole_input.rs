@@ -25,7 +25,7 @@ const START_PATIENCE: Duration = Duration::from_secs(30);
 /// At a start, older files are not searched for writers. That would delay each run from cron on a busy server.
 const SEARCHED_AGE_MAX: Duration = Duration::from_secs(86_400);
 
-/// What is known about one set of files between two reads.
+/// Tracks the writers and the missing files of a graph or of the settings, from one read to the next.
 #[derive(Default)]
 pub(super) struct InputGate {
     /// The files that had contents when they were last used, and when those had been written.
@@ -54,6 +54,11 @@ impl InputGate {
         self.filled = paths.iter().filter_map(|path| Some((path.clone(), written_at(path)?))).collect();
         (self.retry_at, self.changed_reads) = (None, 0);
         self.gone_since.clear();
+    }
+
+    /// Notes that an earlier process has used these files.
+    pub(super) fn expect(&mut self, paths: Vec<PathBuf>) {
+        self.filled = paths.into_iter().map(|path| (path, SystemTime::UNIX_EPOCH)).collect();
     }
 
     /// Whether files that were just read may be used. If not, [`InputGate::due`] tells when to read them again.

@@ -22,6 +22,9 @@ pub struct ServiceRecord {
     pub host_key: Option<PathBuf>,
     /// The graph of the deployed version, which runs in place of that of the settings.
     pub deployed: Option<PathBuf>,
+    /// The files of the last valid graph of the settings. One that is missing at a start may only be moved for a moment.
+    #[serde(default)]
+    pub files: Vec<PathBuf>,
 }
 
 impl ServiceRecord {

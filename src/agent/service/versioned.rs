@@ -5,11 +5,19 @@ use std::path::Path;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{Durability, create_private_directories, if_present, replace_file, sync_directory};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const FORMAT: u64 = 1;
+
+/// The value stays undecoded until the version is known: a newer format may give it another form.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct VersionedFile {
+    format_version: u64,
+    value: Value,
+}
 
 /// Reads a versioned file with one value.
 ///
@@ -22,11 +30,11 @@ pub fn load_versioned<T: DeserializeOwned>(path: &Path, remedy: &str) -> Result<
     let damaged = |error: serde_json::Error| {
         Failure::new(Exit::Disk, format!("cannot read {}: {error}. {remedy}", path.display()))
     };
-    let mut file: Value = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if file["format_version"].as_u64() > Some(FORMAT) {
+    let file: VersionedFile = serde_json::from_slice(&bytes).map_err(damaged)?;
+    if file.format_version > FORMAT {
         return Err(Failure::too_new(path.display()));
     }
-    serde_json::from_value(file.get_mut("value").map(Value::take).unwrap_or_default()).map(Some).map_err(damaged)
+    serde_json::from_value(file.value).map(Some).map_err(damaged)
 }
 
 /// Writes a versioned file with one value, durably.

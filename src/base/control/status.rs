@@ -43,9 +43,9 @@ pub struct AgentStatus {
     pub pauses: Vec<PauseStatus>,
     /// Why the agent changes nothing.
     pub checks_only: Option<String>,
-    /// What is not in force.
+    /// Parts of the configuration that have no effect, such as an ignored file. They make `status --check` warn.
     pub warnings: Vec<String>,
-    /// What is worth knowing, such as the warnings of the graph. It does not count for `status --check`.
+    /// Other remarks, such as the warnings of the graph. They do not change the result of `status --check`.
     pub notes: Vec<String>,
     pub watches: WatchStatus,
     /// Absent if other hosts were not to be asked; empty without a mesh.

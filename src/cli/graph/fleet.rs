@@ -96,7 +96,9 @@ impl OpenedSite {
 
     /// Assembles the graph with the facts and files of this machine.
     pub fn assemble_here(&mut self, known: &KnownExports) -> AssembledGraph {
-        assemble::assemble(&mut self.site, &self.options, known, KINDS, &self.host)
+        let assembled = assemble::assemble(&mut self.site, &self.options, known, KINDS, &self.host);
+        source::warn_of_writers(&self.site);
+        assembled
     }
 
     /// Assembles the graph for a host of a fleet.

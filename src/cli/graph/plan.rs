@@ -11,7 +11,6 @@ use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use mgmt_agent::run::plan::{PlannedResult, plan_graph};
 use mgmt_agent::service::index::HostIndex;
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
-use mgmt_agent::settings::GraphSource;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
@@ -51,10 +50,12 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     }
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
     let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
-    let assembled = match &source {
-        GraphSource::File(path) => assemble::load(path, &options, &known_exports, KINDS, &host),
-        GraphSource::Empty => return Err(Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file")),
-    };
+    let path =
+        source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file"))?;
+    let mut site = assemble::GraphSite::open(path);
+    let assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
+    source::warn_of_writers(&site);
+    drop(site);
     problems::print_problems(&assembled.problems);
     let age = KnownExportsAge::describe(age, &assembled.exchange);
     let Some(graph) = assembled.graph else { return Ok(Exit::Graph) };

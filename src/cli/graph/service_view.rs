@@ -42,6 +42,7 @@ impl ServiceView {
                 set: Vec::new(),
                 host_key: None,
                 deployed: None,
+                files: Vec::new(),
             })
         });
         let loaded = record.as_ref().map(|record| record.settings.load());
@@ -69,12 +70,17 @@ impl ServiceView {
         Ok(record.deployed.clone().unwrap_or_else(|| settings.graph.clone()))
     }
 
-    /// The service, if this is its own graph or its deployed version.
+    /// The service, if this is its own graph, its deployed version, or a file in their directory.
     fn running(&self, graph: &Path) -> Option<&(ServiceRecord, AgentSettings)> {
         let real = |path: &Path| graph_path(path).canonicalize().or_else(|_| path.canonicalize()).ok();
         let graph = real(graph)?;
         self.service.as_ref().filter(|(record, settings)| {
-            record.deployed.iter().chain([&settings.graph]).any(|own| real(own).as_ref() == Some(&graph))
+            record
+                .deployed
+                .iter()
+                .chain([&settings.graph])
+                .filter_map(|own| real(own))
+                .any(|own| own == graph || Some(&*own) == graph.parent())
         })
     }
 

@@ -13,10 +13,11 @@ use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_resources::system::files::writers::find_writers;
 use mgmt_resources::system::watches::FileWatches;
 use mgmt_resources::{Extensions, HostServices};
 use mgmt_site::assemble::options::AssembleOptions;
-use mgmt_site::assemble::{GraphExchange, KnownExports};
+use mgmt_site::assemble::{GraphExchange, GraphSite, KnownExports};
 use mgmt_site::site_files::graph_path;
 use serde::Serialize;
 
@@ -232,6 +233,13 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
         extensions: Extensions::default().with(MeshHandle::new()),
         ..HostServices::with(watches)
     }))
+}
+
+/// Warns if a graph that was just read may be only a part.
+pub fn warn_of_writers(site: &GraphSite) {
+    for writer in find_writers(&site.paths()).into_iter().filter(|writer| !writer.process.is_ancestor()) {
+        tracing::warn!("{writer}, so this may be only a part of the graph");
+    }
 }
 
 /// Raises the soft limit of open files to the hard limit: a thousand parallel commands need three thousand descriptors.

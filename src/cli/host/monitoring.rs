@@ -107,6 +107,10 @@ pub(super) fn agent_problems(status: &AgentStatus) -> Vec<(PluginResult, String)
     };
     let critical = [status.checks_only.clone(), status.graph.error.clone(), in_state(Failed), in_state(Held)];
     let warnings = [Contested, Retrying, Paused, WouldChange, Waiting].into_iter().filter_map(in_state);
+    let is_tried_again = |resource: &&ResourceStatus| resource.fault.is_some() && resource.is(VertexState::Busy);
+    let tried_again = status.resources.iter().filter(is_tried_again);
+    let warnings =
+        warnings.chain(tried_again.map(|resource| format!("{} has failed, and is tried again", resource.resource)));
     let warnings = warnings.chain(status.warnings.iter().cloned());
     let critical = critical.into_iter().flatten().map(|text| (PluginResult::Critical, text));
     critical.chain(warnings.map(|text| (PluginResult::Warning, text))).collect()

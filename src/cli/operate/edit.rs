@@ -18,7 +18,7 @@ use mgmt_engine::resource::ContentChange;
 use mgmt_resources::kinds::file::DRAFT_PREFIX;
 use mgmt_resources::safety::undo::change::UndoChange;
 use mgmt_resources::safety::undo::{UndoStore, copy_beside};
-use mgmt_resources::system::files::{if_present, ignore_missing, sync_directory};
+use mgmt_resources::system::files::{ignore_missing, sync_directory};
 
 use crate::cli::args::EditArgs;
 use crate::cli::editor::editor_command;
@@ -41,9 +41,9 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     let target = ResourceSelector::Path(path.clone());
     let (resources, before) = (target.select(&index), ShownFile::read(&path)?);
     let has_check = resources.iter().any(|resource| resource.has_check);
-    if has_check && !host.has_agent() {
-        let why = "has a `check`, which only a running agent can run";
-        let remedy = "start it, or use `mgmt pause`, and edit and check the file by hand";
+    if has_check && !host.runs(&resources)? {
+        let why = "has a `check`, which only an agent that runs its graph can run";
+        let remedy = "see `mgmt status`, or use `mgmt pause`, and edit and check the file by hand";
         return Err(Failure::new(Exit::Unavailable, format!("{} {why}: {remedy}", path.display())));
     }
     let message = args.terms.message.clone().or_else(|| Some("mgmt edit".to_owned()));
@@ -59,10 +59,20 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
         Ok(()) => Exit::Done,
         Err(failure) => print_line(&failure.message).map(|()| failure.exit)?,
     };
+    let resume = |pause| -> Result<String, Failure> {
+        end_pauses(&host, &[pause])?;
+        let covers = |other: &HostPause| other.covered(&index).iter().any(|resource| resources.contains(resource));
+        Ok(host
+            .pauses
+            .in_force()?
+            .into_iter()
+            .find(covers)
+            .map_or("resumed".to_owned(), |other| format!("still {other}")))
+    };
     if before == after {
         match earlier {
             Some(earlier) => print_line(format!("unchanged; still {}", host.store_pause(earlier, false)?))?,
-            None => end_pauses(&host, &[pause]).and_then(|()| print_line("unchanged; resumed"))?,
+            None => print_line(format!("unchanged; {}", resume(pause)?))?,
         }
         return Ok(exit);
     }
@@ -71,9 +81,8 @@ pub(in crate::cli) fn run(args: &EditArgs, style: ResultStyle) -> Result<Exit, F
     let pending = host.preview(&resources, None)?;
     refresh_services(&host, &resources)?;
     let is_whole_file = resources.iter().all(|resource| resource.members.is_none());
-    if host.has_agent() && pending.is_empty() && earlier.is_none() && is_whole_file {
-        end_pauses(&host, &[pause])?;
-        return print_line("the graph agrees with your version; resumed").map(|()| exit);
+    if host.runs(&resources)? && pending.is_empty() && earlier.is_none() && is_whole_file {
+        return print_line(format!("the graph agrees with your version; {}", resume(pause)?)).map(|()| exit);
     }
     print_graph_reminder(&resources, pause.time_left(&BootMoment::now())).map(|()| exit)
 }
@@ -133,8 +142,8 @@ fn check_draft(host: &OperatedHost, resources: &[&IndexedResource], draft: &Path
     let refused = host.preview(resources, Some(draft))?;
     match refused.iter().find_map(|work| Some((&work.resource, work.refusal.as_ref()?))) {
         Some((resource, refusal)) => Err(Failure::new(Exit::Failed, format!("{resource}: {refusal}"))),
-        None if host.has_agent() => Ok(()),
-        None => Err(Failure::new(Exit::Unavailable, "the agent has ended, so the check has not run")),
+        None if host.runs(resources)? => Ok(()),
+        None => Err(Failure::new(Exit::Unavailable, "the agent no longer runs its graph, so the check has not run")),
     }
 }
 
@@ -178,8 +187,11 @@ pub(super) struct ShownFile {
 impl ShownFile {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let read = || -> io::Result<Self> {
-            let Some(entry) = if_present(path.symlink_metadata())? else {
-                return Ok(Self { contents: None, is_private: false });
+            let entry = match path.symlink_metadata() {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                    return Ok(Self { contents: None, is_private: false });
+                }
+                result => result?,
             };
             let mut contents = Vec::new();
             if entry.is_symlink() {

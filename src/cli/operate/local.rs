@@ -119,6 +119,12 @@ impl OperatedHost {
             .merged(HostIndex::load(&self.directory.join("apply"))))
     }
 
+    /// Whether an agent runs a graph with all these resources. [`OperatedHost::index`] also has those of earlier graphs.
+    pub(super) fn runs(&self, resources: &[&IndexedResource]) -> Result<bool, Failure> {
+        let live = self.ask::<HostIndex>(HostControlRequest::Index)?;
+        Ok(live.is_some_and(|index| resources.iter().all(|resource| index.get(&resource.id.0).is_some())))
+    }
+
     /// Returns when a running agent obeys the files, with the paused resources whose repair had begun.
     pub(super) fn notify_agent(&self) -> Result<Option<Vec<String>>, Failure> {
         self.ask(HostControlRequest::ReadPauses)

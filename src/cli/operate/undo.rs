@@ -12,6 +12,8 @@ use mgmt_agent::service::selector::{ResourceSelector, is_within};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rfc3339;
+use mgmt_engine::Clock;
+use mgmt_resources::safety::undo::UndoLimits;
 use mgmt_resources::safety::undo::change::UndoChange;
 use mgmt_resources::safety::undo::{KeptVersion, UndoStore};
 use mgmt_resources::system::paths::{RealPaths, normalize_path};
@@ -55,7 +57,7 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
         );
         return Err(Failure::new(Exit::Failed, format!("no earlier version of {path:?} is kept: {rule}")));
     } else {
-        let (chosen, is_complete) = choose(&versions, args.to)?;
+        let (chosen, is_complete) = choose(&versions, args.to, store.limits())?;
         let exit = match chosen.is_empty() {
             true => print_line("nothing to restore for that time; --list shows the versions").map(|()| Exit::Done)?,
             false => restore(&host, &store, &path, &chosen, args.yes, style)?,
@@ -107,16 +109,23 @@ fn list(versions: &[KeptVersion], args: &UndoArgs) -> Result<(), Failure> {
 
 /// For each path, the version that was there at `time`, or before the last change. Directories precede their members.
 /// Also returns whether all of them are kept.
-fn choose(versions: &[KeptVersion], time: Option<SystemTime>) -> Result<(Vec<&KeptVersion>, bool), Failure> {
+fn choose(
+    versions: &[KeptVersion],
+    time: Option<SystemTime>,
+    limits: UndoLimits,
+) -> Result<(Vec<&KeptVersion>, bool), Failure> {
     let Some(time) = time.or(versions.last().map(|last| last.replaced_at)) else { return Ok((Vec::new(), true)) };
     let mut later: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for version in versions.iter().filter(|version| version.replaced_at >= time) {
         later.entry(&version.path).or_default().push(version);
     }
     let (mut chosen, mut later_ones, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    let is_expired = Clock::wall().duration_since(time).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
     for (path, later) in later {
         match version_at(&later, time).map_err(|error| Failure::path("read the versions of", path, &error))? {
             VersionAt::Kept(version) => chosen.push(version),
+            // The limits may have removed a version that would tell otherwise.
+            VersionAt::Present if later.len() as u64 >= limits.versions || is_expired => unknown.push(path.display()),
             VersionAt::Present => print_line(format!("{}: only repaired edits came since that time", path.display()))?,
             VersionAt::Later(version) => {
                 later_ones.push(path.display());
@@ -133,7 +142,7 @@ fn choose(versions: &[KeptVersion], time: Option<SystemTime>) -> Result<(Vec<&Ke
     }
     if !unknown.is_empty() {
         print_line(format!(
-            "{}: no version of that time is kept, because another program has overwritten it. --list shows the later \
+            "{}: no version of that time is kept: another program has overwritten it, or the limits have removed it. --list shows the later \
              ones, and --to with a time from there restores one",
             some_of(&unknown)
         ))?;
@@ -150,7 +159,7 @@ enum VersionAt<'v> {
     Unknown,
 }
 
-/// What was at a path at `time`. `later` has the versions that were replaced since, the oldest first.
+/// Finds the version that a path had at `time`. `later` lists the versions replaced after that time, oldest first.
 fn version_at<'v>(later: &[&'v KeptVersion], time: SystemTime) -> std::io::Result<VersionAt<'v>> {
     if later[0].in_place_since()? <= time {
         return Ok(VersionAt::Kept(later[0]));

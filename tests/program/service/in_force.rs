@@ -69,6 +69,18 @@ fn recheck_looks_at_what_is_polled_or_has_failed_and_repeats_no_command() {
 }
 
 #[test]
+fn the_check_is_not_ok_while_a_failed_resource_is_tried_again() {
+    let host = site(
+        "resources: {exec: [{name: a, cmd: 'test -e slow && touch begun && sleep 100', shell: /bin/sh, cwd: ., watchfiles: [slow]}]}",
+    );
+    let _agent = host.service();
+    host.ends(2, "status --check");
+    host.write("slow", "");
+    mgmt_testkit::wait::wait_until("it runs again", || host.path("begun").exists());
+    assert_has(&host.ends(1, "status --check").out, &["exec[a] has failed, and is tried again"]);
+}
+
+#[test]
 fn a_guard_that_changes_its_mind_is_reported_and_its_command_does_not_run() {
     let host = site(
         "resources:
@@ -117,9 +129,12 @@ fn a_guard_that_stops_a_refresh_says_so_and_a_failure_shows_its_cause() {
         "resources:
   file: [{path: a, content: a, notify: ['exec[guarded]']}]
   exec:
-  - {name: guarded, cmd: 'true', ifcmd: 'false', refreshonly: true}
+  - {name: guarded, cmd: 'true', ifcmd: no-such-program, ifshell: /bin/sh, refreshonly: true}
   - {name: clone, cmd: 'echo fatal: the cause >&2; seq 9 >&2; exit 128', shell: /bin/sh}",
     );
     let ended = host.ends(1, "apply graph.yaml");
-    assert_has(&(ended.out + &ended.err), &["notified, but not run: its guard `ifcmd`", "fatal: the cause"]);
+    assert_has(
+        &(ended.out + &ended.err),
+        &["notified, but not run: its guard `ifcmd`", "`ifcmd` has ended with 127", "fatal: the cause"],
+    );
 }

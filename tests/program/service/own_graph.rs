@@ -23,6 +23,7 @@ fn without_a_file_they_take_its_graph_settings_and_options_also_while_it_is_stop
         host.ok("plan --detailed-exitcode");
         host.ok("plan --detailed-exitcode graph.d");
         assert_has(&host.ok("validate"), &["3 resources"]);
+        assert_has(&host.ok("validate graph.d/a.yaml"), &["3 resources"]);
         assert_has(&host.ok("values"), &["greeting: set"]);
         assert_has(&host.ok("expand"), &["conf/web"]);
         assert_has(&host.ok("facts"), &["role=web, zone=a"]);

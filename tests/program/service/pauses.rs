@@ -140,12 +140,24 @@ fn edit_renews_its_pause_checks_the_result_and_names_the_line() {
 }
 
 #[test]
+fn edit_refuses_a_file_whose_check_cannot_run_because_the_graph_is_invalid() {
+    let host = site("resources: {file: [{path: a, content: right, check: 'grep -q right %s'}]}");
+    assert_eq!(host.service().stop(), 0);
+    host.write("graph.yaml", "resources: [");
+    let _agent = host.service();
+    host.with_editor("echo wrong >", "edit a").shows(69, &["has a `check`"]);
+    assert_eq!(host.read("a"), "right");
+}
+
+#[test]
 fn the_pause_of_one_operator_outlasts_that_of_another() {
     let host = site(NOTIFYING);
     let _agent = host.service();
     let by = |operator: &str, line: &str| ProgramOutput::run(host.command(line.split(' ')).env("SUDO_USER", operator));
     by("alice", "pause a --for 3d -m migration").expect_code(0);
     host.write("a", "by hand");
+    ProgramOutput::run(host.command(["edit", "a"]).envs([("SUDO_USER", "bob"), ("EDITOR", "true")]))
+        .shows(0, &["still paused", "alice"]);
     by("bob", "pause a --for 2s").shows(0, &["leaves in force", "alice"]);
     by("bob", "resume a").expect_code(0);
     assert_has(&host.ok("recheck"), &["migration"]);

@@ -71,6 +71,35 @@ fn undo_to_a_time_passes_over_later_edits_and_a_kept_version_is_a_file_of_its_ow
 }
 
 #[test]
+fn repaired_edits_do_not_push_the_original_out() {
+    let host =
+        site("resources: {file: [{path: a, content: right}]}\n== agent.yaml\nundo: {versions: 4}\n== a\noriginal");
+    let agent = host.service();
+    for number in 0..6 {
+        host.replace("a", format!("edit {number}"));
+        host.wait_for_file("a", "right");
+    }
+    host.wait_until_idle();
+    assert_eq!(agent.stop(), 0);
+    mgmt_testkit::wait::wait_until("the surplus is gone", || {
+        host.write("other", "x");
+        host.write("other.yaml", "resources: {file: [{path: other, content: y}]}");
+        host.ok("apply other.yaml --hostname h");
+        host.json("undo a --list --hostname h")["versions"].as_array().unwrap().len() == 4
+    });
+    host.ok("undo a --to 1h --hostname h");
+    assert_eq!(host.read("a"), "original\n");
+}
+
+#[test]
+fn a_directory_comes_back_after_a_file_has_replaced_it() {
+    let host = site("resources: {file: [{path: d, content: x, force: true}]}\n== d/member\nkept");
+    host.ok("apply graph.yaml");
+    host.ok("undo d --yes");
+    assert_eq!(host.read("d/member"), "kept\n");
+}
+
+#[test]
 fn the_history_answers_without_an_agent_and_shows_tampering() {
     let host = site(NOTIFYING);
     let mut agent = host.service();

@@ -75,6 +75,24 @@ fn a_file_that_is_away_for_a_moment_changes_nothing_and_one_that_stays_away_coun
 }
 
 #[test]
+fn neither_a_restart_nor_a_wrong_ending_lets_a_purge_take_the_data_of_a_missing_file() {
+    let (host, agent) = host_with_data();
+    assert_eq!(agent.stop(), 0);
+    host.shell("mv graph.d/b.yaml graph.d/b.yml");
+    let agent = host.agent("agent --config . --hostname h".split(' '));
+    host.wait_for_output("status", "b.yml is no longer read");
+    host.shell("mv graph.d/b.yml graph.d/b.yaml");
+    host.wait_for_output("status --check", "MGMT OK: 5 of 5");
+    assert_eq!(agent.stop(), 0);
+    host.shell("mv graph.d/b.yaml away");
+    let agent = host.agent("agent --config . --hostname h".split(' '));
+    agent.wait_for_log("converged after", 1);
+    host.shell("mv away graph.d/b.yaml");
+    host.wait_for_output("status --check", "MGMT OK: 5 of 5");
+    assert_nothing_is_lost(&host);
+}
+
+#[test]
 fn noop_does_not_end_while_the_settings_are_written() {
     let host = site("resources: {file: [{path: a, content: right}]}\n== agent.yaml\nnoop: true\n== a\nby hand");
     let _agent = host.service();
@@ -95,6 +113,9 @@ fn a_single_run_waits_for_the_writer_of_its_graph() {
     // A program's own ancestors do not count as writers.
     let mut holder =
         host.command_of(&["cat"], [""; 0]).stdin(std::process::Stdio::piped()).stdout(writer).spawn().unwrap();
+    for verb in ["plan", "validate"] {
+        assert_has(&host.ends(0, &format!("{verb} graph.yaml")).err, &["only a part of the graph"]);
+    }
     let mut run = host.agent(["apply", "graph.yaml"]);
     run.wait_for_log("waiting for its end", 1);
     holder.stdin.take().unwrap().write_all(b"  - {path: data/kept}\n").unwrap();

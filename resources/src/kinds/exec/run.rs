@@ -57,6 +57,10 @@ pub(super) async fn run_guard(
     let result = child.wait(BackgroundProcesses::Keep, &mut sink).await;
     output.finish();
     let status = exit_status(result)?;
+    if let Some(code @ (126 | 127)) = status.code() {
+        let why = "which a shell gives for a program that it cannot find or start";
+        tracing::warn!(target: "exec", id = &settings.id, "`{name}` has ended with {code}, {why}");
+    }
     match status.code() {
         Some(code) => Ok(code == 0 && unprinted != Some(b"")),
         None => Err(Fault::new(format!("{name}: {}{}", describe_exit(status), output.last_lines()))),

@@ -77,7 +77,14 @@ type NumberedLine<'a> = (usize, &'a [u8]);
 
 impl FileEdit for IniSetting {
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
-        edit_text(before, self.absent, self.create, |lines| self.edit(lines))
+        let edited = |text: Option<&[u8]>| edit_text(text, self.absent, self.create, |lines| self.edit(lines));
+        let Some(version) = edited(before)? else { return Ok(None) };
+        match edited(Some(&version.after))? {
+            None => Ok(Some(version)),
+            Some(_) => {
+                Err(Fault::new("the new line would not count as this setting. Use `line` or `file` for this file"))
+            }
+        }
     }
 }
 
@@ -86,6 +93,7 @@ impl IniSetting {
         let section = self.section_lines(lines);
         let found: Vec<_> = section.iter().filter_map(|(number, line)| Some((*number, self.parse(line)?))).collect();
         let all: Vec<&[u8]> = lines.texts(0, lines.count()).collect();
+        section.iter().try_for_each(|(number, line)| self.check_spelling(*number, line))?;
         if self.absent || self.value.is_some() {
             found.iter().try_for_each(|(number, line)| self.check_whole(&all, *number, line))?;
         }
@@ -96,6 +104,12 @@ impl IniSetting {
         }
         let Some((first, first_line)) = found.first() else {
             let (above, line) = (self.line_above_new_key(&section, &all), self.new_line(&section, &all));
+            // Otherwise an indented setting below it would continue its value.
+            let next = all.iter().skip(above.map_or(all.len(), |above| above + 1));
+            let next = next.copied().find(|line| !is_blank(line) && comment_text(line).is_none());
+            let indentation =
+                next.filter(|line| split_setting(line).is_some()).map_or(&[][..], |line| &line[..depth(line)]);
+            let line = format!("{}{line}", String::from_utf8_lossy(indentation));
             self.add(lines, above, &line);
             return Ok(Some(("key is missing", "key added")));
         };
@@ -116,11 +130,39 @@ impl IniSetting {
         Ok((!replacements.is_empty()).then_some(("value differs", "value set")))
     }
 
+    /// Fails for a line of the section that its program may read differently than [`IniSetting::parse`] does.
+    fn check_spelling(&self, number: usize, line: &[u8]) -> Result<(), Fault> {
+        let (text, key) = (line.trim_ascii(), self.key.as_bytes());
+        let has_other_case = |(name, _): (&[u8], &[u8])| name != key && name.eq_ignore_ascii_case(key);
+        let has_only_blanks = text.strip_prefix(key).and_then(<[u8]>::first).is_some_and(u8::is_ascii_whitespace)
+            && !text.contains(&b'=');
+        let why = if self.syntax != FileSyntax::Ini || self.parse(line).is_some() {
+            return Ok(());
+        } else if text.starts_with(b"[") && text.windows(2).any(|pair| pair == b"] ") && section_name(line).is_none() {
+            "has more than the header of a section. Put the rest into a line of its own"
+        } else if !self.sets_all && split_setting(line).is_some_and(has_other_case) {
+            "has the key in another case, which many programs ignore. Spell it as the file does"
+        } else if self.follows_file && has_only_blanks {
+            "has only blanks after the key. Set `separator: ' '`"
+        } else {
+            return Ok(());
+        };
+        Err(Fault::new(format!("line {} {why}", number + 1)))
+    }
+
     /// Fails if the line with this number is only a part of a setting. Programs differ in which lines they join, so a
     /// guess could remove another setting, or leave a part of this one behind.
     fn check_whole(&self, all: &[&[u8]], number: usize, line: &KeyLine<'_>) -> Result<(), Fault> {
         let follows = number.checked_sub(1).filter(|above| ends_with_backslash(all[*above]));
-        match follows.or_else(|| {
+        let is_outer = |above: &usize| {
+            depth(all[*above]) < depth(all[number]) && !is_blank(all[*above]) && comment_text(all[*above]).is_none()
+        };
+        let holds_it = |above: &usize| {
+            all[*above].trim_ascii_end().ends_with(b"=") && self.last_line_of(all, *above, true) >= number
+        };
+        let outer = || (0..number).rev().take_while(|_| depth(all[number]) > 0).find(is_outer).filter(holds_it);
+        let has_open_quote = self.syntax == FileSyntax::Shell && has_open_quote(line.value);
+        match follows.or_else(outer).or(has_open_quote.then_some(number)).or_else(|| {
             self.last_line_of(all, number, line.value.is_empty() && line.has_separator).ne(&number).then_some(number)
         }) {
             None => Ok(()),
@@ -134,7 +176,6 @@ impl IniSetting {
 
     /// The last line of the value that begins in the line with this number.
     fn last_line_of(&self, all: &[&[u8]], number: usize, is_empty: bool) -> usize {
-        let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
         let is_indented = |line: &[u8]| {
             // Many files indent some of their keys.
             let is_setting = section_name(line).is_some() || (split_setting(line).is_some() && !is_empty);
@@ -188,7 +229,9 @@ impl IniSetting {
     /// Splits a line if it has the wanted key. No key starts like a comment or a header.
     fn parse<'a>(&self, line: &'a [u8]) -> Option<KeyLine<'a>> {
         let is_ssh = self.syntax == FileSyntax::Ssh;
-        let (key, after_key) = line.trim_ascii_start().split_at_checked(self.key.len())?;
+        let text = line.trim_ascii_start();
+        let exported = text.strip_prefix(b"export ").filter(|_| self.syntax == FileSyntax::Shell);
+        let (key, after_key) = exported.map_or(text, <[u8]>::trim_ascii_start).split_at_checked(self.key.len())?;
         (key == self.key.as_bytes() || (is_ssh && key.eq_ignore_ascii_case(self.key.as_bytes()))).then_some(())?;
         let after_blanks = after_key.trim_ascii_start();
         if after_blanks.is_empty() {
@@ -288,14 +331,34 @@ fn split_setting(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let is_separator = |at: &usize| match line.get(at + 1) {
         Some(b'/') => false,
         next => {
-            equals.is_none()
-                || (next.is_none_or(u8::is_ascii_whitespace) && !line[..*at].trim_ascii_end().contains(&b' '))
+            let (ends_word, is_one_word) =
+                (next.is_none_or(u8::is_ascii_whitespace), !line[..*at].trim_ascii_end().contains(&b' '));
+            if equals.is_none() { ends_word || is_one_word } else { ends_word && is_one_word }
         }
     };
     let at = colon.filter(is_separator).or(equals)?;
     let key = line[..at].trim_ascii_end();
     let is_name = !key.is_empty() && !key.contains(&b'/') && comment_text(key).is_none() && !key.starts_with(b"[");
     is_name.then(|| (key, &line[key.len()..line.len() - line[at + 1..].trim_ascii_start().len()]))
+}
+
+fn depth(line: &[u8]) -> usize {
+    line.len() - line.trim_ascii_start().len()
+}
+
+/// Whether a shell reads this value on into the next line.
+fn has_open_quote(value: &[u8]) -> bool {
+    let (mut quote, mut bytes) = (None, value.iter());
+    while let Some(byte) = bytes.next() {
+        match (quote, byte) {
+            (None | Some(b'"'), b'\\') => _ = bytes.next(),
+            (None, b' ' | b'\t') => break,
+            (None, b'"' | b'\'') => quote = Some(*byte),
+            (Some(open), _) if open == *byte => quote = None,
+            _ => {}
+        }
+    }
+    quote.is_some()
 }
 
 fn ends_with_backslash(line: &[u8]) -> bool {

@@ -72,6 +72,10 @@ fn what_is_more_than_one_line_is_refused() {
         ("[s]\nk =\n  # first\n  b = c\n", "line 2 continues"),
         ("[s]\nk = a \\\nb\n", "line 2 continues"),
         ("[s]\nother = a \\\nk = b\n", "line 2 continues"),
+        ("[s]\nopts =\n    k = 1\n    b\n", "line 2 continues"),
+        ("[s]\nother = a\\", "line 2 continues"),
+        ("[s]\nK = a\n", "line 2 has the key in another case"),
+        ("[s]\n[t] other = a\nk = a\n", "line 2 has more than the header"),
         ("[s]\nk = a\nk = b\n", "different values in lines 2 and 3"),
     ] {
         let fault = setting().new_version(Some(before.as_bytes())).unwrap_err().to_string();
@@ -97,6 +101,18 @@ fn the_syntax_of_the_file_counts() {
             ("[s]\nk:x = a\n", "[s]\nk:x = a\nk = v\n"),
         ],
     );
+    assert_edits(
+        &following,
+        &[("[s]\n;k = 1\n  o = a\n", "[s]\n;k = 1\n  k = v\n  o = a\n"), ("[s]\nb 1 ::1\n", "[s]\nb 1 ::1\nk = v\n")],
+    );
+    let refusal =
+        |setting: &IniSetting, text: &str| setting.new_version(Some(text.as_bytes())).unwrap_err().to_string();
+    assert!(refusal(&following, "[s]\nk 6379\n").contains("separator: ' '"));
+    let shell = IniSetting { section: None, separator: "=".into(), syntax: setting::FileSyntax::Shell, ..setting() };
+    assert_edits(&shell, &[("export k=1\n", "export k=v\n"), ("k=\"a b\" # it's\n", "k=v\n")]);
+    assert!(refusal(&shell, "k=\"a\nb\"\n").contains("continues"));
+    let in_block = IniSetting { section: Some("Match User a".into()), syntax: setting::FileSyntax::Ssh, ..setting() };
+    assert!(refusal(&in_block, "Port 22\nMatch User a\n k a\n").contains("would not count"));
     let ssh = IniSetting { section: None, separator: " ".into(), syntax: setting::FileSyntax::Ssh, ..setting() };
     assert_edits(
         &ssh,

@@ -98,6 +98,7 @@ impl Drop for ArmedWatches {
 /// The inputs of the usual generators: quadlets, file systems, encrypted disks and init scripts.
 fn generator_stamps() -> UnitFileStamps {
     let inputs = ["/etc/containers/systemd", "/etc/fstab", "/etc/crypttab", "/etc/init.d"].map(PathBuf::from);
+    // If the directory cannot be read, its own stamp still shows new and removed files.
     let quadlets = crate::system::files::paths_in(&inputs[0]).unwrap_or_default();
     stamps_of(inputs.into_iter().chain(quadlets))
 }

@@ -28,9 +28,11 @@ const UNUSED_AFTER: Duration = Duration::from_secs(3600);
 struct DiskSpace {
     /// What this process may still write.
     available: u64,
-    /// What is free beyond the part that versions leave free, and what lacks to that.
+    /// The free space above the margin that the store keeps free.
     spare: u64,
+    /// How far the free space is below that margin.
     shortage: u64,
+    /// The total size of the newest versions, which are never given up.
     floor: u64,
 }
 
@@ -187,19 +189,22 @@ fn forget_oldest(mut versions: Vec<(&KeptVersion, u64)>, bytes: u64, has_time: &
     Ok(())
 }
 
-/// Keeps the newest versions of each path. Others are removed as they are read, so that a burst of repairs costs no memory.
+/// Keeps the newest versions of each path. Repaired edits and other versions cannot push each other below half of the limit.
+/// Others are removed as they are read, so that a burst of repairs costs no memory.
 fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
-    let mut newest: HashMap<_, BTreeSet<_>> = HashMap::new();
+    let mut newest: HashMap<_, [BTreeSet<_>; 2]> = HashMap::new();
     for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
         let path = entry?.path();
         if path.extension().is_some_and(|ending| ending == PARTIAL_ENDING) && is_abandoned(&path) {
             remove_stored(&path)?;
         }
         let Some(version) = parse_version(Path::new(""), path) else { continue };
-        let kept = newest.entry(version.path).or_default();
-        kept.insert((version.replaced_at, version.stored));
-        if kept.len() as u64 > versions_max
-            && let Some((_, oldest)) = kept.pop_first()
+        let [edits, others] = newest.entry(version.path).or_default();
+        if version.strayed_at.is_some() { &mut *edits } else { &mut *others }
+            .insert((version.replaced_at, version.stored));
+        let is_edit_due = edits.len() > others.len() || (edits.len() == others.len() && edits.first() < others.first());
+        if (edits.len() + others.len()) as u64 > versions_max
+            && let Some((_, oldest)) = if is_edit_due { edits } else { others }.pop_first()
         {
             remove_stored(&oldest)?;
         }

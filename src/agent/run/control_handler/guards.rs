@@ -129,8 +129,8 @@ impl GuardAnswers {
             let Some(Answer { was_content, objection: Some(objection), .. }) = answer else { continue };
             let (list, when) = if *was_content { (&mut found.warnings, "now") } else { (&mut found.notes, "still") };
             list.push(format!(
-                "{}: its guard {when} {objection}, and nothing starts it. Give it `meta.poll`, or mend the cause and \
-                 run `mgmt recheck`",
+                "{}: its guard {when} {objection}, and nothing starts it. Give it `meta.poll`, or correct the \
+                 guard, `creates` or the host, and run `mgmt recheck`",
                 details.id
             ));
         }

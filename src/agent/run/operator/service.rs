@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
@@ -48,6 +49,7 @@ impl Agent {
             return Err(failure);
         }
         self.save_service_record();
+        self.site_watch.edits.expect(self.recorded_files());
         self.control.records.reserve_room_for_undo();
         self.reload();
         if !self.has_graph {
@@ -57,14 +59,28 @@ impl Agent {
         Ok(())
     }
 
+    /// The files of the last valid graph, also from before a restart. Saving reports a record that cannot be used.
+    pub(in crate::run) fn recorded_files(&self) -> Vec<PathBuf> {
+        let record = self.host.is_service.then(|| ServiceRecord::load(&self.settings.host_directory));
+        record.and_then(|record| record.ok()?).map_or_else(Vec::new, |record| record.files)
+    }
+
     pub(in crate::run) fn save_service_record(&self) {
         let Some(start) = &self.settings.service else { return };
         let (site, versions) = (&self.settings.options.site, self.control.deploys.directory.path(""));
+        let deployed = self.settings.source.file().filter(|graph| graph.starts_with(versions)).map(Into::into);
+        let is_filled = |path: &PathBuf| path.to_str().is_some() && path.metadata().is_ok_and(|file| file.len() > 0);
+        let files = match (&deployed, self.has_graph) {
+            (Some(_), _) => Vec::new(),
+            (None, true) => self.site.paths().into_iter().filter(is_filled).collect(),
+            (None, false) => self.recorded_files(),
+        };
         let record = ServiceRecord {
             settings: start.source.clone(),
             set: site.set.clone(),
             host_key: site.facts.host_key.clone(),
-            deployed: self.settings.source.file().filter(|graph| graph.starts_with(versions)).map(Into::into),
+            deployed,
+            files,
         };
         let failure = tokio::task::block_in_place(|| record.save(&self.settings.host_directory)).err();
         let consequence = "without a file, `mgmt plan` may mean another graph";

@@ -83,7 +83,7 @@ impl PlannedPurge<'_> {
         for step in self.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)) {
             _ = visit_files(&self.root.join(&step.path), 1, &mut |path, file| {
                 items.insert(path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned));
-                unkept += usize::from(change.refusal(file.len()).is_some());
+                unkept += usize::from(!(file.is_file() || file.is_symlink()) || change.refusal(file.len()).is_some());
                 ControlFlow::Continue(())
             })?;
         }

@@ -67,9 +67,9 @@ install_packages() {
   ((EUID == 0)) || die "the lab mounts file systems and boots hosts: run this as root, on a machine for tests"
   local package missing=()
   for package in strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
-    systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev btrfs-progs ntfs-3g \
+    systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
     openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr rpm lintian chromium \
-    chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core} "$@"; do
+    chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}; do
     [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] || missing+=("$package")
   done
   # The lab downloads packages too, so the lists must be fresh.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_steady, wait_until_within};
 
+use crate::debian_releases::{RELEASE_NEEDS, SID};
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::{HEAVY, IDLE, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
@@ -158,24 +159,39 @@ fn rpm(host: &SystemdHost, name: &str, version: &str, more: &str) {
     host.run(&["sh", "-c", make]);
 }
 
-/// Stands in for dnf 5: refuses the arguments that it refuses, and ends no line of a query format by itself.
-const DNF5: &str = r#"#!/bin/bash
-for word; do case $word in --|--color*) echo "Unknown argument \"$word\"" >&2; exit 2;; esac; done
-if [[ " $* " == *" repoquery "* ]]; then /usr/bin/dnf "$@" | grep .; exit "${PIPESTATUS[0]}"; fi
-exec /usr/bin/dnf "$@"
-"#;
-
 #[test]
 #[ignore = "long: .ci/release lab"]
 fn dnf_installs_updates_and_removes() {
     needs!(HEAVY, SYSTEMD_NEEDS, REPOSITORY_NEEDS);
-    let host = with_dnf();
+    check_dnf(&with_dnf());
+}
+
+#[test]
+#[ignore = "long: .ci/release debian"]
+fn dnf5_installs_updates_and_removes() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
+    let host = SystemdHost::boot_release(SID);
+    // What Fedora would have set up.
+    host.write("/etc/dnf/vars/releasever", "43\n");
+    host.write("/etc/dnf/dnf.conf", "[main]\nplugins=0\n");
+    host.sh("ln -sf dnf5 /usr/bin/dnf; dnf --version | grep dnf5");
+    check_dnf(&host);
+}
+
+fn check_dnf(host: &SystemdHost) {
+    check_dnf_states(host);
+    check_dnf_removals(host);
+    check_dnf_errors(host);
+    check_dnf_is_idle(host);
+}
+
+fn check_dnf_states(host: &SystemdHost) {
     for (name, version) in [("pa", "1.0"), ("pb", "1.0"), ("pc", "1.0"), ("pc", "2.0"), ("pd", "1.0")] {
-        rpm(&host, name, version, "");
+        rpm(host, name, version, "");
     }
-    rpm(&host, "torn", "1.0", "Requires: nowhere");
+    rpm(host, "torn", "1.0", "Requires: nowhere");
     host.run(&["dnf", "-qy", "install", "pb", "pd"]);
-    rpm(&host, "pb", "2.0", "");
+    rpm(host, "pb", "2.0", "");
     host.run(&["dnf", "-q", "--refresh", "makecache"]);
     let wanted = |third: &str| {
         graph_with_provider(&[("pa", "installed"), ("pb", "newest"), ("pc", third), ("pd", "uninstalled")], "dnf")
@@ -198,7 +214,7 @@ fn dnf_installs_updates_and_removes() {
     host.run(&["rpm", "-e", "pa"]);
     soon("pa-1.0 pb-2.0 pc-1.0");
     print_result(&format!("dnf: a package removed by rpm -e is installed again after {:.2?}", start.elapsed()));
-    rpm(&host, "pb", "3.0", "");
+    rpm(host, "pb", "3.0", "");
     host.run(&["dnf", "-q", "--refresh", "makecache"]);
     soon("pa-1.0 pb-3.0 pc-1.0");
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
@@ -209,11 +225,71 @@ fn dnf_installs_updates_and_removes() {
     for words in ["nothing provides nowhere", "has a package with this name", "No match for argument: pc-9-9"] {
         assert!(output.contains(words), "{words}: {output}");
     }
+}
 
-    host.write("/usr/local/bin/dnf", DNF5);
-    host.run(&["chmod", "+x", "/usr/local/bin/dnf"]);
-    host.apply_ok(&graph_with_provider(&[("pa", "uninstalled"), ("pb", "newest"), ("pc", "2.0")], "dnf"));
-    assert_eq!(stand().trim(), "pb-3.0 pc-2.0", "with the arguments of dnf 5");
+/// A package that a transaction would remove is named, and stays if the graph wants it.
+fn check_dnf_removals(host: &SystemdHost) {
+    // Longer than a column of dnf's table.
+    let old = "old-package-with-a-name-that-is-much-longer-than-any-column-of-a-table-1.x";
+    rpm(host, old, "1", "");
+    rpm(host, "library", "1", "");
+    rpm(host, "program", "1", "Requires: library");
+    host.run(&["dnf", "-qy", "--refresh", "install", old, "program"]);
+    rpm(host, "new", "1", &format!("Obsoletes: {old} < 2"));
+    host.run(&["dnf", "-q", "--refresh", "makecache"]);
+    let is_installed = |name| host.run_any(&["rpm", "-q", name]).code == 0;
+    for (change, removed) in [(("new", "installed"), old), (("library", "uninstalled"), "program")] {
+        let (code, output) = host.apply(&graph_with_provider(&[change, (removed, "installed")], "dnf"));
+        assert!(code == 1 && is_installed(removed), "{output}");
+        assert!(output.lines().any(|line| line.contains(change.0) && line.contains(removed)), "{output}");
+
+        let graph = graph_with_provider(&[change], "dnf");
+        host.write("/etc/mgmt/once.yaml", &graph);
+        let plan = host.sh("mgmt plan --hostname once --prefix /var/lib/once /etc/mgmt/once.yaml");
+        assert!(plan.contains(removed) && is_installed(removed), "{plan}");
+        let output = host.apply_ok(&graph);
+        assert!(output.contains(removed) && !is_installed(removed), "{output}");
+    }
+}
+
+fn check_dnf_errors(host: &SystemdHost) {
+    rpm(host, "left", "1", "Conflicts: pb");
+    rpm(host, "dated", "1.0", "Epoch: 2");
+    rpm(host, "unsigned", "1", "");
+    host.run(&["dnf", "-q", "--refresh", "makecache"]);
+    let fails_with = |package, words: &str| {
+        let (code, output) = host.apply(&graph_with_provider(&[package], "dnf"));
+        assert!(code == 1 && output.contains(words), "{words}: {output}");
+    };
+    fails_with(("left", "installed"), "conflicts with pb");
+    fails_with(("dated", "1.0"), "its versions have an epoch: write 2:1.0");
+    host.apply_ok(&graph_with_provider(&[("dated", "2:1.0")], "dnf"));
+    host.sh("sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo");
+    fails_with(("unsigned", "installed"), "not signed");
+    host.sh("sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo");
+}
+
+/// Each query of the rpm database raises events in it. They must not lead to the next query.
+fn check_dnf_is_idle(host: &SystemdHost) {
+    for tool in ["rpm", "dnf"] {
+        host.write(
+            &format!("/usr/local/bin/{tool}"),
+            &format!("#!/bin/sh\necho {tool} \"$@\" >>/run/calls\nexec /usr/bin/{tool} \"$@\"\n"),
+        );
+    }
+    host.sh("chmod +x /usr/local/bin/rpm /usr/local/bin/dnf");
+    let calls = || host.read("/run/calls").unwrap_or_default();
+    let watched_time = Duration::from_secs(5);
+    let settled = [("pd", "uninstalled"), ("nosuch", "uninstalled"), ("pb", "newest")];
+    let failing = [("torn", "installed"), ("nosuch", "installed")];
+    for (packages, last_words) in [(&settled[..], "converged"), (&failing[..], "nothing provides nowhere")] {
+        host.sh(": >/var/log/mgmt.log; : >/run/calls");
+        let agent = host.agent(&graph_with_provider(packages, "dnf"));
+        wait_until(last_words, || host.log().contains(last_words));
+        let calls = wait_until_steady(watched_time, WAIT_MAX, "neither rpm nor dnf is run", calls);
+        assert!((1..30).contains(&calls.lines().count()), "{calls}");
+        agent.stop();
+    }
 }
 
 #[test]

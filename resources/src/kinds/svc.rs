@@ -305,6 +305,7 @@ impl Svc {
                 if let Some(subscriber) = self.history.subscriber() {
                     self.manager().record_seen(subscriber, &unit);
                 }
+                unit.needs_reload |= self.files.has_unread_drop_in(&unit);
                 // systemd does not know whether init scripts are enabled.
                 if self.desired.startup.is_some()
                     && let Some(script) = InitScript::of(&unit)

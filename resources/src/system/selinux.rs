@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use mgmt_engine::resource::Fault;
-use rustix::fs::{FileType, XattrFlags, lsetxattr};
+use rustix::fs::{FileType, XattrFlags, getxattr, lsetxattr};
 use rustix::io::Errno;
 
 use crate::system::files::{if_present, paths_in};
@@ -20,6 +20,9 @@ use file_contexts::FileContexts;
 
 /// The label that the next files of this thread get.
 const CREATION_LABEL: &str = "/proc/thread-self/attr/fscreate";
+const LABEL_ATTRIBUTE: &str = "security.selinux";
+/// The most that the kernel accepts in [`CREATION_LABEL`].
+const LABEL_BYTES_MAX: usize = 4096;
 /// The endings of the policy's files: rules from the weakest to the strongest, and then equivalent directories.
 const POLICY_FILES: [&str; 5] = ["", ".homedirs", ".local", ".subs", ".subs_dist"];
 
@@ -65,6 +68,24 @@ pub fn creating<T>(path: &Path, file_type: FileType, create: impl FnOnce() -> T)
     let Some(policy) = POLICY.as_ref().filter(|_| rustix::process::geteuid().is_root()) else { return Ok(create()) };
     let rules = rules(policy).map_err(|error| label_fault(path, error))?;
     let Some(label) = rules.label(&RealPaths::default().of_entry(path), file_type) else { return Ok(create()) };
+    creating_with(label, path, create)
+}
+
+/// Calls `create`, which copies the program `original` to `path`, and lets the copy begin with the label of the
+/// original. systemd may not start a program that has the label of a state file.
+///
+/// # Errors
+/// The label cannot be read, or the policy forbids this process to choose labels.
+pub fn copying_program<T>(original: &Path, path: &Path, create: impl FnOnce() -> T) -> Result<T, Fault> {
+    if POLICY.is_none() {
+        return Ok(create());
+    }
+    let mut label = [0; LABEL_BYTES_MAX];
+    let length = getxattr(original, LABEL_ATTRIBUTE, &mut label[..]).map_err(|error| label_fault(path, error))?;
+    creating_with(String::from_utf8_lossy(&label[..length]).trim_end_matches('\0'), path, create)
+}
+
+fn creating_with<T>(label: &str, path: &Path, create: impl FnOnce() -> T) -> Result<T, Fault> {
     let set = |label: &str| std::fs::OpenOptions::new().write(true).open(CREATION_LABEL)?.write_all(label.as_bytes());
     set(label).map_err(|error| label_fault(path, format!("{label}: {error}")))?;
     let result = create();
@@ -85,7 +106,7 @@ pub(crate) fn label_tree(tree: &Path, final_path: &Path) -> Result<(), Fault> {
         let fault = |error: io::Error| label_fault(&path, error);
         let file_type = FileType::from_raw_mode(entry.symlink_metadata().map_err(fault)?.mode());
         if let Some(label) = rules.label(&path, file_type) {
-            match lsetxattr(&entry, "security.selinux", format!("{label}\0").as_bytes(), XattrFlags::empty()) {
+            match lsetxattr(&entry, LABEL_ATTRIBUTE, format!("{label}\0").as_bytes(), XattrFlags::empty()) {
                 // A file system such as NFS has one label for all its files.
                 Ok(()) | Err(Errno::NOTSUP) => {}
                 Err(error) => return Err(fault(error.into())),

@@ -1,6 +1,7 @@
 # PostgreSQL with its locale, its access rules, and a role for each database.
 values:
-  version: 15
+  # The one that the release of Debian has.
+  version: "{{ 17 if facts.os.major >= 13 else 15 }}"
   locale: en_US.UTF-8
   # Lines of postgresql.conf. All other lines stay as the package wrote them.
   settings:
@@ -26,7 +27,6 @@ resources:
   - name: server
     names:
     - "postgresql-{{ version }}"
-    - postgresql-contrib
     - libpq-dev
     - locales
 

@@ -40,6 +40,7 @@ resources:
     - pkg[tools]
     - file[/run/sshd/]
     notify:
+    - svc[ssh.socket]
     - svc[ssh]
 
   file:
@@ -81,9 +82,18 @@ resources:
     - pkg[tools]
 
   svc:
+  # While the socket is active, it decides the port. It stops only after all settings are accepted, so that a mistake
+  # in them does not lock you out.
+  - name: ssh.socket
+    state: stopped
+    startup: disabled
+    notify:
+    - svc[ssh]
   - name: ssh
     state: running
     startup: enabled
+    # An sshd that got its port from the socket dies of a reload. Open sessions survive a restart.
+    refresh: restart
   - name: fail2ban
     state: running
     startup: enabled

@@ -61,6 +61,7 @@ values:
 resources:
   pkg:
   - name: openssh-server
+  - name: openssh-client
 
   file:
   # `sshd -t` needs it, also while the service is stopped.
@@ -72,6 +73,7 @@ resources:
     content: "{{ revoked_keys|join('\n') }}"
     mode: '0600'
     notify:
+    - svc[ssh.socket]
     - svc[ssh]
   # A loop over one entry gives it a name, `own`. So one template serves both files.
   - for: "own in [server]"
@@ -83,12 +85,15 @@ resources:
     after:
     - file[/run/sshd/]
     notify:
+    - svc[ssh.socket]
     - svc[ssh]
   - for: "own in [client]"
     path: /etc/ssh/ssh_config
     template: settings.j2
     mode: '0644'
     check: ssh -G -F % localhost
+    after:
+    - pkg[openssh-client]
 
   line:
   - name: no dynamic motd
@@ -108,9 +113,19 @@ resources:
     after:
     - pkg[openssh-server]
     notify:
+    - svc[ssh.socket]
     - svc[ssh]
 
   svc:
+  # While the socket is active, it decides the port. It stops only after all settings are accepted, so that a mistake
+  # in them does not lock you out.
+  - name: ssh.socket
+    state: stopped
+    startup: disabled
+    notify:
+    - svc[ssh]
   - name: ssh
     state: running
     startup: enabled
+    # An sshd that got its port from the socket dies of a reload. Open sessions survive a restart.
+    refresh: restart

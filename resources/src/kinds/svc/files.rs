@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::kinds::svc::name::{instance_name, template_name};
-use crate::system::systemd::{InitScript, SystemdUnit};
+use crate::system::systemd::{InitScript, LoadState, SystemdUnit};
 
 /// The directories of system units, highest priority first. On some distributions, `/lib` is not a link to `/usr/lib`.
 const SYSTEM_UNIT_DIRS: [&str; 5] = [
@@ -83,9 +83,25 @@ impl UnitFiles {
 
     /// The present state of these paths, to detect later changes.
     pub(super) fn stamps(&self) -> UnitFileStamps {
-        let drop_ins = self.drop_ins.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
-        let drop_ins = drop_ins.filter_map(|entry| Some(entry.ok()?.path())).take(DROP_INS_MAX);
-        stamps_of(self.unit_paths.iter().chain(&self.drop_ins).cloned().chain(drop_ins))
+        stamps_of(self.unit_paths.iter().chain(&self.drop_ins).cloned().chain(self.drop_in_entries()))
+    }
+
+    fn drop_in_entries(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = self.drop_ins.iter().filter_map(|directory| std::fs::read_dir(directory).ok()).flatten();
+        entries.filter_map(|entry| Some(entry.ok()?.path())).take(DROP_INS_MAX)
+    }
+
+    /// Whether systemd lacks a drop-in that is on disk. For one in a new directory, it reports no need for a reload.
+    pub(super) fn has_unread_drop_in(&self, unit: &SystemdUnit) -> bool {
+        let is_unread = |path: PathBuf| {
+            let name = path.file_name().unwrap_or_default();
+            // Of several drop-ins with one name, systemd reads only the first.
+            path.extension().is_some_and(|extension| extension == "conf")
+                && !name.as_encoded_bytes().starts_with(b".")
+                && !unit.drop_in_paths.iter().any(|read| read.ends_with(name))
+                && path.is_file()
+        };
+        unit.load == LoadState::Loaded && self.drop_in_entries().any(is_unread)
     }
 
     /// Further paths that affect the unit: files that systemd has read from elsewhere, and the links that enable the

@@ -180,7 +180,9 @@ impl ServiceManager {
         let version: String = self.property("Version").await?;
         let number = version.split(|digit: char| !digit.is_ascii_digit()).find(|digits| !digits.is_empty())?;
         number.parse().ok().filter(|number: &u32| *number >= changed_files::FIRST_VERSION)?;
-        let loaded_at: u64 = self.property("UnitsLoadTimestamp").await?;
+        // The first is the time of the boot. The second is 0 until the first reload.
+        let first_loaded_at: u64 = self.property("UnitsLoadStartTimestamp").await?;
+        let loaded_at = first_loaded_at.max(self.property("UnitsLoadTimestamp").await?);
         let directories: Vec<String> = self.property("UnitPath").await?;
         let directories: Vec<_> = directories.into_iter().map(Into::into).collect();
         // After the clock was set back, times prove nothing.

@@ -13,6 +13,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::time::unix_ms;
 use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
+use mgmt_resources::system::selinux;
 use mgmt_resources::system::tools::Tool;
 
 use crate::service::pauses::{HostPause, PauseFile};
@@ -49,7 +50,8 @@ fn copy_program(from: &Path, to: &Path, mode: u32) -> Result<(), Failure> {
         io::copy(&mut File::open(from)?, file)?;
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))
     };
-    replace_file(to, mode, Durability::Durable, copy).map(drop).map_err(|error| Failure::path("write", to, &error))
+    let result = selinux::copying_program(from, to, || replace_file(to, mode, Durability::Durable, copy));
+    result.map_err(io::Error::other).flatten().map(drop).map_err(|error| Failure::path("write", to, &error))
 }
 
 /// A word of a command line in a unit.

@@ -201,16 +201,17 @@ impl RunRecord {
                 crate::checks::history::SimOperationEnd::NotDone => {}
             }
         }
-        let verdict = translate::entries(&inner.log).and_then(log_replay::replay).and_then(|replay| {
-            tally.repeated = replay.repeated() as u64;
-            log_replay::check_answers(&inner.operations, &replay)?;
-            linearizability::check_keys(&inner.operations)?;
-            for watcher in &inner.watchers {
-                tally.watched += watcher.events() as u64;
-                watches::check_watcher(watcher, &replay, until)?;
-            }
-            Ok(())
-        });
+        let verdict =
+            translate::entries(&inner.log, &inner.operations).and_then(log_replay::replay).and_then(|replay| {
+                tally.repeated = replay.repeated() as u64;
+                log_replay::check_answers(&inner.operations, &replay)?;
+                linearizability::check_keys(&inner.operations)?;
+                for watcher in &inner.watchers {
+                    tally.watched += watcher.events() as u64;
+                    watches::check_watcher(watcher, &replay, until)?;
+                }
+                Ok(())
+            });
         drop(inner);
         if let Err(violation) = verdict {
             self.report_violation(violation);

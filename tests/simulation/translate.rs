@@ -1,17 +1,23 @@
 //! Translates commands and outcomes of the program for the checks. No other module knows both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mgmt_store::command::{self, Test, TxnOp};
 use mgmt_store::model::outcome::CommandEffect;
 use mgmt_store::{Command, CommandBody, CommandOutcome, Key, KeyEvent, StoreHandle};
 
-use crate::checks::history::{Index, SimCompare, SimKeyChange, SimKeyValue, SimLogEntry, SimOperationCall, SimReply};
+use crate::checks::history::{
+    Index, SimCompare, SimKeyChange, SimKeyValue, SimLogEntry, SimOperation, SimOperationCall, SimReply,
+};
 use crate::checks::{RuleResult, model, violated};
 
-/// The applied log as the checks need it.
-pub(crate) fn entries(log: &BTreeMap<Index, (Bytes, Bytes)>) -> RuleResult<Vec<SimLogEntry>> {
+/// The applied log as the checks need it. `operations` are those of the clients.
+pub(crate) fn entries(
+    log: &BTreeMap<Index, (Bytes, Bytes)>,
+    operations: &[SimOperation],
+) -> RuleResult<Vec<SimLogEntry>> {
+    let client_sessions: BTreeSet<u64> = operations.iter().filter_map(|operation| Some(operation.id?.0)).collect();
     let read = |(index, (command, outcome)): (&Index, &(Bytes, Bytes))| {
         let Ok(command) = Command::decode(command) else {
             return violated("the log can be read", format!("the command at {index}"));
@@ -19,10 +25,11 @@ pub(crate) fn entries(log: &BTreeMap<Index, (Bytes, Bytes)>) -> RuleResult<Vec<S
         let Some(reply) = reply(outcome) else {
             return violated("the log can be read", format!("the outcome at {index}"));
         };
-        // Exports of hosts are checked elsewhere.
-        let of_client =
-            !matches!(command.request.body, CommandBody::ExportStage { .. } | CommandBody::ExportPublish { .. });
-        let id = command.request.idempotency_key.filter(|_| of_client).map(|ticket| (ticket.session, ticket.sequence));
+        // Hosts export in sessions of their own, which are checked elsewhere.
+        let is_export =
+            matches!(command.request.body, CommandBody::ExportStage { .. } | CommandBody::ExportPublish { .. });
+        let id = command.request.idempotency_key.map(|ticket| (ticket.session, ticket.sequence));
+        let id = id.filter(|(session, _)| !is_export || client_sessions.contains(session));
         Ok(SimLogEntry { index: *index, id, call: call(&command.request.body), reply })
     };
     log.iter().map(read).collect()

@@ -27,8 +27,6 @@ pub(crate) enum SimOperationCall {
     Lock { name: String, lease: u64 },
     /// Releases a lock, or leaves the queue.
     Unlock { name: String, lease: u64 },
-    /// Replaces all exports of a host.
-    Publish { host: String, exports: BTreeMap<String, String> },
     /// Reads all keys with a prefix, linearizably or from the local replica.
     Read { prefix: String, linearizable: bool },
     /// Another entry of the log, which must not change any key of the model.

@@ -77,7 +77,6 @@ impl StoreModel {
                 self.unlock(index, name, *lease);
                 (SimReply::Done, Vec::new())
             }
-            SimOperationCall::Publish { host, exports } => (SimReply::Done, self.publish(index, host, exports)),
             SimOperationCall::Read { prefix, .. } => (SimReply::Read(self.read(prefix)), Vec::new()),
             SimOperationCall::Other => (SimReply::Done, Vec::new()),
         }
@@ -141,20 +140,5 @@ impl StoreModel {
         if let (true, Some(next)) = (held, line.front_mut()) {
             next.1 = index;
         }
-    }
-
-    fn publish(&mut self, index: Index, host: &str, exports: &BTreeMap<String, String>) -> Vec<ModelEvent> {
-        let prefix = format!("x/{host}/");
-        let before = self.read(&prefix);
-        let gone = before.keys().filter(|key| !exports.contains_key(key[prefix.len()..].to_owned().as_str()));
-        let gone: Vec<_> = gone.cloned().collect();
-        let mut events: Vec<_> = gone.iter().filter_map(|key| self.delete(index, key)).collect();
-        for (name, value) in exports {
-            let key = format!("{prefix}{name}");
-            if before.get(&key).is_none_or(|found| found.value != *value) {
-                events.push(self.put(index, &key, value, None));
-            }
-        }
-        events
     }
 }

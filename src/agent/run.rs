@@ -22,6 +22,7 @@ mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
+pub mod upgrade_hold;
 mod whole_input;
 
 use std::collections::BTreeSet;
@@ -63,6 +64,7 @@ use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use signals::{ProcessSignals, SignalRequest};
+use upgrade_hold::UpgradeHold;
 
 /// After this time without work, the events of all repairs have arrived.
 const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -131,14 +133,20 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let runtime = runtime()?;
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
-    let mut site = loading::open_site(&settings.source);
+    let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(settings.state.directory()));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
     let mut graph = None;
     for _ in (0..START_READS_MAX).filter(|_| !host.is_service) {
         if graph.is_some() {
             site = site.reopen();
         }
-        graph = Some(load_quietly(&mut site, GraphCause::FileRead, &settings, &exchange_state.status().exports, host));
+        graph = Some(load_quietly(
+            &mut site,
+            GraphCause::FileRead,
+            (&settings, &upgrade),
+            &exchange_state.status().exports,
+            host,
+        ));
         if !runtime.block_on(whole_input::wait_for_writer(&site))? {
             break;
         }
@@ -146,12 +154,14 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys)?;
+        agent.upgrade = upgrade;
         agent.start_operator_inputs().await;
         agent.follow_puppet_code();
         match graph {
             Some(graph) => {
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
+                agent.warn_of_upgrade(&graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);
             }
@@ -179,6 +189,7 @@ struct Agent {
     refresh_file: PendingRefreshFile,
     /// The files of the current graph.
     site: GraphSite,
+    upgrade: UpgradeHold,
     site_watch: SiteWatch,
     puppet: Option<PuppetFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
@@ -244,6 +255,7 @@ impl Agent {
             signals,
             refresh_file,
             site,
+            upgrade: UpgradeHold::default(),
             site_watch: SiteWatch::default(),
             puppet: None,
             mesh: None,

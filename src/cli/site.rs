@@ -3,3 +3,4 @@
 mod recipients;
 pub mod secret;
 pub mod show;
+pub mod test;

@@ -45,7 +45,7 @@ pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, Ski
 pub use crate::known_exports::KnownExports;
 
 pub use collect_filter::CollectFilter;
-pub use expand::{Expansion, GraphSite, HostInputs, ShownValue};
+pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 

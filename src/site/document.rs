@@ -260,6 +260,8 @@ impl FusedIterator for YamlItems<'_> {}
 pub struct YamlPair<'d> {
     /// The key.
     pub key: &'d str,
+    /// Whether the key was written without quotes.
+    pub is_plain: bool,
     /// The position of the key.
     pub location: SourceLocation,
     /// The value.
@@ -283,9 +285,10 @@ impl<'d> Iterator for YamlPairs<'d> {
             let value = self.document.entry(key).end;
             self.position = self.document.entry(value).end;
             if self.document.entry(key).node_kind != NodeKind::Merged {
-                let text = self.document.text(self.document.entry(self.document.target(key)));
+                let entry = self.document.entry(self.document.target(key));
+                let (text, is_plain) = (self.document.text(entry), entry.node_kind == NodeKind::Plain);
                 let location = self.document.entry(key).location;
-                return Some(YamlPair { key: text, location, value: self.document.node(value) });
+                return Some(YamlPair { key: text, is_plain, location, value: self.document.node(value) });
             }
         }
         None

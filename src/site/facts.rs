@@ -102,11 +102,26 @@ pub(super) fn major_version(version: &str) -> Option<u64> {
     version.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
+/// The family of a distribution with this id and `ID_LIKE`, spelled as in Ansible and Puppet.
+pub(super) fn os_family(id: &str, like: &str) -> String {
+    let family = std::iter::once(id).chain(like.split_whitespace()).find_map(|id| match id {
+        "debian" | "ubuntu" | "raspbian" | "devuan" | "linuxmint" => Some("Debian"),
+        "rhel" | "fedora" | "centos" | "rocky" | "almalinux" | "ol" | "amzn" => Some("RedHat"),
+        "suse" | "sles" | "opensuse" | "opensuse-leap" | "opensuse-tumbleweed" => Some("Suse"),
+        "arch" | "manjaro" => Some("Archlinux"),
+        _ => None,
+    });
+    let capitalized = || id.chars().enumerate().map(|(n, c)| if n == 0 { c.to_ascii_uppercase() } else { c }).collect();
+    family.map_or_else(capitalized, str::to_owned)
+}
+
 /// A distribution, from `os-release`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct OsFacts {
     /// A short name, such as `debian`.
     pub id: Option<String>,
+    /// `Debian`, `RedHat`, `Suse`, `Archlinux`, or else the id with a capital.
+    pub family: Option<String>,
     /// The full name.
     pub name: Option<String>,
     /// The version, such as `13`.
@@ -151,6 +166,7 @@ impl HostFacts {
             ssh_host_keys: BTreeMap::new(),
             labels: BTreeMap::new(),
             os: OsFacts {
+                family: os.id.as_deref().map(|id| os_family(id, os.like.as_deref().unwrap_or_default())),
                 id: os.id,
                 name: os.name,
                 major: os.version.as_deref().and_then(major_version),

@@ -10,7 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use crate::document::{self, YamlNode, YamlValue};
-use crate::facts::{FactSettings, HostFacts, major_version};
+use crate::facts::{FactSettings, HostFacts, major_version, os_family};
+use crate::host_choice::HostPattern;
 use crate::mesh_values::{MeshHostValues, MeshValues};
 
 /// The assumed facts, files and mesh values of another host.
@@ -61,12 +62,13 @@ impl Fleet {
                 .hint("write hosts: {NAME: {address: …}}".to_owned())
         })?;
         let local = HostFacts::collect(&FactSettings::default()).to_json();
-        let mut given = std::mem::take(&mut fleet.hosts);
+        // That library knows no `<<`, so the facts are taken from the document.
+        fleet.hosts.clear();
         for host in pairs(document.root().get("hosts")) {
             let problem =
                 |message: String| GraphProblem::error(host.location, Printable(host.key).to_string(), message);
             let name = mgmt_store::HostName::parse(host.key).map_err(|error| problem(error.to_string()))?;
-            let facts = complete_facts(name.as_str(), host.value, &given.remove(host.key).unwrap_or_default(), &local)?;
+            let facts = complete_facts(name.as_str(), host.value, &local)?;
             if fleet.hosts.insert(name.to_string(), facts).is_some() {
                 return Err(problem("this host is listed twice".to_owned()));
             }
@@ -89,6 +91,12 @@ impl Fleet {
         mesh
     }
 
+    /// Whether a name or label of `hosts` fits any of its hosts.
+    pub fn has_host_for(&self, pattern: &HostPattern) -> bool {
+        self.silent.keys().any(|host| pattern.is_label() || pattern.matches(host, |_| None))
+            || self.hosts.iter().any(|(host, facts)| pattern.matches(host, |label| facts["labels"][label].as_str()))
+    }
+
     /// One of its hosts in this mesh.
     pub fn assume(&self, host: &str, mesh: &Arc<MeshValues>) -> AssumedHost {
         let files = self.files.iter().map(|(path, text)| (path.clone(), text.replace("HOST", host))).collect();
@@ -100,7 +108,22 @@ fn pairs(map: Option<YamlNode<'_>>) -> Vec<document::YamlPair<'_>> {
     if let Some(YamlValue::Map(pairs)) = map.map(YamlNode::value) { pairs.collect() } else { Vec::new() }
 }
 
-fn complete_facts(host: &str, node: YamlNode<'_>, given: &Json, local: &Json) -> Result<Json, GraphProblem> {
+fn json_of(node: YamlNode<'_>) -> Json {
+    match node.value() {
+        YamlValue::Scalar(scalar) if scalar.is_null() => Json::Null,
+        YamlValue::Scalar(scalar) => match (scalar.text.parse::<u64>(), scalar.text.parse::<bool>()) {
+            (Ok(number), _) if scalar.plain => number.into(),
+            (_, Ok(flag)) if scalar.plain => flag.into(),
+            _ => scalar.text.into(),
+        },
+        YamlValue::List(items) => items.map(json_of).collect(),
+        YamlValue::Map(pairs) => pairs.map(|pair| (pair.key, json_of(pair.value))).collect(),
+    }
+}
+
+/// The facts in a node, with those of `local` for all that it leaves out.
+pub(crate) fn complete_facts(host: &str, node: YamlNode<'_>, local: &Json) -> Result<Json, GraphProblem> {
+    let given = &json_of(node);
     let problem = |place, message: String, hint: String| GraphProblem::error(place, host, message).hint(hint);
     if !given.is_object() && !given.is_null() {
         return Err(problem(
@@ -132,10 +155,17 @@ fn complete_facts(host: &str, node: YamlNode<'_>, given: &Json, local: &Json) ->
             }
             ("os", Json::Object(os)) => {
                 texts().for_each(|(key, text)| facts["os"][key] = text.into());
-                facts["os"]["major"] = os
-                    .get("major")
-                    .cloned()
-                    .unwrap_or_else(|| json!(facts["os"]["version"].as_str().and_then(major_version)));
+                let text = |key: &str| facts["os"][key].as_str();
+                let major =
+                    json!(text(if os.contains_key("major") { "major" } else { "version" }).and_then(major_version));
+                let family = text("id").filter(|_| os.contains_key("id") && !os.contains_key("family"));
+                facts["os"]["family"] =
+                    family.map_or_else(|| facts["os"]["family"].clone(), |id| os_family(id, "").into());
+                facts["os"]["major"] = major;
+            }
+            (name, Json::String(_) | Json::Bool(_)) if local[name].is_number() => {
+                let hint = "write a whole number without quotes; memory counts bytes";
+                return Err(problem(fact.value.place(), format!("'{name}' must be a number"), hint.to_owned()));
             }
             ("labels", Json::Object(_)) => facts["labels"] = texts().collect(),
             ("ssh_host_keys", Json::Array(keys)) => {

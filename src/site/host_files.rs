@@ -1,4 +1,4 @@
-//! The files of this host that one expansion reads with `file(PATH)`.
+//! The files of this host that one expansion reads with `file(PATH)`, or asks for with `exists(PATH)`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -22,6 +22,7 @@ type HostFileResult = Result<HostFileText, String>;
 #[derive(Default)]
 pub(super) struct HostFiles {
     read: Mutex<BTreeMap<PathBuf, HostFileResult>>,
+    asked: Mutex<BTreeMap<PathBuf, Result<bool, String>>>,
     /// The files of another host. With them, nothing on this host is read.
     given: Option<BTreeMap<PathBuf, String>>,
     /// The directory of the graph. A directory that hides the graph too does not make a file private.
@@ -30,7 +31,7 @@ pub(super) struct HostFiles {
 
 impl HostFiles {
     pub(super) fn new(given: Option<BTreeMap<PathBuf, String>>, site: PathBuf) -> Self {
-        Self { given, site, read: Mutex::default() }
+        Self { given, site, read: Mutex::default(), asked: Mutex::default() }
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, HostFileResult>> {
@@ -45,14 +46,39 @@ impl HostFiles {
         self.files().entry(path.to_owned()).or_insert_with(|| read(path, &self.site)).clone()
     }
 
+    fn asked(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Result<bool, String>>> {
+        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a path exists, or why that is unknown. On another host, only its given files and their directories do.
+    pub(super) fn exists(&self, path: &Path) -> Result<bool, String> {
+        match &self.given {
+            Some(given) => Ok(given.keys().any(|file| file.starts_with(path))),
+            None => self.asked().entry(path.to_owned()).or_insert_with(|| exists(path)).clone(),
+        }
+    }
+
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
         self.files().keys().cloned().collect()
+    }
+
+    pub(super) fn asked_paths(&self) -> BTreeSet<PathBuf> {
+        self.asked().keys().cloned().collect()
     }
 
     /// Whether a file has changed since it was read. Files of the kernel may differ at each read, and do not count.
     pub(super) fn are_outdated(&self) -> bool {
         let is_of_kernel = |path: &Path| path.starts_with("/proc") || path.starts_with("/sys");
         self.files().iter().any(|(path, text)| !is_of_kernel(path) && read(path, &self.site) != *text)
+            || self.asked().iter().any(|(path, answer)| exists(path) != *answer)
+    }
+}
+
+/// A directory that this user may not search gives no answer: false could remove what another user's run has made.
+fn exists(path: &Path) -> Result<bool, String> {
+    match path.try_exists() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => Ok(false),
+        answer => answer.map_err(|error| error.to_string()),
     }
 }
 

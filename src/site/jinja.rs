@@ -10,14 +10,25 @@ mod equivalents;
 mod errors;
 mod expression;
 mod filters;
+mod limits;
+mod mutable;
+mod operators;
+mod regex;
 mod rewrite;
 mod scope;
+mod syntax;
 mod template;
 mod trace;
+mod words;
 
 pub(super) use data::{DataEntry, DataType, Datum};
 pub(super) use errors::{JinjaError, JinjaFailure};
 pub(super) use expression::{ExpressionCache, JinjaExpression, TextPiece};
+pub(super) use limits::{EXPANSION_TIME_MAX, LanguageRules, has_earlier_rules, is_past_deadline, run_bounded};
 pub(super) use scope::{Binding, LazyFacts, ValueScope};
 pub(super) use template::{RenderedTemplate, TemplateSet};
-pub(super) use trace::{Marks, Unavailable};
+pub(super) use trace::{Marks, MissingValue, Unavailable};
+pub(super) use words::text_or_word;
+
+#[cfg(test)]
+mod tests;

@@ -27,6 +27,8 @@ pub struct Meta {
     pub autogroup: bool,
     /// Hides contents, commands and diffs in all output.
     pub sensitive: bool,
+    /// Shows why a sensitive vertex fails: its secrets can be blanked, or its faults cannot contain them.
+    pub shows_faults: bool,
     /// Most unnamed files or packages that a repair removes without consent; `None`: the limit of the host.
     pub removals: Option<u32>,
     /// Where it was declared, if its name does not tell. Failures end with it.
@@ -34,6 +36,11 @@ pub struct Meta {
 }
 
 impl Meta {
+    /// Whether the reason of a failure must not be shown.
+    pub const fn hides_faults(&self) -> bool {
+        self.sensitive && !self.shows_faults
+    }
+
     /// A failure of this vertex as users see it.
     pub fn with_origin(&self, fault: String) -> String {
         match &self.origin {
@@ -56,6 +63,7 @@ impl Default for Meta {
             autoedge: true,
             autogroup: true,
             sensitive: false,
+            shows_faults: false,
             removals: None,
             origin: None,
         }

@@ -11,6 +11,7 @@ use crate::clock::Moment;
 use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, VertexDiff};
+use crate::redaction::blank_secrets;
 use crate::report::Report;
 use crate::resource::{Applied, CheckResult, Fault, StopSignal, Urgency, VertexTicket};
 use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
@@ -82,6 +83,7 @@ pub(super) struct SlotData {
     pub(super) stop: Option<latest::Sender<Urgency>>,
     pub(super) timeout: Option<Duration>,
     sensitive: bool,
+    hides_faults: bool,
     /// The vertex was removed, but its last action has not ended yet.
     pub(super) removed: bool,
     pub(super) generation: u32,
@@ -129,6 +131,7 @@ impl EngineCore {
                 resource: Some(Arc::clone(&vertex.resource)),
                 timeout: vertex.meta.timeout,
                 sensitive: vertex.meta.sensitive,
+                hides_faults: vertex.meta.hides_faults(),
                 ..SlotData::default()
             };
         }
@@ -170,10 +173,11 @@ impl EngineCore {
             return;
         }
         let hide_if_sensitive = |fault: Fault| {
-            if slot.sensitive && !fault.is_held() {
+            if slot.hides_faults && !fault.is_held() {
                 fault.with_message("failed; the reason is hidden: sensitive resource")
             } else {
-                fault
+                let message = blank_secrets(&fault.to_string()).into_owned();
+                fault.with_message(message)
             }
         };
         if !matches!(result, ActionResult::WatchFailed(_)) {
@@ -182,7 +186,7 @@ impl EngineCore {
         let event = match result {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
                 let text = if slot.sensitive { "differs (sensitive)".to_owned() } else { repair.to_string() };
-                let summary = CheckSummary::Drifted(text, repair.package_overlap());
+                let summary = CheckSummary::Drifted(blank_secrets(&text).into_owned(), repair.package_overlap());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

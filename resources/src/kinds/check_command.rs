@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 
 use crate::kind::{ParamInfo, ParamProblem, ParamType, Params, field};
@@ -75,7 +76,7 @@ impl CheckCommand {
         if let Some((new, own)) = &paths {
             (words, kept) = (words.replace(&**new, own), "the file is left as it is");
         }
-        let words: String = words.chars().take(SHOWN_CHARS_MAX).collect();
+        let words: String = blank_secrets(&words).chars().take(SHOWN_CHARS_MAX).collect();
         Err(Fault::new(format!(
             "its check has failed, and {kept}: {} ended with {}{words}",
             self.0[0],

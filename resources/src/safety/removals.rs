@@ -65,7 +65,7 @@ impl RemovalGuard {
     }
 
     /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.
-    pub(crate) fn accepted(&self, resource: &str) -> BTreeSet<String> {
+    pub fn accepted(&self, resource: &str) -> BTreeSet<String> {
         match read_removal(&self.path(resource, "accepted")) {
             Ok(Some(removal)) => removal.items,
             Ok(None) | Err(_) => BTreeSet::new(),
@@ -73,7 +73,7 @@ impl RemovalGuard {
     }
 
     /// Stores a held removal, and returns the fault of its resource.
-    pub(crate) fn hold(&self, removal: &HeldRemoval) -> Fault {
+    pub fn hold(&self, removal: &HeldRemoval) -> Fault {
         let HeldRemoval { resource, reason, .. } = removal;
         let quoted = resource.replace('\'', r"'\''");
         Fault::held(match self.write(removal, "held") {

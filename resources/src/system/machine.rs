@@ -22,6 +22,8 @@ pub struct SystemInfo {
 pub struct OsRelease {
     /// The identifier, such as `debian`.
     pub id: Option<String>,
+    /// The distributions that it derives from, with blanks between them.
+    pub like: Option<String>,
     /// The full name, for people.
     pub name: Option<String>,
     /// The version, such as `13`.
@@ -129,6 +131,7 @@ fn parse_os_release(text: &str) -> OsRelease {
     };
     OsRelease {
         id: value("ID"),
+        like: value("ID_LIKE"),
         name: value("PRETTY_NAME").or_else(|| value("NAME")),
         version: value("VERSION_ID"),
         codename: value("VERSION_CODENAME"),

@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::Fault;
 
 use crate::system::reaper::ensure_sweeper;
@@ -82,7 +83,9 @@ impl ToolOutput {
         let text = if self.stderr.trim().is_empty() { &self.stdout } else { &self.stderr };
         let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let shown = &lines[lines.len().saturating_sub(SHOWN_LINES_MAX)..];
-        let shorten = |line: &&str| line.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS_MAX).collect::<String>();
+        let shorten = |line: &&str| {
+            blank_secrets(line).chars().filter(|c| !c.is_control()).take(SHOWN_CHARS_MAX).collect::<String>()
+        };
         shown.iter().map(shorten).collect::<Vec<_>>().join("; ")
     }
 }

@@ -13,6 +13,7 @@ use mgmt_site::assemble::{self, AssembledGraph, CollectFilter, GraphExchange, Kn
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
+use crate::run::upgrade_hold::UpgradeHold;
 use crate::service::index::HostIndex;
 use crate::service::trust::untrusted_file;
 use crate::settings::{GraphSource, RunSettings};
@@ -39,6 +40,8 @@ pub(super) struct LoadedGraph {
     pub(super) needs_mesh: bool,
     pub(super) declares_name: bool,
     pub(super) problems: GraphProblems,
+    /// What is held because an upgrade has changed its result.
+    pub(super) held: Vec<String>,
 }
 
 /// Opens the files of a source.
@@ -52,7 +55,7 @@ pub(crate) fn open_site(source: &GraphSource) -> GraphSite {
 /// Assembles a site whose files were just read, and logs its problems.
 pub(super) fn load_graph(
     site: &mut GraphSite,
-    settings: &RunSettings,
+    settings: (&RunSettings, &UpgradeHold),
     exports: &VersionedExports,
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
@@ -68,10 +71,12 @@ pub(super) fn with_logged_problems(result: Result<LoadedGraph, GraphProblems>) -
 pub(super) fn load_quietly(
     site: &mut GraphSite,
     cause: GraphCause,
-    settings: &RunSettings,
+    (settings, upgrade): (&RunSettings, &UpgradeHold),
     exports: &VersionedExports,
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
+    let assemble = |site: &mut GraphSite| assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
+    let (assembled, rules) = upgrade.assemble(site, (&settings.host_directory, &settings.options.file), assemble);
     let AssembledGraph {
         graph,
         mut problems,
@@ -83,7 +88,7 @@ pub(super) fn load_quietly(
         relations,
         locations,
         ..
-    } = assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
+    } = assembled;
     if host.is_service
         && let Some(why) = untrusted_part(site)
     {
@@ -93,13 +98,15 @@ pub(super) fn load_quietly(
     if expansion.rendered_templates > 0 {
         tracing::debug!("rendered {}", counted(expansion.rendered_templates as u64, "template"));
     }
+    let held = expansion.rule_changes.iter().map(|change| change.resource.clone()).collect();
     site.remember(expansion);
     // With a mesh, each change of an export may need them.
     if !needs_mesh {
         site.free_documents();
     }
     let places = locations.iter().map(|location| problems.file_and_line(*location));
-    let index = HostIndex::new(&graph, relations.into_iter().zip(places), &exchange);
+    let mut index = HostIndex::new(&graph, relations.into_iter().zip(places), &exchange);
+    index.rules = rules;
     Ok(LoadedGraph {
         cause,
         graph,
@@ -110,6 +117,7 @@ pub(super) fn load_quietly(
         needs_mesh,
         declares_name,
         problems,
+        held,
     })
 }
 

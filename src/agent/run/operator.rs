@@ -53,7 +53,13 @@ impl Agent {
     /// Breaks if the service has to start again.
     pub(super) async fn handle_operator_input(&mut self, input: OperatorInput) -> ControlFlow<()> {
         match input {
-            OperatorInput::Pauses => tokio::task::block_in_place(|| self.control.pauses.review()),
+            OperatorInput::Pauses => {
+                tokio::task::block_in_place(|| self.control.pauses.review());
+                // `resume --accept` announces itself in the same way.
+                if self.upgrade.is_in_force() {
+                    self.assemble_again(&self.exchange.state.status().exports);
+                }
+            }
             OperatorInput::Settings => {
                 self.operator.settings.changes.settled().await;
                 self.reload_settings().await;

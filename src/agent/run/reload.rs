@@ -51,7 +51,7 @@ impl Agent {
         let (options, gate) = (&self.settings.options, &mut self.site_watch.host_files);
         let is_due = self.site.host_inputs().is_some_and(|inputs| {
             tokio::task::block_in_place(|| {
-                inputs.are_outdated(options) && gate.is_whole(&inputs.paths(options), || false)
+                inputs.are_outdated(options) && gate.is_whole(&inputs.read_paths(options), || false)
             })
         });
         is_due && self.assemble_again(&self.exchange.state.status().exports)
@@ -82,7 +82,8 @@ impl Agent {
         }
         let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);
         let result = tokio::task::block_in_place(|| {
-            let result = load_quietly(&mut site, GraphCause::FileRead, &self.settings, &exports, &self.host);
+            let result =
+                load_quietly(&mut site, GraphCause::FileRead, (&self.settings, &self.upgrade), &exports, &self.host);
             self.site_watch.edits.is_whole(&site.paths(), || site.is_outdated()).then_some(result)
         });
         self.control.set_warning("graph writer", self.site_watch.edits.warning("the graph"));
@@ -140,13 +141,19 @@ impl Agent {
     }
 
     /// Assembles the graph from the same files. Returns whether it has changed.
-    fn assemble_again(&mut self, exports: &VersionedExports) -> bool {
+    pub(super) fn assemble_again(&mut self, exports: &VersionedExports) -> bool {
         if !self.has_graph {
             self.exchange.state.set_applied(exports.version);
             return false;
         }
         let result = tokio::task::block_in_place(|| {
-            load_quietly(&mut self.site, GraphCause::InputsChanged, &self.settings, exports, &self.host)
+            load_quietly(
+                &mut self.site,
+                GraphCause::InputsChanged,
+                (&self.settings, &self.upgrade),
+                exports,
+                &self.host,
+            )
         });
         let mut is_new = false;
         match result {
@@ -177,7 +184,17 @@ impl Agent {
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }
+        self.warn_of_upgrade(loaded);
         drop(self.try_mesh(loaded.needs_mesh));
+    }
+
+    pub(super) fn warn_of_upgrade(&self, loaded: &LoadedGraph) {
+        let warning = format!(
+            "held, because this release of mgmt reads the graph differently: {}. `mgmt validate` names the places, \
+             `mgmt plan` shows the changes, and `mgmt resume --accept` makes them",
+            some_of(&loaded.held)
+        );
+        self.control.set_warning("upgrade", (!loaded.held.is_empty()).then_some(warning));
     }
 
     /// Starts the mesh if it is needed. A failure is also logged, and shown in the status.

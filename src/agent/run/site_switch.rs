@@ -57,6 +57,7 @@ impl Agent {
     fn load_version(&mut self, version: Option<(BundleId, u64)>) -> Result<(), String> {
         let deploys = &self.control.deploys;
         *locked(&deploys.damage) = None;
+        self.upgrade.switch_version(version.map(|(_, number)| number) != deploys.state().runs.map(|runs| runs.number));
         let installed = version.map(|(bundle, number)| deploys.install(bundle, number)).transpose();
         let failure = installed.as_ref().err().map(|failure| failure.message.clone());
         let choice = installed.unwrap_or_else(|_| Some(GraphChoice::unavailable(deploys.directory.path("missing"))));
@@ -69,22 +70,23 @@ impl Agent {
             open_site(&self.settings.source)
         };
         let exports = self.exchange.state.status().exports;
-        let result = match block_in_place(|| load_graph(&mut site, &self.settings, &exports, &self.host)) {
-            Ok(loaded) => {
-                (self.site, self.site_watch.rejected_site) = (site, None);
-                self.accept(&loaded);
-                self.apply_graph(loaded);
-                Ok(())
-            }
-            Err(problems) => {
-                // The files of the graph that ran are gone.
-                let why = failure.unwrap_or_else(|| self.describe(&problems));
-                (self.has_graph, self.site) = (false, site.reopen());
-                self.engine.replace(Graph::new("empty"), &BTreeSet::new());
-                self.reject(site, why.clone());
-                Err(why)
-            }
-        };
+        let result =
+            match block_in_place(|| load_graph(&mut site, (&self.settings, &self.upgrade), &exports, &self.host)) {
+                Ok(loaded) => {
+                    (self.site, self.site_watch.rejected_site) = (site, None);
+                    self.accept(&loaded);
+                    self.apply_graph(loaded);
+                    Ok(())
+                }
+                Err(problems) => {
+                    // The files of the graph that ran are gone.
+                    let why = failure.unwrap_or_else(|| self.describe(&problems));
+                    (self.has_graph, self.site) = (false, site.reopen());
+                    self.engine.replace(Graph::new("empty"), &BTreeSet::new());
+                    self.reject(site, why.clone());
+                    Err(why)
+                }
+            };
         self.follow_site(true);
         // An equal resource may have a source that is another file now.
         let index = self.control.records.index();

@@ -1,5 +1,6 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -98,6 +99,22 @@ impl IndexedResource {
     }
 }
 
+/// By which rules for values, templates and `hosts` a graph was read.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IndexRules {
+    /// Those of the releases that did not write this field.
+    #[default]
+    Earlier,
+    /// The same, by a release that holds the differences.
+    Held {
+        /// A hash of each file of the graph.
+        files: BTreeMap<PathBuf, String>,
+    },
+    /// Those of this release.
+    Current,
+}
+
 /// All resources of a graph.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct HostIndex {
@@ -105,6 +122,9 @@ pub struct HostIndex {
     pub resources: Vec<IndexedResource>,
     /// The resources that it exports.
     pub exports: Vec<StoredId>,
+    /// The rules by which it was read.
+    #[serde(default)]
+    pub rules: IndexRules,
     #[serde(skip)]
     numbers: OnceLock<HashMap<Id, usize>>,
 }
@@ -126,7 +146,7 @@ impl HostIndex {
             resources[edge.from].notifies.push(StoredId(vertices[edge.to].id.clone()));
         }
         let exports = exchange.exports.iter().map(|export| StoredId(export.id.clone())).collect();
-        Self { resources, exports, numbers: OnceLock::new() }
+        Self { resources, exports, rules: IndexRules::Current, numbers: OnceLock::new() }
     }
 
     /// The resource with this id.
@@ -155,6 +175,16 @@ impl HostIndex {
             tracing::warn!("cannot read {}: {error}; the next run writes it again", path.display());
             Self::default()
         })
+    }
+
+    /// Only the rules of the index in a state directory; `None` without an index.
+    pub(crate) fn load_rules(directory: &Path) -> Option<IndexRules> {
+        #[derive(Deserialize)]
+        struct OnlyRules {
+            #[serde(default)]
+            rules: IndexRules,
+        }
+        serde_json::from_slice(&std::fs::read(directory.join(INDEX_FILE)).ok()?).ok().map(|OnlyRules { rules }| rules)
     }
 
     /// Writes the index into a state directory, unless it is there.

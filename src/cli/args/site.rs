@@ -30,7 +30,7 @@ impl FactArgs {
 /// Values and labels.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SiteArgs {
-    /// Set a value of the graph, above all layers (NAME+= adds)
+    /// Set a value of the graph, above all layers (NAME+= adds; MODULE/NAME is that of a module)
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub set: Vec<(String, String)>,
     /// Labels and host key.
@@ -105,6 +105,20 @@ pub struct ShowSiteArgs {
     pub output: OutputArgs,
 }
 
+/// `mgmt test`
+#[derive(Debug, Args)]
+pub struct TestArgs {
+    /// Sites or modules, whose tests are in tests/*.yaml beside their graph files, or single files of tests
+    #[arg(value_name = "PATH", default_value = ".")]
+    pub paths: Vec<PathBuf>,
+    /// Open secrets with the private key in FILE
+    #[arg(short, long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
 /// `mgmt schema`
 #[derive(Debug, Args)]
 #[command(
@@ -144,7 +158,7 @@ pub enum SecretCommand {
         #[command(flatten)]
         recipients: RecipientArgs,
     },
-    /// Replace value files by secret files: FILE becomes FILE.age
+    /// Replace value files, or whole files such as keys, by secret files: FILE becomes FILE.age
     Encrypt {
         /// The value files
         #[arg(value_name = "FILE", required = true)]
@@ -165,6 +179,31 @@ pub enum SecretCommand {
         #[command(flatten)]
         recipients: RecipientArgs,
     },
+    /// Print the plain text of a secret file
+    Show {
+        /// The secret file
+        file: PathBuf,
+        /// Open it with the private key in FILE [default: your SSH keys, and that of this host]
+        #[arg(short, long, value_name = "FILE")]
+        identity: Vec<PathBuf>,
+        /// The key of this host.
+        #[command(flatten)]
+        facts: FactArgs,
+    },
+    /// Merge two versions of a secret file, value by value. For git: mgmt secret merge %O %A %B %P
+    Merge {
+        /// The version that both come from
+        base: PathBuf,
+        /// Our version, which gets the result
+        ours: PathBuf,
+        /// Their version
+        theirs: PathBuf,
+        /// The path of the secret in the site
+        file: PathBuf,
+        /// Who can open the result.
+        #[command(flatten)]
+        recipients: RecipientArgs,
+    },
 }
 
 /// Who can open a secret: the hosts that its layer names, and the keys in `operators.pub` beside the graph file.
@@ -179,6 +218,9 @@ pub struct RecipientArgs {
     /// Leave out hosts that do not answer; they cannot open it until the next rekey
     #[arg(long)]
     pub skip_silent: bool,
+    /// Continue even if that replaces a secret file, makes the graph invalid, or takes away your own access
+    #[arg(long)]
+    pub force: bool,
     /// The hosts.
     #[command(flatten)]
     pub fleet: FleetArgs,

@@ -39,7 +39,8 @@ pub struct SiteReader {
 
 /// A graph that can be assembled for any host.
 pub struct OpenedSite {
-    site: GraphSite,
+    /// Its files.
+    pub site: GraphSite,
     /// How it is read.
     pub options: AssembleOptions,
     host: Arc<HostServices>,

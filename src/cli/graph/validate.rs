@@ -8,12 +8,12 @@ use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::counted;
-use mgmt_site::assemble::AssembledGraph;
-use mgmt_site::assemble::KnownExports;
+use mgmt_site::assemble::{AssembledGraph, EarlierRules, KnownExports, RuleChange};
 use serde::Serialize;
 
 use crate::cli::args;
 use crate::cli::graph::fleet::{SiteReader, check_member, load_fleet};
+use crate::cli::graph::fleet_review::FleetReview;
 use crate::cli::graph::problems::print_problems;
 use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source;
@@ -32,7 +32,7 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         true => vec![service.graph()?.display().to_string()],
         false => args.files.clone(),
     };
-    let mut reports = Vec::new();
+    let (mut reports, mut warnings) = (Vec::new(), Vec::new());
     let code = args.puppet.puppet.as_ref().map(|path| path.display().to_string());
     for (file, is_code) in files.iter().map(|file| (file, false)).chain(code.iter().map(|file| (file, true))) {
         let mut site = reader.open(Path::new(file))?;
@@ -43,6 +43,7 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         site.options.site.catalog = args.puppet.options();
         let _catalog = site.compile_puppet_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
         let Some(fleet) = &fleet else {
+            site.site.earlier_rules = EarlierRules::Compare;
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
             continue;
         };
@@ -51,19 +52,26 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
             check_member(fleet, &reader.hostname)?;
         }
         let mesh = site.settle(fleet)?;
+        site.site.earlier_rules = EarlierRules::Compare;
+        let mut review = FleetReview::default();
         for host in fleet.hosts.keys().filter(|host| !is_for_one || **host == reader.hostname) {
-            reports.push(ValidationReport::new(file, Some(host), site.assemble_for(host, fleet, &mesh)));
+            let assembled = site.assemble_for(host, fleet, &mesh);
+            review.add(host, &assembled.expansion);
+            reports.push(ValidationReport::new(file, Some(host), assembled));
         }
+        warnings.extend(review.warnings(&site, fleet, !is_for_one));
     }
     let (all_valid, mut out) = (reports.iter().all(|report| report.valid), std::io::stdout().lock());
     Failure::unless_closed(if args.output.is_data() {
-        args.output.write(&versioned(ValidationRecord { valid: all_valid, files: &reports }), &mut out)
+        args.output
+            .write(&versioned(ValidationRecord { valid: all_valid, files: &reports, warnings: &warnings }), &mut out)
     } else {
         if fleet.is_some() {
             print_by_host(&reports)
         } else {
             reports.iter().for_each(|report| print_problems(&report.problems))
         }
+        warnings.iter().for_each(|warning| tracing::warn!("{}", Escaped(warning)));
         reports.iter().filter(|report| report.valid).try_for_each(|report| report.print(&mut out))
     })?;
     let silent = fleet.iter().flat_map(|fleet| &fleet.silent);
@@ -81,6 +89,9 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
 struct ValidationRecord<'a> {
     valid: bool,
     files: &'a [ValidationReport<'a>],
+    /// What concerns the whole fleet.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    warnings: &'a [String],
 }
 
 /// The result for one graph and one host.
@@ -97,6 +108,9 @@ struct ValidationReport<'a> {
     /// The resources that wait for a value. They are checked only in part.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     waiting: BTreeMap<String, String>,
+    /// The resources that an upgraded agent holds, because earlier releases made them differently.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    upgrade_holds: Vec<RuleChange>,
 }
 
 impl<'a> ValidationReport<'a> {
@@ -114,6 +128,7 @@ impl<'a> ValidationReport<'a> {
             elsewhere: assembled.for_other_hosts,
             problems: assembled.problems,
             waiting,
+            upgrade_holds: assembled.expansion.rule_changes,
         }
     }
 
@@ -129,7 +144,14 @@ impl<'a> ValidationReport<'a> {
         )?;
         self.waiting
             .iter()
-            .try_for_each(|(id, reason)| writeln!(out, "  {} would wait for {}", Escaped(id), Escaped(reason)))
+            .try_for_each(|(id, reason)| writeln!(out, "  {} would wait for {}", Escaped(id), Escaped(reason)))?;
+        if !self.upgrade_holds.is_empty() {
+            writeln!(
+                out,
+                "  a host that has run it with an earlier release holds these after its upgrade (`mgmt explain upgrade`):"
+            )?;
+        }
+        self.upgrade_holds.iter().try_for_each(|change| writeln!(out, "    {}", Escaped(&change.to_string())))
     }
 }
 

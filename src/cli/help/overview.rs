@@ -14,8 +14,8 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
     (
         "Write a graph",
         &[
-            "init", "plan", "apply", "run", "explain", "validate", "values", "expand", "secret", "facts", "graph",
-            "import", "schema",
+            "init", "plan", "apply", "run", "explain", "validate", "values", "expand", "test", "secret", "facts",
+            "graph", "import", "schema",
         ],
     ),
     (

@@ -76,9 +76,8 @@ fn key_schema(key: &str) -> Value {
             let when = authoring::LOOPS.keys.iter().filter(|key| key.name == "when");
             list_of(object(collect::ITEM_KEY_DOCS.iter().chain(authoring::COLLECT.keys).chain(when)))
         }
-        "name" | "names" | "hosts" | "after" | "order_after" | "notify" | "when" | "allow" | "sema" | "window" => {
-            parameter(ParamType::Texts)
-        }
+        "name" | "names" | "hosts" | "after" | "order_after" | "notify" | "for" | "when" | "allow" | "sema"
+        | "window" => parameter(ParamType::Texts),
         "sensitive" | "optional" | "noop" | "autoedge" | "autogroup" | "hidden" => parameter(ParamType::Bool),
         "min" => parameter(ParamType::Count),
         "from" | "to" => parameter(ParamType::TextMap),

@@ -1,9 +1,10 @@
-//! Consent to held removals: by `mgmt resume --accept`, or by an answer to `mgmt apply`.
+//! Consent to held removals, and to what an upgrade has changed: by `mgmt resume --accept`, or by an answer to `mgmt apply`.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
+use mgmt_agent::run::upgrade_hold::UPGRADE_HOLD;
 use mgmt_agent::service::index::IndexedResource;
 use mgmt_agent::settings::ConsentPrompt;
 use mgmt_base::failure::{Exit, Failure};
@@ -17,14 +18,24 @@ use super::local::OperatedHost;
 pub(in crate::cli) fn consent_prompt(host_dir: &HostDir) -> Option<ConsentPrompt> {
     let host = OperatedHost::at(host_dir);
     let prompt: ConsentPrompt = Arc::new(move |id| {
-        let held = held_removals(&host, [id.to_string()].into())?;
+        let mut held = held_removals(&host, [id.to_string()].into())?;
+        held.retain(|held| !is_upgrade(held));
         held.iter().try_for_each(|removal| accept(&host, removal, false)).map(|()| !held.is_empty())
     });
     (io::stdin().is_terminal() && io::stdout().is_terminal()).then_some(prompt)
 }
 
-pub(super) fn accept_all(host: &OperatedHost, resources: &[&IndexedResource], yes: bool) -> Result<Exit, Failure> {
-    let held = held_removals(host, names(resources))?;
+/// `is_for_all` tells that the command names no resource.
+pub(super) fn accept_all(
+    host: &OperatedHost,
+    resources: &[&IndexedResource],
+    is_for_all: bool,
+    yes: bool,
+) -> Result<Exit, Failure> {
+    let mut held = held_removals(host, names(resources))?;
+    held.extend(
+        all_held(host)?.into_iter().filter(|held| is_for_all && is_upgrade(held) && !is_about(held, &names(resources))),
+    );
     if held.is_empty() {
         return Err(Failure::new(
             Exit::Failed,
@@ -33,7 +44,7 @@ pub(super) fn accept_all(host: &OperatedHost, resources: &[&IndexedResource], ye
     }
     for removal in &held {
         accept(host, removal, yes)?;
-        let when = if host.notify_agent()?.is_some() { "" } else { "; the next run removes them" };
+        let when = if host.notify_agent()?.is_some() { "" } else { "; it takes effect at the next run" };
         print_line(format!("accepted: {}{when}", removal.resource))?;
     }
     Ok(Exit::Done)
@@ -46,7 +57,7 @@ pub(super) fn refuse_without_consent(host: &OperatedHost, resources: &[&IndexedR
     if held.is_empty() {
         Ok(())
     } else {
-        Err(Failure::new(Exit::Failed, "this removal is held: add --accept to let it go ahead"))
+        Err(Failure::new(Exit::Failed, "this is held: add --accept to let it go ahead"))
     }
 }
 
@@ -54,10 +65,23 @@ fn names(resources: &[&IndexedResource]) -> BTreeSet<String> {
     resources.iter().map(|resource| resource.id.0.to_string()).collect()
 }
 
-fn held_removals(host: &OperatedHost, names: BTreeSet<String>) -> Result<Vec<HeldRemoval>, Failure> {
+fn all_held(host: &OperatedHost) -> Result<Vec<HeldRemoval>, Failure> {
     let held = RemovalGuard::in_directory(&host.directory).held();
-    let held = held.map_err(|error| Failure::path("read the held removals in", &host.directory, &error))?;
-    Ok(held.into_iter().filter(|removal| names.contains(&removal.resource)).collect())
+    held.map_err(|error| Failure::path("read the held removals in", &host.directory, &error))
+}
+
+/// What an upgrade has changed is accepted as a whole, because its resources may depend on each other.
+fn is_upgrade(held: &HeldRemoval) -> bool {
+    held.resource.starts_with(UPGRADE_HOLD)
+}
+
+fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {
+    let names_item = |item: &String| item.match_indices("] at ").any(|(end, _)| names.contains(&item[..=end]));
+    names.contains(&held.resource) || (is_upgrade(held) && held.items.iter().any(names_item))
+}
+
+fn held_removals(host: &OperatedHost, names: BTreeSet<String>) -> Result<Vec<HeldRemoval>, Failure> {
+    Ok(all_held(host)?.into_iter().filter(|held| is_about(held, &names)).collect())
 }
 
 fn show(removal: &HeldRemoval) -> Result<(), Failure> {
@@ -67,7 +91,7 @@ fn show(removal: &HeldRemoval) -> Result<(), Failure> {
 
 fn accept(host: &OperatedHost, removal: &HeldRemoval, yes: bool) -> Result<(), Failure> {
     show(removal)?;
-    confirm("Remove them?", yes)?;
+    confirm(if is_upgrade(removal) { "Change all of them?" } else { "Remove them?" }, yes)?;
     let result = RemovalGuard::in_directory(&host.directory).accept(removal);
     result.map_err(|error| Failure::path("save the consent in", &host.directory, &error))?;
     host.record("accepted", &removal.resource, Vec::new(), &removal.reason)

@@ -1,32 +1,39 @@
 //! Finds the recipients of the secrets of a graph: the hosts whose layers name them, and the operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use mgmt_base::diagnostic::Printable;
+use mgmt_base::diagnostic::{Printable, Severity};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_site::document;
 use mgmt_site::facts::HostFacts;
 use mgmt_site::fleet::Fleet;
+use mgmt_site::mesh_values::MeshValues;
+use mgmt_site::secrets::DraftSecret;
 use mgmt_site::secrets::SecretRecipient;
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, is_graph_directory, is_graph_member, list_directory};
 
 use crate::cli::args::RecipientArgs;
-use crate::cli::graph::fleet::{SiteReader, load_fleet};
+use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet};
+use crate::cli::graph::operators::{OPERATORS_FILE, read_operators};
 use crate::cli::graph::problems;
 
-/// The file with the public keys of the operators, beside the graph file.
-const OPERATORS_FILE: &str = "operators.pub";
+/// More hosts than this are only counted.
+const NAMED_HOSTS_MAX: usize = 20;
 
 /// The secrets of one graph.
 pub(super) struct SiteSecrets {
-    graph: String,
+    site: OpenedSite,
+    mesh: Arc<MeshValues>,
     fleet: Fleet,
     skips_silent: bool,
     pub(super) operators: Vec<SecretRecipient>,
     /// The hosts for each secret file, by its real path.
     pub(super) hosts: BTreeMap<PathBuf, Vec<String>>,
+    /// The files that layers read as one text.
+    pub(super) whole_files: BTreeSet<PathBuf>,
 }
 
 /// The keys for one secret, and their owners in words.
@@ -83,6 +90,7 @@ impl SiteSecrets {
         let mut site = reader.open(graph)?;
         site.options.site.lists_secrets = true;
         let (mesh, mut hosts) = (site.settle(&fleet)?, BTreeMap::<_, Vec<_>>::new());
+        let mut whole_files = BTreeSet::new();
         for host in fleet.hosts.keys() {
             let assembled = site.assemble_for(host, &fleet, &mesh);
             if assembled.expansion.may_lack_secrets {
@@ -92,14 +100,47 @@ impl SiteSecrets {
                     format!("cannot tell which secrets {} needs: correct the graph first", Printable(host)),
                 ));
             }
+            whole_files.extend(assembled.expansion.whole_files.iter().map(|file| real_path(file)));
             assembled
                 .expansion
                 .secret_files
                 .iter()
                 .for_each(|file| hosts.entry(real_path(file)).or_default().push(host.clone()));
         }
-        let operators = read_operators(&site.options.directory.join(OPERATORS_FILE))?;
-        Ok(Self { graph: site.options.file, fleet, skips_silent: args.skip_silent, operators, hosts })
+        let operators = read_operators(&site.options.directory)?.unwrap_or_else(|| {
+            let path = site.options.directory.join(OPERATORS_FILE);
+            tracing::warn!(
+                "there is no {}, so only hosts can open the secrets: put your public SSH key there",
+                path.display()
+            );
+            Vec::new()
+        });
+        site.options.site.lists_secrets = false;
+        Ok(Self { site, mesh, fleet, skips_silent: args.skip_silent, operators, hosts, whole_files })
+    }
+
+    /// The errors that the hosts of a secret would get from this text, and do not have with the one before.
+    pub(super) fn new_errors(&mut self, secret: &Path, before: &[u8], plain: &[u8]) -> Vec<String> {
+        let path = real_path(secret);
+        let mut errors_with = |host: &str, plain: &[u8]| {
+            self.site.options.site.draft_secret = Some(DraftSecret { path: path.clone(), plain: plain.to_vec() });
+            let problems = self.site.assemble_for(host, &self.fleet, &self.mesh).problems;
+            let errors = problems.iter().filter(|problem| problem.severity == Severity::Error);
+            let is_in_secret = |place| problems.source(place).is_some_and(|source| source.file.ends_with(".age"));
+            errors.map(|error| (error.location.is_some_and(is_in_secret), problems.headline(error))).collect::<Vec<_>>()
+        };
+        for host in self.hosts.get(&path).into_iter().flatten() {
+            let mut errors = errors_with(host, plain);
+            if !errors.is_empty() {
+                let known = errors_with(host, before);
+                // Without a secret, the graph stops before the errors that have nothing to do with it.
+                errors.retain(|error| !known.contains(error) && (error.0 || !before.is_empty()));
+            }
+            if !errors.is_empty() {
+                return errors.into_iter().map(|(_, error)| format!("{error} (on {})", Printable(host))).collect();
+            }
+        }
+        Vec::new()
     }
 
     pub(super) fn audience(&self, secret: &Path) -> Result<SecretAudience, Failure> {
@@ -108,7 +149,7 @@ impl SiteSecrets {
         if hosts.is_empty() {
             tracing::warn!(
                 "no layer of {} names {shown} for a known host: add one, then run `mgmt secret rekey`",
-                self.graph
+                self.site.options.file
             );
         }
         for host in hosts {
@@ -134,37 +175,14 @@ impl SiteSecrets {
                 Exit::Failed,
                 format!(
                     "there is no key to encrypt {shown} for: put your public SSH key into {OPERATORS_FILE} beside {}",
-                    self.graph
+                    self.site.options.file
                 ),
             ));
+        }
+        if names.len() > NAMED_HOSTS_MAX {
+            names = vec![counted(names.len() as u64, "host")];
         }
         names.push(counted(self.operators.len() as u64, "operator"));
         Ok(SecretAudience { keys, description: names.join(", ") })
     }
-}
-
-fn read_operators(path: &Path) -> Result<Vec<SecretRecipient>, Failure> {
-    if !path.exists() {
-        tracing::warn!(
-            "there is no {}, so only hosts can open the secrets: put your public SSH key there",
-            path.display()
-        );
-        return Ok(Vec::new());
-    }
-    let text = document::read_text(path)
-        .map_err(|problem| Failure::new(Exit::Graph, format!("{}: {}", path.display(), problem.message)))?;
-    let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    lines
-        .map(|(line, number)| {
-            SecretRecipient::parse(line).ok_or_else(|| {
-                Failure::new(
-                    Exit::Graph,
-                    format!(
-                        "{}:{number}: this is no public key of the types ssh-ed25519, ssh-rsa or age",
-                        path.display()
-                    ),
-                )
-            })
-        })
-        .collect()
 }

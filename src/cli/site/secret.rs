@@ -1,4 +1,4 @@
-//! `mgmt secret`: edits, encrypts and rekeys secret files. A file is replaced whole, or not at all.
+//! `mgmt secret`: edits, encrypts, rekeys, shows and merges secret files. A file is replaced whole, or not at all.
 
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -8,10 +8,11 @@ use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_resources::system::files::{Durability, replace_file};
 use mgmt_site::document;
-use mgmt_site::secrets::{self, SecretError, is_secret_file};
+use mgmt_site::secrets::merge::merge_values;
+use mgmt_site::secrets::{self, OperatorIdentities, SecretError, SecretHeader, is_secret_file};
 
 use super::recipients::{SecretAudience, SiteSecrets, find_graph, real_path};
-use crate::cli::args::{RecipientArgs, SecretCommand};
+use crate::cli::args::{FactArgs, RecipientArgs, SecretCommand};
 use crate::cli::graph::fleet::{SiteReader, read_identities};
 use crate::cli::print;
 
@@ -22,20 +23,70 @@ const NEW_SECRET: &[u8] = b"# Values, as in any value file: NAME: VALUE. The gra
 /// # Errors
 /// The recipients are unknown, or a file cannot be opened or written.
 pub fn run(command: &SecretCommand, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let (SecretCommand::Edit { recipients, .. }
-    | SecretCommand::Encrypt { recipients, .. }
-    | SecretCommand::Rekey { recipients, .. }) = command;
-    let mut tool = SecretTool { reader: SiteReader::new(&recipients.fleet)?, args: recipients, out };
     match command {
-        SecretCommand::Edit { file, .. } => tool.edit(file)?,
-        SecretCommand::Encrypt { files, keep, .. } => files.iter().try_for_each(|file| tool.encrypt(file, *keep))?,
-        SecretCommand::Rekey { files, .. } => files.iter().try_for_each(|file| tool.rekey(file))?,
+        SecretCommand::Edit { file, recipients } => SecretTool::new(recipients, out)?.edit(file)?,
+        SecretCommand::Encrypt { files, keep, recipients } => {
+            let mut tool = SecretTool::new(recipients, out)?;
+            files.iter().try_for_each(|file| tool.encrypt(file, *keep))?;
+        }
+        SecretCommand::Rekey { files, recipients } => {
+            let mut tool = SecretTool::new(recipients, out)?;
+            files.iter().try_for_each(|file| tool.rekey(file))?;
+        }
+        SecretCommand::Show { file, identity, facts } => {
+            let plain = OwnKeys::new(read_identities(identity)?, identity, facts).decrypt(file, &read(file)?)?;
+            Failure::unless_closed(out.write_all(&plain))?;
+        }
+        SecretCommand::Merge { base, ours, theirs, file, recipients } => {
+            SecretTool::new(recipients, out)?.merge([base, ours, theirs], file)?
+        }
     }
     Ok(Exit::Done)
 }
 
+/// The private keys that this user has.
+struct OwnKeys {
+    identities: OperatorIdentities,
+    host_key: Option<String>,
+    /// The usual SSH keys of the user. Each is read only when it is needed, because it may ask for a passphrase.
+    untried: std::vec::IntoIter<PathBuf>,
+}
+
+impl OwnKeys {
+    fn new(identities: OperatorIdentities, named: &[PathBuf], facts: &FactArgs) -> Self {
+        let home = std::env::var_os("HOME").map(PathBuf::from).filter(|_| named.is_empty());
+        let usual = home.iter().flat_map(|home| [".ssh/id_ed25519", ".ssh/id_rsa"].map(|key| home.join(key)));
+        let untried: Vec<_> = usual.filter(|key| key.exists()).collect();
+        Self {
+            identities,
+            host_key: document::read_text(&facts.settings().host_key()).ok(),
+            untried: untried.into_iter(),
+        }
+    }
+
+    fn decrypt(&mut self, file: &Path, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
+        loop {
+            match secrets::decrypt(bytes, self.host_key.as_deref(), &self.identities) {
+                Err(error @ SecretError::NoKey { .. }) => {
+                    let remedy = "name yours with --identity, or ask an operator to add it and rekey";
+                    let key = self
+                        .untried
+                        .next()
+                        .ok_or_else(|| failure(Exit::NotAllowed, file, format_args!("{error}: {remedy}")))?;
+                    self.identities.extend(read_identities(&[key])?);
+                }
+                result => {
+                    return result
+                        .map_err(|error| failure(Exit::Graph, file, format_args!("{error}: {}", error.remedy())));
+                }
+            }
+        }
+    }
+}
+
 struct SecretTool<'a> {
     reader: SiteReader,
+    keys: OwnKeys,
     args: &'a RecipientArgs,
     out: &'a mut dyn Write,
 }
@@ -48,7 +99,69 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     document::read(file).map_err(|problem| failure(Exit::Graph, file, problem.message))
 }
 
-impl SecretTool<'_> {
+/// Whether a secret is one text, such as a key, and no value file. The layer that reads it tells best.
+fn is_whole(site: &SiteSecrets, file: &Path) -> bool {
+    let ending = file.with_extension("").extension().unwrap_or_default().to_ascii_lowercase();
+    let is_named = site.hosts.contains_key(&real_path(file));
+    site.whole_files.contains(&real_path(file))
+        || (!is_named && !["yaml", "yml", "json"].iter().any(|yaml| ending == *yaml))
+}
+
+/// The names of the values in a secret.
+fn names(site: &SiteSecrets, file: &Path, plain: &[u8]) -> Result<Option<Vec<String>>, String> {
+    // No line of a key may get into the header, even if it reads as YAML.
+    if is_whole(site, file) {
+        Ok(None)
+    } else {
+        secrets::value_names(plain).map(Some).map_err(|error| error.to_string())
+    }
+}
+
+impl<'a> SecretTool<'a> {
+    fn new(args: &'a RecipientArgs, out: &'a mut dyn Write) -> Result<Self, Failure> {
+        let reader = SiteReader::new(&args.fleet)?;
+        let keys = OwnKeys::new(reader.options.identities.clone(), &args.fleet.identity, &args.fleet.site.facts);
+        Ok(Self { reader, keys, args, out })
+    }
+
+    /// Why the hosts could not use this text in place of the one before.
+    fn check(&self, site: &mut SiteSecrets, file: &Path, before: &[u8], plain: &[u8]) -> Result<(), String> {
+        names(site, file, plain)?;
+        if is_whole(site, file) && std::str::from_utf8(plain).is_err() {
+            return Err("it is no text in UTF-8: keep binary data in base64".to_owned());
+        }
+        let errors = if self.args.force { Vec::new() } else { site.new_errors(file, before, plain) };
+        if !errors.is_empty() {
+            return Err(format!(
+                "the graph would not load: {}. To store it all the same, add --force",
+                errors.join("; ")
+            ));
+        }
+        for line in secrets::lines_with_expressions(plain).into_iter().filter(|_| !is_whole(site, file)) {
+            tracing::warn!(
+                "{}:{line}: this value has {{{{, so it is evaluated as an expression: for a password, write !text before it",
+                file.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses to take a secret from the one who can open it now.
+    fn check_own_access(&mut self, file: &Path, audience: &SecretAudience) -> Result<(), Failure> {
+        let sample = secrets::encrypt(b"", None, &audience.keys).map_err(|error| failure(Exit::Graph, file, error))?;
+        match self.keys.decrypt(file, &sample) {
+            Err(refusal) if refusal.exit == Exit::NotAllowed && !self.args.force => {
+                let remedy = "add your public key to operators.pub beside the graph file, or use --force";
+                Err(failure(
+                    Exit::NotAllowed,
+                    file,
+                    format_args!("unchanged, because you could not open it afterwards: {remedy}"),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn site_of(&self, file: &Path) -> Result<SiteSecrets, Failure> {
         SiteSecrets::read(&self.args.graph.clone().map_or_else(|| find_graph(file), Ok)?, &self.reader, self.args)
     }
@@ -61,23 +174,35 @@ impl SecretTool<'_> {
                 "the name of a secret file ends in .age; `mgmt secret encrypt` converts a plain file",
             ));
         }
-        let audience = self.site_of(file)?.audience(file)?;
+        let mut site = self.site_of(file)?;
+        let audience = site.audience(file)?;
         let stored = || file.exists().then(|| read(file)).transpose();
         let before = stored()?;
-        let plain = before.as_ref().map_or_else(|| Ok(NEW_SECRET.to_vec()), |bytes| self.decrypt(file, bytes))?;
-        let edited = run_editor(file, &plain)?;
-        if edited == plain {
+        let old = before.as_ref().map(|bytes| self.keys.decrypt(file, bytes)).transpose()?;
+        if old.is_some() {
+            self.check_own_access(file, &audience)?;
+        }
+        let start = old.as_deref().unwrap_or(if is_whole(&site, file) { b"" } else { NEW_SECRET });
+        let check = |edited: &[u8]| {
+            if edited == start {
+                Ok(())
+            } else {
+                self.check(&mut site, file, old.as_deref().unwrap_or_default(), edited)
+            }
+        };
+        let edited = run_editor(file, start, check)?;
+        if edited == start {
             return print::text(&format!("{}: unchanged\n", file.display()), self.out);
         } else if stored()? != before {
             let other = file.with_extension("edited.age");
-            self.write(&other, &edited, &audience)?;
+            self.write(&site, (file, &other), &edited, &audience)?;
             return Err(failure(
                 Exit::TryAgain,
                 file,
                 format_args!("it was changed meanwhile; your version is in {}", other.display()),
             ));
         }
-        self.write(file, &edited, &audience)
+        self.write(&site, (file, file), &edited, &audience)
     }
 
     fn encrypt(&mut self, file: &Path, keep: bool) -> Result<(), Failure> {
@@ -88,9 +213,14 @@ impl SecretTool<'_> {
                 "name the plain file; a secret file is changed with `mgmt secret edit`",
             ));
         }
-        let (plain, site, secret) = (read(file)?, self.site_of(file)?, file.with_added_extension("age"));
-        secrets::value_names(&plain).map_err(|error| failure(Exit::Graph, file, error))?;
-        self.write(&secret, &plain, &site.audience(&secret)?)?;
+        let (plain, mut site, secret) = (read(file)?, self.site_of(file)?, file.with_added_extension("age"));
+        if secret.symlink_metadata().is_ok() && !self.args.force {
+            let remedy =
+                format!("add values with `mgmt secret edit {}`, or replace all of them with --force", secret.display());
+            return Err(failure(Exit::CannotCreate, &secret, format_args!("it exists already: {remedy}")));
+        }
+        self.check(&mut site, &secret, b"", &plain).map_err(|why| failure(Exit::Graph, file, why))?;
+        self.write(&site, (&secret, &secret), &plain, &site.audience(&secret)?)?;
         // Without a key of an operator, the plain file is the only copy that its author can read.
         if keep || site.operators.is_empty() {
             return print::text(&format!("{}: kept; do not commit it\n", file.display()), self.out);
@@ -119,51 +249,79 @@ impl SecretTool<'_> {
         if files.is_empty() {
             return Err(failure(Exit::Failed, path, "no layer names a secret file for a known host: name the files"));
         }
-        let open = |file: PathBuf| Ok((site.audience(&file)?, self.decrypt(&file, &read(&file)?)?, file));
-        let opened = files.into_iter().map(open).collect::<Result<Vec<_>, Failure>>()?;
-        opened.iter().try_for_each(|(audience, plain, file)| self.write(file, plain, audience))
-    }
-
-    /// Tries the keys of `--identity`, or else the usual SSH keys of the user, and the key of this host.
-    fn decrypt(&mut self, file: &Path, bytes: &[u8]) -> Result<Vec<u8>, Failure> {
-        let options = &mut self.reader.options;
-        let host_key = document::read_text(&options.facts.host_key()).ok();
-        let home = std::env::var_os("HOME").map(PathBuf::from).filter(|_| self.args.fleet.identity.is_empty());
-        let mut usual_keys = home
-            .iter()
-            .flat_map(|home| [".ssh/id_ed25519", ".ssh/id_rsa"].map(|key| home.join(key)))
-            .filter(|key| key.exists());
-        loop {
-            match secrets::decrypt(bytes, host_key.as_deref(), &options.identities) {
-                Err(error @ SecretError::NoKey { .. }) => match usual_keys.next() {
-                    Some(key) => options.identities = read_identities(&[key])?,
-                    None => {
-                        return Err(failure(
-                            Exit::NotAllowed,
-                            file,
-                            format_args!("{error}: name yours with --identity, or ask an operator to add it and rekey"),
-                        ));
-                    }
-                },
-                result => return result.map_err(|error| failure(Exit::Graph, file, error)),
+        // No file is written before all can be.
+        let mut opened = Vec::new();
+        for file in files {
+            let (audience, bytes) = (site.audience(&file)?, read(&file)?);
+            let plain = self.keys.decrypt(&file, &bytes)?;
+            if SecretHeader::read(&bytes)
+                .is_ok_and(|header| header.is_exactly_for(&audience.keys, !is_whole(&site, &file)))
+            {
+                print::text(
+                    &format!("{}: unchanged, already encrypted for {}\n", file.display(), audience.description),
+                    self.out,
+                )?;
+                continue;
             }
+            self.check_own_access(&file, &audience)?;
+            opened.push((file, plain, audience));
         }
+        opened.iter().try_for_each(|(file, plain, audience)| self.write(&site, (file, file), plain, audience))
     }
 
-    fn write(&mut self, file: &Path, plain: &[u8], audience: &SecretAudience) -> Result<(), Failure> {
-        let (bytes, path) = (
-            secrets::encrypt(plain, &audience.keys).map_err(|error| failure(Exit::Graph, file, error))?,
-            real_path(file),
-        );
+    /// Writes the merge into our version. After a conflict that stays as it is, and git reports the file.
+    fn merge(&mut self, versions: [&PathBuf; 3], file: &Path) -> Result<(), Failure> {
+        let site = self.site_of(file)?;
+        let mut text = |version: &PathBuf| {
+            let bytes = read(version)?;
+            // Both sides may have added the file.
+            let plain = if bytes.is_empty() { bytes } else { self.keys.decrypt(file, &bytes)? };
+            let text = String::from_utf8(plain).map_err(|_| failure(Exit::Graph, file, "it is no text in UTF-8"))?;
+            Ok::<_, Failure>(if is_whole(&site, file) || text.is_empty() || text.ends_with('\n') {
+                text
+            } else {
+                text + "\n"
+            })
+        };
+        let merged = merge_values(&text(versions[0])?, &text(versions[1])?, &text(versions[2])?).map_err(|names| {
+            let what = if names.is_empty() { "it".to_owned() } else { names.join(", ") };
+            let remedy = format!(
+                "`git show :3:{0} | mgmt secret show -` prints theirs, and `mgmt secret edit {0}` changes ours",
+                file.display()
+            );
+            failure(Exit::Failed, file, format_args!("both sides have changed {what}: {remedy}"))
+        })?;
+        let audience = site.audience(file)?;
+        self.check_own_access(file, &audience)?;
+        self.write(&site, (file, versions[1]), merged.as_bytes(), &audience)
+    }
+
+    /// Writes the secret that the site knows as `file` to `target`.
+    fn write(
+        &mut self,
+        site: &SiteSecrets,
+        (file, target): (&Path, &Path),
+        plain: &[u8],
+        audience: &SecretAudience,
+    ) -> Result<(), Failure> {
+        let names = names(site, file, plain).map_err(|why| failure(Exit::Graph, file, why))?;
+        let bytes =
+            secrets::encrypt(plain, names, &audience.keys).map_err(|error| failure(Exit::Graph, file, error))?;
+        let path = real_path(target);
         std::fs::create_dir_all(path.parent().unwrap_or(&path))
             .and_then(|()| replace_file(&path, 0o644, Durability::Durable, |out| out.write_all(&bytes)))
-            .map_err(|error| failure(Exit::CannotCreate, file, format_args!("cannot write it: {error}")))?;
-        print::text(&format!("{}: encrypted for {}\n", file.display(), audience.description), self.out)
+            .map_err(|error| failure(Exit::CannotCreate, target, format_args!("cannot write it: {error}")))?;
+        let shown = if is_secret_file(target) { target } else { file };
+        print::text(&format!("{}: encrypted for {}\n", shown.display(), audience.description), self.out)
     }
 }
 
-/// Lets the user edit a text until it is a value file. It is kept in a private directory, in memory where possible.
-fn run_editor(file: &Path, plain: &[u8]) -> Result<Vec<u8>, Failure> {
+/// Lets the user edit a text until it passes a check. It is kept in a private directory, in memory where possible.
+fn run_editor(
+    file: &Path,
+    plain: &[u8],
+    mut check: impl FnMut(&[u8]) -> Result<(), String>,
+) -> Result<Vec<u8>, Failure> {
     let cannot = |error: std::io::Error| failure(Exit::CannotCreate, file, format_args!("cannot edit it: {error}"));
     // A signal must not end this process before it has removed the plain text.
     let runtime = mgmt_agent::run::runtime()?;
@@ -184,7 +342,7 @@ fn run_editor(file: &Path, plain: &[u8]) -> Result<Vec<u8>, Failure> {
             ));
         }
         let edited = read(&path)?;
-        let Err(error) = secrets::value_names(&edited) else { return Ok(edited) };
+        let Err(error) = check(&edited) else { return Ok(edited) };
         let mut answer = String::new();
         if std::io::stdin().is_terminal() {
             print_message(format_args!("{error}\nEdit it again? [Y/n] "));

@@ -230,8 +230,16 @@ pub(super) fn glob_matches_host(pattern: &str, host: &str) -> bool {
 /// Whether a list of globs matches this host. A value of another type is reported, and matches every host.
 pub(super) fn matches_host(node: YamlNode<'_>, hostname: &str, subject: &str, problems: &mut GraphProblems) -> bool {
     match texts(node) {
-        // An empty list counts as missing, as everywhere in the file.
-        Ok(globs) => globs.is_empty() || globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname)),
+        Ok(globs) => {
+            // An empty list counts as missing, as everywhere in a file with `graph:`.
+            let matches = globs.is_empty() || globs.iter().any(|(glob, _)| glob_matches_host(glob, hostname));
+            if matches && (globs.is_empty() || globs.iter().any(|(glob, _)| glob.starts_with(['!', '&']))) {
+                let message = "hosts: in a file with `graph:`, an empty list means all hosts, and ! and & mean nothing";
+                let hint = "list the hosts, or convert the file with `mgmt import`";
+                problems.push(GraphProblem::warning(node.place(), subject, message).hint(hint.to_owned()));
+            }
+            matches
+        }
         Err(error) => {
             problems.push(error.into_problem(subject, "hosts"));
             true

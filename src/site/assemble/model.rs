@@ -35,6 +35,10 @@ pub(super) struct ResourceNote {
     pub(super) is_placeholder: bool,
     /// It is made from values of the mesh or from files of the host.
     pub(super) is_from_outside: bool,
+    /// It is sensitive only because of secrets, whose texts can be blanked.
+    pub(super) has_only_known_secrets: bool,
+    /// It waits because an upgrade has changed its result, and not for a value.
+    pub(super) is_held: bool,
     /// The value that is not there yet. Unless it is incomplete, its parameters are those of its last version.
     pub(super) waits_for: Option<std::sync::Arc<str>>,
 }
@@ -52,6 +56,8 @@ pub(super) struct ExpansionGaps {
     pub(super) unknown_directories: Vec<PathBuf>,
     /// The prefixes of modules that are not used on this host.
     pub(super) unused_modules: Vec<String>,
+    /// Some `use` has names that are unknown on this host, or not known yet.
+    pub(super) has_unnamed_modules: bool,
     /// The files whose top-level `meta` has `noop`. Their `collect` items cannot carry it.
     pub(super) noop_sources: Vec<u32>,
 }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::catalog::CatalogOptions;
+use crate::document::Document;
 use crate::facts::FactSettings;
 use crate::fleet::AssumedHost;
-use crate::secrets::OperatorIdentities;
+use crate::secrets::{DraftSecret, OperatorIdentities};
 use crate::site_files::graph_path;
 use crate::site_files::is_graph_directory;
 
@@ -49,10 +50,22 @@ pub struct SiteOptions {
     pub is_review: bool,
     /// Whether the graph is read to find its secret files. They are not opened then, and need not exist.
     pub lists_secrets: bool,
+    /// A secret that is being edited. It stands in place of its file.
+    pub draft_secret: Option<DraftSecret>,
+    /// The values of a test. They count like those of `--set`.
+    pub test_values: Option<TestValues>,
     /// How a Puppet catalog is read.
     pub catalog: CatalogOptions,
     /// What to assume instead of reading this host and its mesh.
     pub other_host: Option<Arc<AssumedHost>>,
+}
+
+/// A map in a file of tests.
+#[derive(Debug, Clone)]
+pub struct TestValues {
+    pub(crate) file: PathBuf,
+    pub(crate) document: Arc<Document>,
+    pub(crate) node: u32,
 }
 
 impl AssembleOptions {

@@ -42,7 +42,7 @@ pub(super) fn kind_lists<'d>(
         return Vec::new();
     };
     let mut lists = Vec::new();
-    for YamlPair { key, location, value } in pairs {
+    for YamlPair { key, location, value, .. } in pairs {
         let name = KindTable::canonical(key);
         let info = kinds.get(&name);
         if info.is_none() {
@@ -194,6 +194,9 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
             }
         }
         declared.meta.poll = declared.meta.poll.or(poll);
+        // Only the output of a command can quote the contents of a file.
+        let runs_nothing = matches!(info.name, "file" | "line" | "ini") && !declared.params.has("check");
+        declared.meta.shows_faults = declared.meta.sensitive && (declared.note.has_only_known_secrets || runs_nothing);
         problems.extend(defaults::set_defaults(&mut declared).filter(|_| !declared.note.is_incomplete));
         problems.extend(defaults::link_target_warning(&declared, &self.options.directory));
         if declared.note.is_elsewhere && declared.note.is_incomplete {

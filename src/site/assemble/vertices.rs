@@ -46,7 +46,13 @@ impl VertexBuilder<'_> {
             for_other_hosts: resources.invalid.iter().filter(|(_, why)| *why == MissingVertex::OtherHost).count(),
             gaps,
             missing: resources.invalid.into_iter().collect(),
-            groups: resources.groups.into_iter().collect(),
+            groups: resources.groups.into_iter().fold(
+                Default::default(),
+                |mut groups: std::collections::HashMap<Id, Vec<Id>>, (name, members)| {
+                    groups.entry(name).or_default().extend(members);
+                    groups
+                },
+            ),
             items,
             ..VertexTable::default()
         };
@@ -70,7 +76,10 @@ impl VertexBuilder<'_> {
             meta.origin = problems.origin(location).map(Into::into);
             let resource = windowed::within(windows, built.resource, &mut meta);
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
-            vertices.exchange.waiting.extend(note.waits_for.map(|reason| (id.clone(), reason)));
+            vertices
+                .exchange
+                .waiting
+                .extend(note.waits_for.filter(|_| !note.is_held).map(|reason| (id.clone(), reason)));
             let result = graph.add(Vertex { id, resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);

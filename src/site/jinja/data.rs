@@ -13,6 +13,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value as Json;
 
 use super::trace::{FailedLookup, Marks, add_marks, with_trace};
+use super::words::{self, text_or_word};
 use crate::document::{GRAPH_FILE_BYTES_MAX, NESTING_MAX, NODES_MAX};
 
 /// Maps with more keys get an index.
@@ -137,12 +138,12 @@ impl Datum {
         Self { value: scalar.into(), marks: Marks::NONE, place, is_quoted: false }
     }
 
-    /// The value of a text without quotes. Only whole numbers, `true` and `false` have a type: `1.10` and `0644` are texts.
+    /// The value of a text without quotes. Only whole numbers, `true` and `false` have a type. `no` and `1.10` are words.
     pub(crate) fn typed(text: &str, place: SourceLocation) -> Self {
         match (text, text.parse::<i64>()) {
             (_, Ok(number)) if number.to_string() == text => Self::new(number, place),
             ("true" | "false", _) => Self::new(text == "true", place),
-            _ => Self::new(text, place),
+            _ => Self::new(text_or_word(text), place),
         }
     }
 
@@ -192,15 +193,18 @@ impl Datum {
         }
         let value = &datum.value;
         match datum.data_type() {
-            _ if datum.has_own_marks() => Ok(datum),
+            _ if is_shared(value) => Ok(datum),
             DataType::List => {
                 let items = value.try_iter()?.checked().map(|item| Self::convert(item?, place, depth + 1, sum));
                 Ok(Self::list(items.collect::<Result<_, _>>()?, place))
             }
             DataType::Map => {
                 let entries = value.try_iter()?.map(|name| {
-                    let key = Self::new(scalar_text(&name).unwrap_or_default().as_ref(), place)
-                        .marked(add_marks(Marks::NONE));
+                    let key = match name.as_str() {
+                        Some(_) => name.clone(),
+                        None => text_or_word(&scalar_text(&name).unwrap_or_default()),
+                    };
+                    let key = Self::new(key, place).marked(add_marks(Marks::NONE));
                     Ok(DataEntry { key, datum: Self::convert(value.get_item(&name)?, place, depth + 1, sum)? })
                 });
                 Ok(Self::map(entries.collect::<Result<_, Error>>()?, place))
@@ -211,11 +215,6 @@ impl Datum {
             }
             _ => Ok(datum.marked(add_marks(Marks::NONE))),
         }
-    }
-
-    /// Whether it is a list or map whose members add their marks when they are read.
-    pub(super) fn has_own_marks(&self) -> bool {
-        self.items().is_some() || self.entries().is_some()
     }
 
     #[must_use]
@@ -229,6 +228,12 @@ impl Datum {
         Self::new(text, self.place).marked(self.totals().marks)
     }
 
+    /// The same value as if it were written without quotes, and could only be a text.
+    #[must_use]
+    pub(crate) fn as_word(&self) -> Self {
+        self.text().map_or_else(|| self.clone(), |text| Self::new(text_or_word(&text), self.place).marked(self.marks))
+    }
+
     pub(crate) fn data_type(&self) -> DataType {
         DataType::of(&self.value)
     }
@@ -237,8 +242,14 @@ impl Datum {
         self.value.is_none()
     }
 
+    /// A boolean, or the one that a word such as `no` stands for.
     pub(crate) fn as_bool(&self) -> Option<bool> {
-        (self.data_type() == DataType::Boolean).then(|| self.value.is_true())
+        words::truth(&self.value)
+    }
+
+    /// Whether it is a number, or a word such as `1.5`.
+    pub(crate) fn is_numeric(&self) -> bool {
+        words::number(&self.value).is_some()
     }
 
     /// A text, number or boolean as text.
@@ -272,6 +283,21 @@ impl Datum {
         self.value.downcast_object_ref::<DataMap>()?.get(key)
     }
 
+    /// Whether both are written into a graph alike.
+    pub(crate) fn has_same_text(&self, other: &Self) -> bool {
+        match (self.items().zip(other.items()), self.entries().zip(other.entries())) {
+            (Some((own, other)), _) => {
+                own.len() == other.len() && own.iter().zip(other).all(|(a, b)| a.has_same_text(b))
+            }
+            (_, Some((own, theirs))) => {
+                let is_same =
+                    |entry: &DataEntry| other.get(entry.name()).is_some_and(|other| entry.datum.has_same_text(other));
+                own.len() == theirs.len() && own.iter().all(is_same)
+            }
+            _ => self.text() == other.text() && (self.text().is_some() || self.data_type() == other.data_type()),
+        }
+    }
+
     pub(crate) fn totals(&self) -> DataTotals {
         let of_list = self.value.downcast_object_ref::<DataList>().map(|list| list.totals);
         let totals = of_list.or_else(|| self.value.downcast_object_ref::<DataMap>().map(|map| map.totals));
@@ -299,7 +325,7 @@ impl Datum {
             let of_entry = |entry: &DataEntry| (entry.key.fingerprint(), entry.datum.fingerprint());
             *map.fingerprint.get_or_init(|| fingerprint(map.entries.iter().map(of_entry).collect::<Vec<_>>()))
         } else {
-            fingerprint(self.text())
+            fingerprint((self.text(), self.value.is_safe()))
         };
         fingerprint((contents, self.data_type(), self.marks))
     }
@@ -325,6 +351,21 @@ impl Serialize for Datum {
 pub(super) fn fingerprint(contents: impl Hash) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(contents)
+}
+
+/// Whether a value is a list or map of the site, which no template can change. Its members add their marks when
+/// they are read.
+pub(super) fn is_shared(value: &Value) -> bool {
+    value.downcast_object_ref::<DataList>().is_some() || value.downcast_object_ref::<DataMap>().is_some()
+}
+
+pub(super) fn invalid(reason: impl ToString) -> Error {
+    Error::new(ErrorKind::InvalidOperation, reason.to_string())
+}
+
+/// Reads a value with all its members.
+pub(super) fn whole(value: &Value) -> Result<Datum, Error> {
+    Datum::from_result(value.clone(), SourceLocation::START).inspect(|datum| _ = add_marks(datum.totals().marks))
 }
 
 /// A text, number or boolean as text.
@@ -379,7 +420,12 @@ impl DataMap {
 
 impl Object for DataMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        self.read(&scalar_text(key)?, false)
+        let text = scalar_text(key)?;
+        // `{True: a}[x]` finds its entry for each spelling of true.
+        let spelling = words::truth(key).filter(|_| self.get(&text).is_none()).and_then(|truth| {
+            self.entries.iter().find(|entry| entry.key.as_bool() == Some(truth)).map(DataEntry::name)
+        });
+        self.read(spelling.unwrap_or(&text), false)
     }
 
     fn get_value_by_str(self: &Arc<Self>, key: &str) -> Option<Value> {

@@ -1,25 +1,33 @@
-//! What to write for the filters of Ansible and the methods of Python that do not exist here.
-
-/// Formats a number or pads a text.
-pub(super) const FORMAT: &str = "'%03d %-8s'|format(7, 'a')";
+//! What to do in place of the filters and functions of Ansible that do not exist here.
 
 /// Names, and an expression that does their job.
-const EQUIVALENTS: [(&str, &str); 11] = [
-    ("to_nice_json", "[1]|json"),
-    ("to_yaml to_nice_yaml", "[1]|yaml"),
-    ("ternary", "'a' if true else 'b'"),
-    ("random", "(host|sha256)[:8]|int(base=16) % 60"),
-    ("hash checksum", "'a'|sha256"),
-    ("difference", "[1, 2]|reject('in', [1])|list"),
-    ("intersect", "[1, 2]|select('in', [1])|list"),
-    ("union", "([1] + [2])|unique|list"),
-    ("dict2items", "dict(a=1)|items|list"),
-    ("regex_search", "'abc' is search('b+')"),
-    ("ljust rjust zfill", FORMAT),
+const EQUIVALENTS: [(&str, &str); 3] =
+    [("random", "(host|sha256)[:8]|int(base=16) % 60"), ("has_key", "'a' in {'a': 1}"), ("to_uuid md5", "host|sha256")];
+
+/// Names, and the advice for them.
+const ADVICE: [(&str, &str); 5] = [
+    (
+        "lookup query q",
+        "file(PATH) reads a file of the host, {% include %} a template, and `values` hold all else: nothing runs on a \
+         control machine",
+    ),
+    ("shuffle", "the result must be the same each time: use |sort"),
+    ("now strftime to_datetime", "the result must be the same each time: put the date into a value"),
+    ("password_hash", "make the hash once, with `mkpasswd`, and put it into a secret"),
+    (
+        "ipaddr ipv4 ipv6 ipwrap ipmath ipsubnet",
+        "there are no filters for addresses: use .split('/'), `':' in address`, or a value for each part",
+    ),
 ];
 
-/// The remedy for an unknown filter or method.
+/// The remedy for an unknown filter, function or method.
 pub(super) fn equivalent(name: &str) -> Option<String> {
-    let (_, expression) = EQUIVALENTS.iter().find(|(names, _)| names.split(' ').any(|known| known == name))?;
-    Some(format!("write it like this: {expression}"))
+    let short_name = name.rsplit('.').next().unwrap_or(name);
+    let find = |table: &[(&str, &'static str)]| {
+        table.iter().find(|(names, _)| names.split(' ').any(|known| known == short_name)).map(|(_, text)| *text)
+    };
+    let of_collection =
+        name.contains('.').then_some("filters of collections do not exist here: write a macro or a value");
+    let expression = find(&EQUIVALENTS).map(|expression| format!("write it like this: {expression}"));
+    expression.or_else(|| find(&ADVICE).or(of_collection).map(str::to_owned))
 }

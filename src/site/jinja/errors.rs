@@ -7,12 +7,14 @@ use minijinja::machinery::Token;
 use minijinja::{Error, ErrorKind};
 
 use super::compare::MIXED_TYPES;
-use super::environment::{AUTHOR_ERROR, STEPS_MAX};
-use super::equivalents::{FORMAT, equivalent};
-use super::filters::FILTER_NAMES;
-use super::rewrite::{self, SourceEdits};
+use super::environment::AUTHOR_ERROR;
+use super::equivalents::equivalent;
+use super::filters::filter_names;
+use super::limits::STEPS_MAX;
+use super::rewrite::RewrittenSource;
 use super::scope::ValueScope;
-use super::trace::{EvaluationTrace, FailedLookup, Marks, Unavailable};
+use super::syntax::{self, SourceBody};
+use super::trace::{EvaluationTrace, FailedLookup, Marks, SourcePoint, Unavailable};
 
 const MANUAL: &str = "see `mgmt explain templates`";
 
@@ -55,13 +57,23 @@ impl JinjaError {
         Self { message: message.into(), hint: Some(hint.into()), range, is_certain: true, ..Self::default() }
     }
 
+    /// The warning for a text that was used as a boolean. It does not quote the text, which may be a secret.
+    pub(super) fn doubtful_condition(point: &SourcePoint, is_template: bool) -> Self {
+        let message = "this is a text such as 'no' or NO, and not a boolean: every text that is not empty is true";
+        let hint = "write the value as true or false, without quotes, or convert it with |bool";
+        let template = is_template.then(|| point.source_name.clone());
+        Self { template, ..Self::mistake(point.offset..point.offset + 1, message, hint) }
+    }
+
     /// An error of the parser.
-    pub(super) fn syntax(error: &Error, source: &str) -> Self {
+    pub(super) fn syntax(error: &Error, source: &str, header_length: usize) -> Self {
         let detail = error.detail().unwrap_or("it cannot be read");
         let last = source.trim_end().len().saturating_sub(1);
-        let range = error.range().map_or(0..0, |range| range.start.min(last)..range.end);
+        let range =
+            error.range().map_or(0..0, |range| (header_length + range.start).min(last)..header_length + range.end);
         let hint = match error.kind() {
             ErrorKind::OutOfFuel => "divide it into several values",
+            _ if detail.contains("the first line") => "it takes trim_blocks, lstrip_blocks and the six delimiters",
             _ if source.get(range.start..).is_some_and(|rest| rest.starts_with(['\u{a0}', '\u{202f}'])) => {
                 "this is a no-break space: type a normal one"
             }
@@ -91,12 +103,18 @@ impl JinjaError {
     }
 }
 
+/// Checks the syntax of an expression or template, and rewrites it for the library.
+pub(super) fn prepare(source: &str, is_expression: bool) -> Result<RewrittenSource, Box<JinjaError>> {
+    let body = SourceBody::new(source, is_expression).map_err(|error| JinjaError::syntax(&error, source, 0))?;
+    RewrittenSource::new(&body).map_err(|error| JinjaError::syntax(&error, source, body.header_length).into())
+}
+
 /// An evaluation that has failed.
 pub(super) struct FailedEvaluation<'a> {
     pub(super) error: &'a Error,
     pub(super) source: &'a str,
     pub(super) is_expression: bool,
-    pub(super) edits: &'a SourceEdits,
+    pub(super) rewritten: &'a RewrittenSource,
     pub(super) trace: &'a EvaluationTrace,
     pub(super) scope: &'a ValueScope,
 }
@@ -137,13 +155,14 @@ impl FailedEvaluation<'_> {
             }
             ErrorKind::UnknownFilter if !marks.has(Marks::HIDDEN) || self.source.contains(second_word(&detail)) => {
                 let name = second_word(&detail);
-                let hint = equivalent(name).unwrap_or_else(|| suggest_word(name, FILTER_NAMES.split(' ')));
+                let hint = equivalent(name).unwrap_or_else(|| suggest_word(name, filter_names()));
                 JinjaError::mistake(range, &detail, hint)
             }
             ErrorKind::UnknownFunction => JinjaError::mistake(
                 range,
                 format!("the function {detail}"),
-                "there are: file, error, range, dict, namespace",
+                equivalent(detail.split(' ').next().unwrap_or_default())
+                    .unwrap_or_else(|| "there are: file, exists, error, range, dict, namespace".to_owned()),
             ),
             _ if marks.has(Marks::HIDDEN) && !self.source.contains(&detail) => uncertain(
                 "it fails, and the reason is hidden because it may contain a secret".to_owned(),
@@ -157,25 +176,16 @@ impl FailedEvaluation<'_> {
                 let hint = detail.rsplit(' ').next().and_then(equivalent);
                 uncertain(detail, hint.as_deref().unwrap_or(MANUAL))
             }
-            _ if detail.contains("% operator on unsupported types string") => {
-                uncertain(detail, &format!("write it like this: {FORMAT}"))
+            ErrorKind::TemplateNotFound => {
+                uncertain(detail, "the name is relative to the template that includes it, or to `templates`")
             }
-            ErrorKind::TemplateNotFound => uncertain(detail, "the name is relative to the template that includes it"),
             _ => uncertain(detail, "`mgmt values FILE` shows each value; |int and |string convert one"),
         };
         JinjaError { marks, ..error }
     }
 
     fn range(&self) -> Range<usize> {
-        let original = |offset| self.source.floor_char_boundary(self.edits.original_offset(offset));
-        match (self.error.range(), self.error.line()) {
-            (Some(range), _) => original(range.start)..original(range.end.max(range.start)),
-            (None, Some(line)) => {
-                let start = self.source.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
-                start..start + self.source[start..].lines().next().map_or(0, str::len)
-            }
-            (None, None) => 0..self.source.len(),
-        }
+        self.rewritten.original_range(self.error).unwrap_or(0..self.source.len())
     }
 
     fn undefined(&self, range: Range<usize>, marks: Marks) -> JinjaError {
@@ -189,11 +199,11 @@ impl FailedEvaluation<'_> {
         let keys: Vec<_> = map.iter().flat_map(|map| map.try_iter()).flatten().collect();
         let suggestion = (!keys.is_empty()).then(|| suggest_word(name, keys.iter().filter_map(|key| key.as_str())));
         match (self.find_name(name, &range), not_given) {
-            (Some(range), Some((name, place))) => JinjaError {
-                not_given: Some(Unavailable::NotGiven(name.clone(), *place)),
+            (Some(range), Some(missing)) => JinjaError {
+                not_given: Some(Unavailable::NotGiven(missing.clone())),
                 ..JinjaError::mistake(
                     range,
-                    format!("'{name}' must be given"),
+                    format!("'{}' must be given", missing.name),
                     "set it in a layer, in `with`, or with --set",
                 )
             },
@@ -215,7 +225,7 @@ impl FailedEvaluation<'_> {
 
     /// Whether the source allows a name to be undefined somewhere.
     fn is_optional(&self, name: &str) -> bool {
-        let tokens = rewrite::tokens(self.source, self.is_expression).unwrap_or_default();
+        let tokens = syntax::tokens(self.source, self.is_expression);
         tokens.iter().enumerate().any(|(index, (token, _))| {
             matches!(token, Token::Ident(word) if *word == name) && is_guarded(&tokens[index + 1..])
         })
@@ -223,7 +233,7 @@ impl FailedEvaluation<'_> {
 
     /// The last use of a name up to the end of `near`, with what it is an attribute of: `site.name`.
     fn find_name(&self, name: &str, near: &Range<usize>) -> Option<Range<usize>> {
-        let tokens = rewrite::tokens(self.source, self.is_expression).ok()?;
+        let tokens = syntax::tokens(self.source, self.is_expression);
         let line_end = near.end + self.source[near.end..].lines().next().map_or(0, str::len);
         let last_until = |end: usize| {
             (0..tokens.len()).rfind(|index| {
@@ -245,7 +255,12 @@ impl FailedEvaluation<'_> {
 }
 
 /// Whether these tokens, which follow a name, allow it to be undefined.
-pub(super) fn is_guarded(after: &[(Token<'_>, Range<usize>)]) -> bool {
+pub(super) fn is_guarded(mut after: &[(Token<'_>, Range<usize>)]) -> bool {
+    while let [(Token::Dot, _), (Token::Ident(_), _), rest @ ..]
+    | [(Token::BracketOpen, _), _, (Token::BracketClose, _), rest @ ..] = after
+    {
+        after = rest;
+    }
     matches!(
         after,
         [(Token::Ident("is"), _), (Token::Ident("defined" | "undefined" | "not"), _), ..]

@@ -9,8 +9,8 @@ use minijinja::{Environment, Expression, Value};
 
 use super::data::Datum;
 use super::environment::new_environment;
-use super::errors::{FailedEvaluation, JinjaError, JinjaFailure};
-use super::rewrite::SourceEdits;
+use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, prepare};
+use super::rewrite::RewrittenSource;
 use super::scope::ValueScope;
 use super::trace::{Marks, traced};
 
@@ -19,7 +19,7 @@ static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(new_environme
 /// A compiled expression.
 pub(crate) struct JinjaExpression {
     pub(crate) source: String,
-    compiled: Result<(Expression<'static, 'static>, SourceEdits), JinjaError>,
+    compiled: Result<(Expression<'static, 'static>, RewrittenSource), JinjaError>,
 }
 
 /// A part of a text.
@@ -32,9 +32,11 @@ pub(crate) enum TextPiece {
 
 impl JinjaExpression {
     fn new(source: &str) -> Self {
-        let compiled = SourceEdits::find(source, true)
-            .and_then(|edits| Ok((ENVIRONMENT.compile_expression_owned(edits.apply(source))?, edits)));
-        Self { source: source.to_owned(), compiled: compiled.map_err(|error| JinjaError::syntax(&error, source)) }
+        let compiled = prepare(source, true).map_err(|error| *error).and_then(|rewritten| {
+            let compiled = ENVIRONMENT.compile_expression_owned(rewritten.text.clone());
+            Ok((compiled.map_err(|error| JinjaError::syntax(&error, source, 0))?, rewritten))
+        });
+        Self { source: source.to_owned(), compiled }
     }
 
     pub(crate) fn syntax_error(&self) -> Option<&JinjaError> {
@@ -43,10 +45,7 @@ impl JinjaExpression {
 
     /// The names that it may use, sorted.
     pub(crate) fn names(&self) -> Vec<String> {
-        let mut names: Vec<_> =
-            self.compiled.iter().flat_map(|(expression, _)| expression.undeclared_variables(false)).collect();
-        names.sort();
-        names
+        self.compiled.iter().flat_map(|(_, rewritten)| rewritten.names.iter().cloned()).collect()
     }
 
     /// Evaluates it. An `if` without `else` may give no result.
@@ -54,8 +53,9 @@ impl JinjaExpression {
         &self,
         scope: &Arc<ValueScope>,
         place: SourceLocation,
+        warnings: &mut Vec<JinjaError>,
     ) -> Result<Option<Datum>, JinjaFailure> {
-        let (expression, edits) = self.compiled.as_ref().map_err(Clone::clone)?;
+        let (expression, rewritten) = self.compiled.as_ref().map_err(Clone::clone)?;
         let (result, trace) =
             traced(scope.marks, || match expression.eval(Value::from_dyn_object(Arc::clone(scope)))? {
                 // Only printing tells the two kinds of undefined values apart.
@@ -65,13 +65,14 @@ impl JinjaExpression {
         if let Some(reason) = trace.unavailable {
             return Err(JinjaFailure::Unavailable(reason));
         }
+        warnings.extend(trace.doubtful_conditions.iter().map(|point| JinjaError::doubtful_condition(point, false)));
         match result {
             Ok(datum) => Ok(datum.map(|datum| datum.marked(trace.marks.only(Marks::OUTSIDE)))),
             Err(error) => Err(FailedEvaluation {
                 error: &error,
                 source: &self.source,
                 is_expression: true,
-                edits,
+                rewritten,
                 trace: &trace,
                 scope,
             }

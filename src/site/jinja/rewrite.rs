@@ -1,185 +1,84 @@
-//! Rewrites Jinja source where the library has no hook: comparisons become calls that check the types, and `file(…)`
-//! learns which variables its path is made of. Positions in the result can be mapped back.
+//! Writes a parsed source again, for all that the library has no hook for: operators become the filters of
+//! `operators.rs`, and `file(…)` learns which variables its path is made of. Positions in the result can be mapped back.
 
+mod expressions;
+mod statements;
+
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::LazyLock;
 
+use minijinja::Error;
 use minijinja::machinery::{self, Token};
 use minijinja::syntax::SyntaxConfig;
-use minijinja::{Error, ErrorKind};
 
-/// `a < b` becomes `__compare(a, "<", b)`.
-pub(super) const COMPARE_FUNCTION: &str = "__compare";
-/// `file(a ~ b)` becomes `__file(__path("a", "b"), a ~ b)`.
-pub(super) const FILE_FUNCTION: &str = "__file";
-pub(super) const PATH_FUNCTION: &str = "__path";
+use super::mutable::CHANGING_METHODS;
+use super::syntax::{SourceBody, check_depth};
+use expressions::ExpressionWriter;
+use statements::StatementWriter;
 
-/// Most operators in one expression. The compiler of the library recurses once for each.
-const OPERATORS_MAX: usize = 300;
+pub(super) use expressions::{HOST_FUNCTION_PREFIX, PATH_FUNCTION};
 
-pub(super) static SYNTAX: LazyLock<SyntaxConfig> = LazyLock::new(|| {
-    SyntaxConfig::builder()
-        .trim_blocks(true)
-        .lstrip_blocks(true)
-        .keep_trailing_newline(true)
-        .build()
-        .expect("the delimiters are the usual ones")
-});
+/// The syntax of the result. Its white space is final.
+pub(super) fn rewritten_syntax() -> SyntaxConfig {
+    SyntaxConfig::builder().keep_trailing_newline(true).build().expect("the delimiters are the usual ones")
+}
 
-type PlacedToken<'s> = (Token<'s>, Range<usize>);
-
-/// The replacements for one source, in order.
+/// A source as the library gets it.
 #[derive(Debug, Default)]
-pub(super) struct SourceEdits(Vec<(Range<usize>, String)>);
-
-/// The operands and comparison operators since the last token of lower precedence.
-#[derive(Default)]
-struct ComparisonChain {
-    start: Option<usize>,
-    operators: Vec<Range<usize>>,
+pub(super) struct RewrittenSource {
+    pub(super) text: String,
+    /// Parts of the text, each with the part of the source that it stands for.
+    places: Vec<(Range<usize>, Range<usize>)>,
+    /// The variables that it reads.
+    pub(super) names: BTreeSet<String>,
+    /// Whether the last newline of the source is printed. After a tag it is not.
+    pub(super) prints_last_newline: bool,
 }
 
-impl SourceEdits {
-    /// Checks the syntax of an expression or template, and finds its replacements.
-    pub(super) fn find(source: &str, is_expression: bool) -> Result<Self, Error> {
-        let tokens = tokens(source, is_expression)?;
-        let is_operator = |(token, _): &&PlacedToken<'_>| match token {
-            Token::Ident(word) => ["and", "or", "not", "if", "is", "in"].contains(word),
-            token => !matches!(token, Token::Str(_) | Token::String(_) | Token::Int(_) | Token::Comma | Token::Colon),
+impl RewrittenSource {
+    /// Checks the syntax of an expression or template, and rewrites it. Positions in an error count from `body`.
+    pub(super) fn new(body: &SourceBody<'_>) -> Result<Self, Error> {
+        let (tokens, result) = body.tokens();
+        result.and_then(|()| check_depth(&tokens))?;
+        let is_own_name = |name: &str| {
+            tokens.windows(2).any(|pair| match (&pair[0].0, &pair[1].0) {
+                (Token::Ident("macro" | "import" | "as"), Token::Ident(word)) => *word == name,
+                (Token::Comma, Token::Ident(word)) => *word == name && !body.text[pair[1].1.end..].starts_with('('),
+                _ => false,
+            })
         };
-        let mut tags =
-            tokens.split(|(token, _)| matches!(token, Token::VariableEnd | Token::BlockEnd | Token::TemplateData(_)));
-        if tags.any(|tag| tag.iter().filter(is_operator).count() > OPERATORS_MAX) {
-            return Err(Error::new(
-                ErrorKind::OutOfFuel,
-                format!("an expression has more than {OPERATORS_MAX} operators and brackets"),
-            ));
-        }
-        if is_expression {
-            machinery::parse_expr(source)?;
+        let mut writer = ExpressionWriter::new(body, is_own_name("exists"));
+        let mut prints_last_newline = false;
+        if body.is_expression {
+            writer.write(&machinery::parse_expr(body.text)?);
         } else {
-            machinery::parse(source, "", SYNTAX.clone())?;
+            let changes = |call: &[(Token<'_>, _)]| matches!(call, [(Token::Dot, _), (Token::Ident(name), _), (Token::ParenOpen, _)] if CHANGING_METHODS.contains(name));
+            let template = machinery::parse(body.text, "", body.config.clone())?;
+            let mut statements = StatementWriter::new(&mut writer, body.text, body.tag_line_indentations(&tokens));
+            prints_last_newline = statements.write_template(&template, tokens.windows(3).any(changes));
         }
-        let mut edits = Self::default();
-        edits.find_comparisons(source, &tokens);
-        edits.find_file_calls(&tokens);
-        edits.0.sort_by_key(|(range, _)| (range.start, range.end));
-        Ok(edits)
+        let (text, places, names) = writer.finish();
+        Ok(Self { text, places, names, prints_last_newline })
     }
 
-    fn find_comparisons(&mut self, source: &str, tokens: &[PlacedToken<'_>]) {
-        let (mut chain, mut outer) = (ComparisonChain::default(), Vec::new());
-        let (mut end, mut is_loop_target) = (0, false);
-        for (index, (token, range)) in tokens.iter().enumerate() {
-            let before = |distance: usize| index.checked_sub(distance).map(|index| &tokens[index].0);
-            let next = tokens.get(index + 1).map(|(token, _)| token);
-            match token {
-                Token::Ident(word) if matches!(before(1), Some(Token::BlockStart)) => is_loop_target = *word == "for",
-                Token::Ident(_) if is_member_name(tokens, index) => {}
-                Token::Ident("in") if std::mem::take(&mut is_loop_target) => self.close(source, &mut chain, end),
-                Token::Ident("not") if matches!(next, Some(Token::Ident("in"))) => {
-                    chain.operators.push(range.start..tokens[index + 1].1.end)
-                }
-                Token::Ident("in") if matches!(before(1), Some(Token::Ident("not"))) => {}
-                Token::Ident("in") | Token::Eq | Token::Ne | Token::Lt | Token::Lte | Token::Gt | Token::Gte => {
-                    chain.operators.push(range.clone())
-                }
-                Token::Ident("recursive")
-                    if matches!(next, Some(Token::BlockEnd))
-                        && chain.operators.last().is_some_and(|last| last.end < end) =>
-                {
-                    self.close(source, &mut chain, end)
-                }
-                Token::Ident("and" | "or" | "not" | "if" | "else")
-                | Token::Comma
-                | Token::Colon
-                | Token::Assign
-                | Token::TemplateData(_)
-                | Token::VariableStart
-                | Token::VariableEnd
-                | Token::BlockStart
-                | Token::BlockEnd => self.close(source, &mut chain, end),
-                Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
-                    chain.start.get_or_insert(range.start);
-                    outer.push(std::mem::take(&mut chain));
-                }
-                Token::ParenClose | Token::BracketClose | Token::BraceClose => {
-                    self.close(source, &mut chain, end);
-                    chain = outer.pop().unwrap_or_default();
-                }
-                _ => _ = chain.start.get_or_insert(range.start),
-            }
-            end = range.end;
-        }
-        self.close(source, &mut chain, end);
+    /// The part of the source that an error of the library is about.
+    pub(super) fn original_range(&self, error: &Error) -> Option<Range<usize>> {
+        // Each tag begins a line, so an error that has only a line is about the first expression from there on.
+        let line_start = || Some(self.text.split_inclusive('\n').take(error.line()? - 1).map(str::len).sum::<usize>());
+        let around = |range: Range<usize>| {
+            let around = self.places.iter().filter(|(part, _)| part.start <= range.start && range.end <= part.end);
+            around.min_by_key(|(part, _)| part.len())
+        };
+        let after = |offset: usize| {
+            let later = self.places.iter().filter(|(part, _)| part.end > offset);
+            later.min_by_key(|(part, _)| (part.start.max(offset), std::cmp::Reverse(part.end)))
+        };
+        let found = match error.range() {
+            Some(range) => around(range.clone())
+                .or_else(|| around(range.end.saturating_sub(1)..range.end))
+                .or_else(|| after(range.start)),
+            None => after(line_start()?),
+        };
+        found.map(|(_, original)| original.clone())
     }
-
-    fn close(&mut self, source: &str, chain: &mut ComparisonChain, end: usize) {
-        let ComparisonChain { start, operators } = std::mem::take(chain);
-        let Some(start) = start.filter(|_| !operators.is_empty()) else { return };
-        self.0.push((start..start, format!(" {COMPARE_FUNCTION}(")));
-        self.0.extend(operators.into_iter().map(|range| (range.clone(), format!(",'{}',", &source[range]))));
-        self.0.push((end..end, ")".to_owned()));
-    }
-
-    fn find_file_calls(&mut self, tokens: &[PlacedToken<'_>]) {
-        for (index, pair) in tokens.windows(2).enumerate() {
-            let [(Token::Ident("file"), name), (Token::ParenOpen, parenthesis)] = pair else { continue };
-            if is_member_name(tokens, index) {
-                continue;
-            }
-            let (mut depth, mut variables) = (1, String::new());
-            for (index, (token, _)) in tokens.iter().enumerate().skip(index + 2) {
-                match token {
-                    Token::ParenOpen => depth += 1,
-                    Token::ParenClose if depth == 1 => break,
-                    Token::ParenClose => depth -= 1,
-                    Token::Ident(name) if !is_member_name(tokens, index) => variables += &format!("'{name}',"),
-                    _ => {}
-                }
-            }
-            self.0.push((name.start..parenthesis.end, format!("{FILE_FUNCTION}({PATH_FUNCTION}({variables}),")));
-        }
-    }
-
-    pub(super) fn apply(&self, source: &str) -> String {
-        let (mut result, mut copied) = (String::with_capacity(source.len()), 0);
-        for (range, text) in &self.0 {
-            result.extend([&source[copied..range.start], text]);
-            copied = range.end;
-        }
-        result + &source[copied..]
-    }
-
-    /// The offset in the source for one in the result.
-    pub(super) fn original_offset(&self, mut offset: usize) -> usize {
-        for (range, text) in &self.0 {
-            if offset < range.start + text.len() {
-                return offset.min(range.start);
-            }
-            offset = offset + range.len() - text.len();
-        }
-        offset
-    }
-}
-
-pub(super) fn tokens(source: &str, is_expression: bool) -> Result<Vec<PlacedToken<'_>>, Error> {
-    let mut tokens = Vec::new();
-    for token in machinery::tokenize(source, is_expression, SYNTAX.clone()) {
-        let (token, span) = token?;
-        if is_expression && matches!(token, Token::VariableEnd) {
-            return Err(Error::new(ErrorKind::SyntaxError, "unexpected }}"));
-        }
-        tokens.push((token, span.start_offset as usize..span.end_offset as usize));
-    }
-    Ok(tokens)
-}
-
-/// Whether the word at `index` names an attribute, a filter or a test.
-pub(super) fn is_member_name(tokens: &[PlacedToken<'_>], index: usize) -> bool {
-    matches!(
-        &tokens[..index],
-        [.., (Token::Dot | Token::Pipe | Token::Ident("is"), _)]
-            | [.., (Token::Ident("is"), _), (Token::Ident("not"), _)]
-    )
 }

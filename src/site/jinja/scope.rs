@@ -1,8 +1,9 @@
-//! The names that an expression can use: the values of its graph file, loop variables, `host`, `facts` and `file`.
+//! The names that an expression can use: the values of its graph file, loop variables, `host`, `facts`, `file` and
+//! `exists`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::SourceLocation;
@@ -10,8 +11,9 @@ use mgmt_resources::system::paths::normalize_path;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
 
-use super::data::Datum;
-use super::rewrite::FILE_FUNCTION;
+use super::data::{DataEntry, Datum};
+use super::mutable::changeable_copy;
+use super::rewrite::HOST_FUNCTION_PREFIX;
 use super::trace::{FailedLookup, Marks, TemplateInput, Unavailable, add_marks, with_trace};
 use crate::host_files::HostFiles;
 
@@ -26,7 +28,16 @@ pub(crate) struct LazyFacts {
 
 impl LazyFacts {
     pub(crate) fn new(collect: impl FnOnce() -> serde_json::Value + Send + 'static) -> Arc<Self> {
-        let collect = Box::new(move || Datum::from_json(&collect(), Marks::NONE, SourceLocation::START));
+        let collect = Box::new(move || {
+            let (facts, place) = (collect(), SourceLocation::START);
+            let mut entries = Datum::from_json(&facts, Marks::NONE, place).entries().unwrap_or_default().to_vec();
+            // A label has no quotes, so `canary=no` is a word.
+            for labels in entries.iter_mut().filter(|entry| entry.name() == "labels") {
+                let word = |label: &DataEntry| DataEntry { key: label.key.clone(), datum: label.datum.as_word() };
+                labels.datum = Datum::map(labels.datum.entries().unwrap_or_default().iter().map(word).collect(), place);
+            }
+            Datum::map(entries, place)
+        });
         Arc::new(Self { facts: LazyLock::new(collect), used: Mutex::default() })
     }
 
@@ -81,6 +92,7 @@ struct FileNames {
     values: Mutex<BTreeMap<Box<str>, Binding>>,
     facts: Arc<LazyFacts>,
     file_function: Value,
+    exists_function: Value,
 }
 
 /// The names at one place of a graph file.
@@ -101,11 +113,20 @@ impl ValueScope {
         directory: PathBuf,
         marks: Marks,
     ) -> Arc<Self> {
-        let file_function = Value::from_function(move |earlier: u8, path: &str| {
-            read_file(files.as_deref(), normalize_path(&directory.join(path)), Marks(earlier))
-        });
+        let function = |read: fn(Option<&HostFiles>, &Path, Marks) -> Value| {
+            let (files, directory) = (files.clone(), directory.clone());
+            Value::from_function(move |earlier: u8, path: &str| {
+                let path_marks = end_path(Marks(earlier))?;
+                Ok::<_, Error>(read(files.as_deref(), &normalize_path(&directory.join(path)), path_marks))
+            })
+        };
+        let (file_function, exists_function) = (function(read_file), function(path_exists));
         let values = Mutex::new(BTreeMap::from([("host".into(), Ok(Datum::new(host, SourceLocation::START)))]));
-        Arc::new(Self { file: Arc::new(FileNames { values, facts, file_function }), variables: Vec::new(), marks })
+        Arc::new(Self {
+            file: Arc::new(FileNames { values, facts, file_function, exists_function }),
+            variables: Vec::new(),
+            marks,
+        })
     }
 
     /// The scope inside a `for` or `when`, whose expression had these marks.
@@ -146,14 +167,19 @@ impl Object for ValueScope {
             trace.add_input(TemplateInput::Name(key.clone()));
         });
         let not_given = match self.get(name) {
-            Some(Ok(datum)) => return Some(datum.read()),
-            Some(Err(Unavailable::NotGiven(name, place))) => Some((name, place)),
+            Some(Ok(datum)) => return Some(read_value(name, &datum)),
+            Some(Err(Unavailable::NotGiven(missing))) => Some(missing),
             Some(Err(reason)) => {
                 set_unavailable(reason);
                 return None;
             }
             None if name == "facts" => return Some(Value::from_dyn_object(Arc::clone(&self.file.facts))),
-            None if name == FILE_FUNCTION => return Some(self.file.file_function.clone()),
+            None if name.strip_prefix(HOST_FUNCTION_PREFIX) == Some("file") => {
+                return Some(self.file.file_function.clone());
+            }
+            None if name.strip_prefix(HOST_FUNCTION_PREFIX) == Some("exists") => {
+                return Some(self.file.exists_function.clone());
+            }
             None if is_function(name) => return None,
             None => None,
         };
@@ -164,13 +190,28 @@ impl Object for ValueScope {
     }
 }
 
-/// Whether a name belongs to the language.
-pub(super) fn is_function(name: &str) -> bool {
-    name.starts_with("__") || ["range", "dict", "namespace", "error", "loop", "self", "super", "caller"].contains(&name)
+/// A value, or the template's own copy if it changes lists and maps.
+fn read_value(name: &str, datum: &Datum) -> Value {
+    let value = datum.read();
+    match with_trace(|trace| trace.copies.as_ref().map(|copies| copies.get(name).cloned())) {
+        None => value,
+        Some(Some(copy)) => copy,
+        Some(None) => {
+            let copy = changeable_copy(&value);
+            with_trace(|trace| trace.copies.get_or_insert_default().insert(name.to_owned(), copy.clone()));
+            copy
+        }
+    }
 }
 
-/// `file(PATH)`. The evaluation has the marks of the path, and had the `earlier` ones before.
-fn read_file(files: Option<&HostFiles>, path: PathBuf, earlier: Marks) -> Result<Value, Error> {
+/// Whether a name belongs to the language.
+pub(super) fn is_function(name: &str) -> bool {
+    name.starts_with(HOST_FUNCTION_PREFIX)
+        || ["range", "dict", "namespace", "error", "loop", "self", "super", "caller", "omit"].contains(&name)
+}
+
+/// Returns the marks of a path that has just been evaluated. The evaluation had the `earlier` ones before.
+fn end_path(earlier: Marks) -> Result<Marks, Error> {
     let path_marks = add_marks(Marks::NONE);
     add_marks(earlier | Marks::OUTSIDE);
     with_trace(|trace| trace.add_input(TemplateInput::HostFile));
@@ -178,16 +219,35 @@ fn read_file(files: Option<&HostFiles>, path: PathBuf, earlier: Marks) -> Result
         with_trace(|trace| trace.has_foreign_path = true);
         return Err(ErrorKind::InvalidOperation.into());
     }
-    match files.map(|files| files.get(&path)) {
+    Ok(path_marks)
+}
+
+fn wait_for_file(path: &Path, path_marks: Marks, why: &str) {
+    let file = match path_marks.has(Marks::HIDDEN) {
+        true => "a file with a secret name".to_owned(),
+        false => format!("the file {}", path.display()),
+    };
+    set_unavailable(Unavailable::Waiting(format!("{file}: {why}").into()));
+}
+
+/// `file(PATH)`.
+fn read_file(files: Option<&HostFiles>, path: &Path, path_marks: Marks) -> Value {
+    match files.map(|files| files.get(path)) {
         None => {}
         Some(Ok(file)) => {
-            add_marks(if file.is_private { Marks::PRIVATE } else { Marks::NONE });
-            return Ok(file.text.into());
+            if file.is_private {
+                add_marks(Marks::PRIVATE);
+                mgmt_engine::redaction::add_secret(&file.text);
+            }
+            return file.text.into();
         }
-        Some(Err(why)) if path_marks.has(Marks::HIDDEN) => {
-            set_unavailable(Unavailable::Waiting(format!("a file with a secret name: {why}").into()))
-        }
-        Some(Err(why)) => set_unavailable(Unavailable::Waiting(format!("the file {}: {why}", path.display()).into())),
+        Some(Err(why)) => wait_for_file(path, path_marks, &why),
     }
-    Ok("".into())
+    "".into()
+}
+
+/// `exists(PATH)`.
+fn path_exists(files: Option<&HostFiles>, path: &Path, path_marks: Marks) -> Value {
+    let exists = files.map_or(Ok(true), |files| files.exists(path));
+    exists.inspect_err(|why| wait_for_file(path, path_marks, why)).unwrap_or_default().into()
 }

@@ -11,9 +11,11 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 
 use super::data::{Datum, fingerprint};
 use super::environment::new_environment;
-use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded};
-use super::rewrite::{self, SourceEdits};
+use super::errors::{FailedEvaluation, JinjaError, JinjaFailure, is_guarded, prepare};
+use super::limits::has_earlier_rules;
+use super::rewrite::RewrittenSource;
 use super::scope::{ValueScope, is_function};
+use super::syntax;
 use super::trace::{EvaluationTrace, Marks, TemplateInput, add_marks, traced, with_trace};
 use crate::site_files::SiteFiles;
 
@@ -32,13 +34,14 @@ struct TemplateSources {
 struct TemplateFile {
     text: Arc<SourceText>,
     fingerprint: u64,
-    edits: Result<SourceEdits, JinjaError>,
+    rewritten: Result<RewrittenSource, JinjaError>,
 }
 
 /// The result of a template.
 #[derive(Debug)]
 pub(crate) struct RenderedTemplate {
     pub(crate) text: Datum,
+    pub(crate) warnings: Vec<JinjaError>,
     inputs: Vec<(TemplateInput, Option<u64>)>,
 }
 
@@ -52,8 +55,8 @@ impl TemplateSources {
         let template = (!file.is_missing).then(|| {
             Arc::new(match file.text() {
                 Ok(text) => TemplateFile {
-                    fingerprint: fingerprint(text.as_str()),
-                    edits: prepare(text.as_str()).map_err(|error| *error),
+                    fingerprint: fingerprint((text.as_str(), has_earlier_rules())),
+                    rewritten: prepare_template(text.as_str()).map_err(|error| *error),
                     text,
                 },
                 Err(problem) => {
@@ -62,7 +65,7 @@ impl TemplateSources {
                         format!("the template {}", problem.message),
                         "a template is a text in UTF-8; `source` copies any file",
                     );
-                    TemplateFile { text: Arc::default(), fingerprint: 1, edits: Err(error) }
+                    TemplateFile { text: Arc::default(), fingerprint: 1, rewritten: Err(error) }
                 }
             })
         });
@@ -79,17 +82,25 @@ impl TemplateSources {
             with_trace(|trace| trace.has_foreign_path = true);
             return String::new();
         }
-        let path = normalize_path(&Path::new(parent).with_file_name(name)).to_string_lossy().into_owned();
-        with_trace(|trace| trace.add_input(TemplateInput::Template(path.as_str().into())));
-        path
+        // As in a role of Ansible, a name may also start in the directory `templates`, or beside that.
+        let templates = Path::new(parent).ancestors().find(|directory| directory.ends_with("templates"));
+        let directories =
+            [Path::new(parent).parent(), templates, templates.and_then(Path::parent)].into_iter().flatten();
+        let mut paths =
+            directories.map(|directory| normalize_path(&directory.join(name)).to_string_lossy().into_owned());
+        let first = paths.clone().next().unwrap_or_default();
+        let exists = |path: &String| {
+            with_trace(|trace| trace.add_input(TemplateInput::Template(path.as_str().into())));
+            self.get(path).is_some()
+        };
+        paths.find(exists).unwrap_or(first)
     }
 }
 
 /// Checks the syntax of a template.
-fn prepare(source: &str) -> Result<SourceEdits, Box<JinjaError>> {
+fn prepare_template(source: &str) -> Result<RewrittenSource, Box<JinjaError>> {
     // The text before a comment is a token of its own, also if the comment never ends.
-    for (token, span) in minijinja::machinery::tokenize(source, false, rewrite::SYNTAX.clone()).map_while(Result::ok) {
-        let end = span.end_offset as usize;
+    for (token, std::ops::Range { end, .. }) in syntax::tokens(source, false) {
         if matches!(token, Token::TemplateData(_)) && source[..end].ends_with('$') && source[end..].starts_with("{#") {
             return Err(JinjaError::mistake(
                 end - 1..end + 2,
@@ -99,7 +110,23 @@ fn prepare(source: &str) -> Result<SourceEdits, Box<JinjaError>> {
             .into());
         }
     }
-    SourceEdits::find(source, false).map_err(|error| JinjaError::syntax(&error, source).into())
+    prepare(source, false)
+}
+
+impl TemplateFile {
+    /// As in Ansible, a result ends with at least as many newlines as its template, and the template's last newline is
+    /// not added to one that the result has already.
+    fn with_last_newlines(&self, mut text: String) -> String {
+        let newlines = |text: &str| text.len() - text.trim_end_matches('\n').len();
+        if text.is_empty() || has_earlier_rules() {
+            return text;
+        }
+        if self.rewritten.as_ref().is_ok_and(|rewritten| rewritten.prints_last_newline) {
+            text.pop();
+        }
+        let missing = newlines(self.text.as_str()).saturating_sub(newlines(&text));
+        text + &"\n".repeat(missing)
+    }
 }
 
 impl TemplateSet {
@@ -113,8 +140,8 @@ impl TemplateSet {
             let (for_paths, sources) = (Arc::clone(&self.sources), Arc::clone(&self.sources));
             environment.set_path_join_callback(move |name, parent| for_paths.included_path(name, parent).into());
             environment.set_loader(move |path| {
-                let rewritten = |file: Arc<TemplateFile>| match &file.edits {
-                    Ok(edits) => Ok(edits.apply(file.text.as_str())),
+                let rewritten = |file: Arc<TemplateFile>| match &file.rewritten {
+                    Ok(rewritten) => Ok(rewritten.text.clone()),
                     Err(_) => Err(Error::from(ErrorKind::SyntaxError)),
                 };
                 if path.is_empty() {
@@ -153,14 +180,17 @@ impl TemplateSet {
         let (result, trace) = traced(scope.marks, || {
             with_trace(|trace| trace.add_input(TemplateInput::Template(Arc::clone(path))));
             let text = self.environment().get_template(path)?.render(Value::from_dyn_object(Arc::clone(scope)))?;
-            Datum::from_result(text.into(), SourceLocation::START)
+            let file = self.sources.get(path).ok_or(ErrorKind::TemplateNotFound)?;
+            Datum::from_result(file.with_last_newlines(text).into(), SourceLocation::START)
         });
         match (result, &trace.unavailable) {
             (_, Some(reason)) => Err(JinjaFailure::Unavailable(reason.clone())),
             (Err(error), None) => Err(self.explain(&error, path, &trace, scope).into()),
             (Ok(text), None) => {
                 let inputs = trace.inputs.into_iter().map(|input| (input.clone(), self.fingerprint(&input, scope)));
-                Ok(RenderedTemplate { text, inputs: inputs.collect() })
+                let warnings =
+                    trace.doubtful_conditions.iter().map(|point| JinjaError::doubtful_condition(point, true));
+                Ok(RenderedTemplate { text, warnings: warnings.collect(), inputs: inputs.collect() })
             }
         }
     }
@@ -177,17 +207,17 @@ impl TemplateSet {
             error = inner;
         }
         let path = error.name().unwrap_or(path);
-        let (file, no_edits) = (self.sources.get(path), SourceEdits::default());
+        let (file, empty) = (self.sources.get(path), RewrittenSource::default());
         let source = file.as_ref().map_or("", |file| file.text.as_str());
-        let edits = file.as_ref().and_then(|file| file.edits.as_ref().ok()).unwrap_or(&no_edits);
+        let rewritten = file.as_ref().and_then(|file| file.rewritten.as_ref().ok()).unwrap_or(&empty);
         JinjaError {
             template: Some(path.to_owned()),
-            ..FailedEvaluation { error, source, is_expression: false, edits, trace, scope }.explain()
+            ..FailedEvaluation { error, source, is_expression: false, rewritten, trace, scope }.explain()
         }
     }
 
     pub(crate) fn syntax_error(&self, path: &str) -> Option<JinjaError> {
-        let error = self.sources.get(path)?.edits.as_ref().err()?.clone();
+        let error = self.sources.get(path)?.rewritten.as_ref().err()?.clone();
         Some(JinjaError { template: Some(path.to_owned()), ..error })
     }
 
@@ -196,7 +226,7 @@ impl TemplateSet {
         let (Some(file), Ok(template)) = (self.sources.get(path), self.environment().get_template(path)) else {
             return Vec::new();
         };
-        let tokens = rewrite::tokens(file.text.as_str(), false).unwrap_or_default();
+        let tokens = syntax::tokens(file.text.as_str(), false);
         let unknown = template
             .undeclared_variables(false)
             .into_iter()
@@ -204,7 +234,7 @@ impl TemplateSet {
         let first_use = |name: String| {
             let is_use = |index: &usize| {
                 matches!(tokens[*index].0, Token::Ident(word) if word == name)
-                    && !rewrite::is_member_name(&tokens, *index)
+                    && !syntax::is_member_name(&tokens, *index)
             };
             let uses: Vec<_> = (0..tokens.len()).filter(is_use).collect();
             let may_be_defined = |index: &usize| {

@@ -2,12 +2,15 @@
 //! belongs to the thread.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::ops::BitOr;
 use std::sync::Arc;
 
-use minijinja::Value;
+use minijinja::{Error, ErrorKind, Value};
 
 use mgmt_base::diagnostic::SourceLocation;
+
+use super::limits::{EXPANSION_TIME_MAX, is_past_deadline, is_stack_deep};
 
 /// What a value was made from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -53,10 +56,20 @@ impl BitOr for Marks {
 pub(crate) enum Unavailable {
     /// It is not there yet. The text follows "waits for".
     Waiting(Arc<str>),
-    /// The value with this name has no default and was not given.
-    NotGiven(Arc<str>, SourceLocation),
+    /// A value has no default and was not given.
+    NotGiven(MissingValue),
     /// It has an error, which has been reported.
     Reported,
+}
+
+/// A value that was not given.
+#[derive(Debug, Clone)]
+pub(crate) struct MissingValue {
+    pub(crate) name: Arc<str>,
+    /// Where it is declared.
+    pub(crate) place: SourceLocation,
+    /// Whether it was set to null, and not only left empty. Then it is false, and `none`.
+    pub(crate) is_null: bool,
 }
 
 /// Something that a template has read.
@@ -76,7 +89,14 @@ pub(super) struct FailedLookup {
     /// Whether the author wrote the name, and decides which names exist.
     pub(super) is_certain: bool,
     /// The value that would have to be given.
-    pub(super) not_given: Option<(Arc<str>, SourceLocation)>,
+    pub(super) not_given: Option<MissingValue>,
+}
+
+/// An offset in a template, or in an expression.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct SourcePoint {
+    pub(super) source_name: String,
+    pub(super) offset: usize,
 }
 
 /// The record of one evaluation.
@@ -93,6 +113,18 @@ pub(super) struct EvaluationTrace {
     /// Number of names that were looked up in the scope.
     pub(super) scope_lookups: u64,
     pub(super) inputs: Vec<TemplateInput>,
+    /// Whether a secret was read since the last print.
+    pub(super) has_unprinted_secret: bool,
+    /// The offset of the last condition.
+    pub(super) condition_offset: usize,
+    /// Where a text that looks like a boolean was used as one.
+    pub(super) doubtful_conditions: Vec<SourcePoint>,
+    /// The limit that has ended it.
+    pub(super) exceeded_limit: Option<String>,
+    /// Once a template changes lists or maps: its own copies of the values that it has read.
+    pub(super) copies: Option<HashMap<String, Value>>,
+    /// Each empties a list or map of this evaluation. They may contain each other, or be too deep to drop recursively.
+    pub(super) cleanups: Vec<Box<dyn Fn()>>,
 }
 
 impl EvaluationTrace {
@@ -116,12 +148,35 @@ pub(super) fn with_trace<T>(access: impl FnOnce(&mut EvaluationTrace) -> T) -> T
 pub(super) fn add_marks(marks: Marks) -> Marks {
     with_trace(|trace| {
         trace.marks = trace.marks | marks;
+        trace.has_unprinted_secret |= marks.has(Marks::HIDDEN);
         trace.marks
     })
 }
 
+/// Ends the running evaluation if it is out of time or stack. Its steps and memory are counted by the library.
+pub(super) fn check_limits() -> Result<(), Error> {
+    with_trace(|trace| {
+        if trace.exceeded_limit.is_none() && is_stack_deep() {
+            trace.exceeded_limit = Some("a list or map contains itself, or is nested too deeply".to_owned());
+        } else if trace.exceeded_limit.is_none() && is_past_deadline() {
+            trace.exceeded_limit = Some(format!("the expansion takes longer than {} s", EXPANSION_TIME_MAX.as_secs()));
+        }
+        trace.exceeded_limit.clone().map_or(Ok(()), |limit| Err(Error::new(ErrorKind::OutOfFuel, limit)))
+    })
+}
+
 /// Runs an evaluation that starts with these marks.
-pub(super) fn traced<T>(marks: Marks, evaluate: impl FnOnce() -> T) -> (T, EvaluationTrace) {
+pub(super) fn traced<T>(
+    marks: Marks,
+    evaluate: impl FnOnce() -> Result<T, Error>,
+) -> (Result<T, Error>, EvaluationTrace) {
     TRACE.set(EvaluationTrace { marks, ..EvaluationTrace::default() });
-    (evaluate(), TRACE.take())
+    let (result, trace) = (evaluate(), TRACE.take());
+    trace.cleanups.iter().for_each(|cleanup| cleanup());
+    match (&trace.exceeded_limit, result) {
+        (_, Err(error)) if error.kind() == ErrorKind::OutOfFuel => (Err(error), trace),
+        // The library takes a list that has refused to be read for an empty one.
+        (Some(limit), _) => (Err(Error::new(ErrorKind::OutOfFuel, limit.clone())), trace),
+        (None, result) => (result, trace),
+    }
 }

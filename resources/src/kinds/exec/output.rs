@@ -4,6 +4,8 @@
 
 use std::collections::VecDeque;
 
+use mgmt_engine::redaction::blank_secrets;
+
 /// The longest line in the log. A longer line is split.
 const LINE_BYTES_MAX: usize = 4 * 1024;
 /// The most lines that are logged for one run.
@@ -189,6 +191,7 @@ fn shorten(line: &[u8]) -> String {
 /// Turns any bytes into text that is safe in a log and on a terminal.
 fn printable(line: &[u8]) -> String {
     let text = String::from_utf8_lossy(line);
+    let text = blank_secrets(&text);
     if !text.chars().any(|c| c.is_control() && c != '\t') {
         return text.into_owned();
     }

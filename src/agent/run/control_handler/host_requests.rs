@@ -119,7 +119,7 @@ impl AgentControlHandler {
                 && let Err(fault) = check.await
             {
                 let hidden = "its check has failed; the reason is hidden: sensitive resource";
-                let refusal = Some(if vertex.meta.sensitive { hidden.to_owned() } else { fault.to_string() });
+                let refusal = Some(if vertex.meta.hides_faults() { hidden.to_owned() } else { fault.to_string() });
                 refused.push(PendingWork {
                     resource: vertex.id.to_string(),
                     drift: String::new(),

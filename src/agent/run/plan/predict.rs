@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
+use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect};
 
 /// The prediction for one vertex.
@@ -60,6 +61,15 @@ impl Prediction {
     }
 }
 
+/// Another resource may have put a secret into the same file.
+fn without_secrets(change: ContentChange) -> ContentChange {
+    let blank = |bytes: Vec<u8>| match String::from_utf8(bytes) {
+        Ok(text) => blank_secrets(&text).into_owned().into_bytes(),
+        Err(binary) => binary.into_bytes(),
+    };
+    ContentChange { before: change.before.map(blank), after: change.after.map(blank), ..change }
+}
+
 /// Predicts the result for one vertex.
 pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext) -> Prediction {
     let vertex = &graph.vertices()[number];
@@ -72,7 +82,9 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             .unwrap_or_else(|_| Err(Fault::new("check took longer than meta.timeout"))),
     };
     let noop = vertex.meta.noop;
-    let hide = |text: String| if vertex.meta.sensitive { "differs (sensitive)".to_owned() } else { text };
+    let hide = |text: String| {
+        if vertex.meta.sensitive { "differs (sensitive)".to_owned() } else { blank_secrets(&text).into_owned() }
+    };
     match result {
         Ok(CheckResult::Converged) => match vertex.resource.planned_refresh().filter(|_| refresh_pending) {
             Some(refresh) => {
@@ -80,15 +92,17 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             }
             None => Prediction::new(PlannedResult::Ok),
         },
-        Ok(CheckResult::Unknown(_)) if vertex.meta.sensitive => {
+        Ok(CheckResult::Unknown(_)) if vertex.meta.hides_faults() => {
             Prediction::new(PlannedResult::Unknown { reason: "the reason is hidden: sensitive resource".to_owned() })
         }
-        Ok(CheckResult::Unknown(reason)) => Prediction::new(PlannedResult::Unknown { reason }),
+        Ok(CheckResult::Unknown(reason)) => {
+            Prediction::new(PlannedResult::Unknown { reason: blank_secrets(&reason).into_owned() })
+        }
         Ok(CheckResult::NotReady(condition)) => {
             Prediction::new(PlannedResult::Unknown { reason: format!("it waits for {condition}") })
         }
         Ok(CheckResult::Drifted(drift)) => {
-            let change = if vertex.meta.sensitive { None } else { drift.content_change() };
+            let change = if vertex.meta.sensitive { None } else { drift.content_change().map(without_secrets) };
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let result = PlannedResult::WouldChange { drift: hide(drift.to_string()), change, noop };
@@ -96,9 +110,9 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
         }
         Err(fault) => {
             let (lacks_something, missing_directory) = (fault.is_missing(), fault.directory().map(Into::into));
-            let fault = match vertex.meta.sensitive {
+            let fault = match vertex.meta.hides_faults() {
                 true => "the reason is hidden: sensitive resource".to_owned(),
-                false => fault.to_string(),
+                false => blank_secrets(&fault.to_string()).into_owned(),
             };
             let fault = vertex.meta.with_origin(fault);
             Prediction { lacks_something, missing_directory, ..Prediction::new(PlannedResult::WouldFail { fault }) }

@@ -3,8 +3,13 @@
 use super::topics::{KeyDoc, ProseTopic, key_doc};
 
 /// The topics of this file that are only a [`ProseTopic`].
-pub(super) const PROSE_TOPICS: [&ProseTopic; 9] =
-    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &DEPLOY];
+pub(super) const PROSE_TOPICS: [&ProseTopic; 11] =
+    [&VALUES, &LAYERS, &LOOPS, &TEMPLATES, &MODULES, &FACTS, &WAITING, &SECRETS, &TESTS, &UPGRADE, &DEPLOY];
+
+const FOR_DOC: &str =
+    "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. A list of these is a loop in a loop.";
+const HOSTS_DOC: &str = "Only on hosts that match any of these names or labels: 'web*', role=web. They must also match \
+                         each '&env=prod', and no '!web1'.";
 
 /// The top-level keys that only the second format has.
 pub const TOP_KEY_DOCS: [KeyDoc; 6] = [
@@ -18,7 +23,7 @@ pub const TOP_KEY_DOCS: [KeyDoc; 6] = [
 
 /// The keys of resources that only the second format has.
 pub const RESOURCE_KEY_DOCS: [KeyDoc; 3] = [
-    key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+    key_doc("for", "", FOR_DOC),
     key_doc("when", "", "Only if this expression is true. With a list, all must be."),
     key_doc("template", "", "For a file: the Jinja file that makes its contents (`mgmt explain templates`)."),
 ];
@@ -33,8 +38,10 @@ pub const VALUES: ProseTopic = ProseTopic {
         "Any text may contain {{ EXPRESSION }}, in the language of Jinja. A text that is one expression keeps the \
          type of its result. YAML needs quotes around a text that begins with {{, and inside { } and [ ]. The tag \
          !text keeps braces as they are. {% %} and {# #} are special only in templates.",
-        "Whole numbers, true and false have a type. All other text stays as written: 1.10, 0644, no. A value has \
-         the type of its default; a number also serves as a text. To compare a number with a text is an error.",
+        "A word without quotes prints as it is written, and equals that text: 1.10, 0644, no. It keeps its meaning: \
+         no, off and False are false in a condition, and 1.5 is a number in arithmetic and order. A quoted 'no' and \
+         the country NO are texts, and true. A value has the type of its default; a number also serves as a text. To \
+         compare a number with a text such as '12' is an error.",
         "entries: what each entry of a list or map has, with defaults. An unknown key in an entry is an error, and \
          so is a missing one without a default.",
         "`mgmt values FILE` shows each value and where it comes from. `mgmt expand FILE` prints the plain graph.",
@@ -95,17 +102,19 @@ pub const LAYERS: ProseTopic = ProseTopic {
     paragraphs: &[
         "layers: other values for some hosts. The order is: defaults, the layers as written, `with` of the file \
          that uses this one, --set NAME=VALUE. The last one wins.",
-        "NAME: replaces the whole value. NAME+: adds to the end of a list, or key by key to a map, and there again \
-         with KEY+:. An undeclared name or another type is an error.",
+        "NAME: replaces the whole value. NAME+: adds to the end of a list, or key by key to a map. NAME-: removes the \
+         listed items or keys. Inside a map, KEY+: and KEY-: work at any depth, and an empty KEY-: removes that key. \
+         MODULE/NAME: sets a value of a module, above its `with`. An undeclared name or another type is an error.",
         "`when` and `file` see the values so far, with those of `with` and --set on top. A value that has chosen a \
          layer cannot change in a later one.",
     ],
     keys: &[
-        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
+        key_doc("hosts", "", HOSTS_DOC),
         key_doc("when", "", "Only if this expression is true. With a list, all must be."),
         key_doc("values", "", "The values, as a map."),
         key_doc("file", "", "A file with such a map, relative to the graph file. One that ends in .age is a secret."),
         key_doc("optional", "", "With true, the file may be missing."),
+        key_doc("as", "", "The value that gets all the text of `file`, such as a private key."),
     ],
     example: r#"values:
   port: 80
@@ -128,13 +137,14 @@ pub const LOOPS: ProseTopic = ProseTopic {
     names: &["loops", "for", "when", "hosts"],
     paragraphs: &[
         "for, when and hosts work on resources, edges and `use`. `for` and `when` are expressions without braces.",
-        "`when` takes only true or false, and sees the variables of `for`. An edge to a resource that `when` or \
-         `hosts` leaves out is dropped.",
+        "`when` takes only true or false, and sees the variables of `for`. One of them is `loop`, with index, index0, \
+         first, last and length. An empty `hosts` is no host. An edge to a resource that `when` or `hosts` leaves out \
+         is dropped.",
     ],
     keys: &[
-        key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+        key_doc("for", "", FOR_DOC),
         key_doc("when", "", "Only if this expression is true. With a list, all must be."),
-        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
+        key_doc("hosts", "", HOSTS_DOC),
     ],
     example: r#"values:
   people:
@@ -156,10 +166,10 @@ pub const TEMPLATES: ProseTopic = ProseTopic {
         "template: a Jinja file that makes the contents of a `file`. Its path is relative to the graph file. It \
          sees the values of that file, the variables of `for`, `facts` and `host`. Besides the filters of Jinja and \
          methods such as .items() and .split(), templates and expressions have:",
-        "An undefined name or key is an error; ask with `is defined` or |default(…). Nothing is escaped. The line \
-         of a {% %} tag leaves no empty line, and the last newline stays. Lines end as in Unix. ${# would open a \
-         comment and is an error: put it between {% raw %} and {% endraw %}. {% include %} and {% import %} are \
-         relative to the template.",
+        "An undefined name or key is an error; ask with `is defined` or |default(…). Nothing is escaped. A line with \
+         nothing but {% %} tags vanishes whole, and the last newline stays. A first line `#jinja2: lstrip_blocks: \
+         True` sets options. Lines end as in Unix. ${# would open a comment and is an error: put it between {% raw %} \
+         and {% endraw %}. {% include %} and {% import %} are relative to the template.",
     ],
     keys: &[
         key_doc(
@@ -168,13 +178,25 @@ pub const TEMPLATES: ProseTopic = ProseTopic {
             "The text of a file on this host, without its last newline. It is watched, and sensitive unless all users \
          may read it.",
         ),
+        key_doc("exists(PATH)", "", "Whether a path exists on this host. It is watched."),
         key_doc("error(TEXT)", "", "Refuses the graph with this message."),
         key_doc("json, yaml", "", "The value as one line of JSON, or as YAML."),
         key_doc("quote", "", "The text as one word for a shell."),
-        key_doc("combine", "", "Merges maps: a|combine(b)."),
-        key_doc("regex_replace", "", "Replaces all matches; \\1 is the first group."),
-        key_doc("others", "", "b64encode, sha256, basename, dirname, bool"),
-        key_doc("tests", "", "is version('1.10', '>='), is match(REGEX), is search(REGEX)"),
+        key_doc("sha256", "", "The hash of the text."),
+        key_doc(
+            "of Ansible",
+            "",
+            "b64decode, b64encode, basename, bool, checksum, combine, comment, dict2items, difference, dirname, extract, \
+             flatten, from_json, from_yaml, hash, intersect, items2dict, log, mandatory, path_join, pow, product, root, \
+             splitext, subelements, symmetric_difference, ternary, to_json, to_nice_json, to_nice_yaml, to_yaml, \
+             type_debug, union",
+        ),
+        key_doc("patterns", "", "regex_replace, regex_search, regex_findall, regex_escape, with the syntax of Python."),
+        key_doc(
+            "tests",
+            "",
+            "is version('1.10', '>='), match, search, regex, contains, subset, superset, any, all, truthy, falsy, abs",
+        ),
     ],
     example: r#"{% for backend in backends %}
 server {{ backend.host }} {{ backend.address }}:{{ backend.value }}
@@ -187,8 +209,8 @@ pub const MODULES: ProseTopic = ProseTopic {
     paragraphs: &[
         "use: includes other graph files as modules. A module sees its own values, `facts` and `host`, and nothing \
          else. Its relative paths start at its own file.",
-        "Packages, units, files, users and keys have one name everywhere. Two resources for one of them must be \
-         equal, and their edges add up. A resource with a `path` needs no name, and edges may use the path. A \
+        "Packages, units, files, users and keys have one name everywhere. Several resources for one of them are \
+         merged, unless they contradict each other. A resource with a `path` needs no name, and edges may use the path. A \
          `name` beside a path, and the names of exec, noop, timer, msg and line, belong to the module: from outside \
          they are exec[app/migrate].",
         "A directory is a graph too. If its name ends in .d, its *.yaml files are one graph; each has its own \
@@ -198,9 +220,11 @@ pub const MODULES: ProseTopic = ProseTopic {
     keys: &[
         key_doc("module", "", "A NAME for modules/NAME/graph.yaml beside this file or above it, or a path."),
         key_doc("name", "", "The name of this use. A second use of one module needs it."),
-        key_doc("with", "", "Values for the module."),
-        key_doc("hosts", "", "Only on these hosts: names with `*` and `?`, or labels such as `role=web`."),
-        key_doc("for", "", "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`."),
+        key_doc("with", "", "Values for the module: a map, or an expression that gives one."),
+        key_doc("after", "", "All its resources wait for these: module[NAME], or a resource such as pkg[curl]."),
+        key_doc("notify", "", "A change of any of its resources refreshes these."),
+        key_doc("hosts", "", HOSTS_DOC),
+        key_doc("for", "", FOR_DOC),
         key_doc("when", "", "Only if this expression is true. With a list, all must be."),
     ],
     example: r#"use:
@@ -224,7 +248,7 @@ pub const FACTS: ProseTopic = ProseTopic {
         key_doc("address", "", "The address of the interface with the default route."),
         key_doc("addresses", "", "A list of addresses for each interface."),
         key_doc("fqdn", "", "The name with its domain, from /etc/hosts."),
-        key_doc("os", "", "id, version (a text), major (a number), codename."),
+        key_doc("os", "", "id (debian), family (Debian, RedHat), version (a text), major (a number), codename."),
         key_doc("cpus, memory", "", "The number of processors, and bytes."),
         key_doc("architecture", "", "As the kernel calls it: x86_64, aarch64."),
         key_doc("mounts", "", "device and fstype for each mount point."),
@@ -315,12 +339,15 @@ pub const SECRETS: ProseTopic = ProseTopic {
          of `mgmt secret` take the hosts from the mesh, or from --mesh FILE.",
         "A resource that is made from a secret is sensitive. A secret is refused in an export, in a kv, and in a \
          name or path. A host that has joined later waits, and `mgmt status` names it until the next rekey. The \
-         names of the values are not encrypted.",
+         names of the values are not encrypted. The texts of secrets are blanked in all that tools print.",
+        "For git, write `*.age diff=secret merge=secret` into .gitattributes. Then set diff.secret.textconv to \
+         'mgmt secret show', and merge.secret.driver to 'mgmt secret merge %O %A %B %P --mesh fleet.yaml'.",
     ],
     keys: &[
         key_doc("edit FILE", "", "Opens it in an editor, with your key in ~/.ssh or --identity."),
-        key_doc("encrypt FILE", "", "Replaces a plain value file by FILE.age."),
+        key_doc("encrypt FILE", "", "Replaces a value file, or a whole file such as a key, by FILE.age."),
         key_doc("rekey", "", "Encrypts all secrets again, after hosts or operators have changed."),
+        key_doc("show FILE", "", "Prints its plain text."),
     ],
     example: r#"values:
   # Without a default: the secret gives it.
@@ -329,6 +356,57 @@ layers:
 # Only these hosts can decrypt the file.
 - hosts: ['db*']
   file: secrets/db.yaml.age"#,
+};
+
+/// The topic `tests`.
+pub const TESTS: ProseTopic = ProseTopic {
+    names: &["tests", "test"],
+    paragraphs: &[
+        "`mgmt test` runs the files tests/*.yaml beside a graph file, and those of its modules. Each is a list of \
+         tests. A test expands the graph for an assumed host, and compares the result. Nothing is applied.",
+    ],
+    keys: &[
+        key_doc("name", "", "What it shows."),
+        key_doc("host", "host1", "The name of the host."),
+        key_doc("facts", "", "Facts that differ from those of a Debian 13 with 2 processors and 4 GiB."),
+        key_doc("values", "", "Values, above all layers."),
+        key_doc("files", "", "The files that file(PATH) and exists(PATH) find, each with its text."),
+        key_doc(
+            "expect",
+            "",
+            "Resources that must be there, each with parameters that must be equal. `contains` and `lacks` look for \
+             texts in its contents.",
+        ),
+        key_doc("absent", "", "Resources that must not be there."),
+        key_doc("error", "", "A part of the error that the graph must have."),
+    ],
+    example: r#"- name: TLS moves the port
+  values:
+    tls: true
+  expect:
+    file[/etc/shop.conf]:
+      mode: '0644'
+      contains:
+      - listen 443
+  absent:
+  - svc[redirect]"#,
+};
+
+/// The topic `upgrade`.
+pub const UPGRADE: ProseTopic = ProseTopic {
+    names: &["upgrade"],
+    paragraphs: &[
+        "Earlier releases read some graphs differently: `off` was true, 1.5 was a text, an empty `hosts` meant all \
+         hosts, and templates lost or kept other white space.",
+        "An upgrade alone changes no host. Where the result differs for a graph that a host has run, it holds those \
+         resources and the purges above them, and `mgmt status` names them. `mgmt validate` names them beforehand, and \
+         `mgmt plan` shows the changes. The hold ends with `mgmt resume --accept`, with an edit of the graph, and with \
+         the next deploy. A host that has never run the graph holds nothing.",
+    ],
+    keys: &[],
+    example: r#"values:
+  # This was true in a condition, and is false now.
+  ssl: off"#,
 };
 
 #[cfg(test)]
@@ -342,6 +420,7 @@ mod tests {
             (LAYERS, &LAYER_KEYS[..]),
             (DEPLOY, &mgmt_site::deploy_settings::DEPLOY_KEYS),
             (MODULES, &USE_KEYS),
+            (TESTS, &mgmt_site::expectations::TEST_KEYS),
             (COLLECT, &MESH_ITEM_KEYS),
         ] {
             assert_eq!(topic.keys.iter().map(|key| key.name).collect::<Vec<_>>(), keys);

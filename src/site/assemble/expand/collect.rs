@@ -9,7 +9,6 @@ use mgmt_store::{Key, Space};
 use super::expander::Expander;
 use super::rounds::is_value_name;
 use super::shapes;
-use crate::assemble::convert::glob_matches_host;
 use crate::document::{NESTING_MAX, YamlNode};
 use crate::jinja::{Binding, DataEntry, DataType, Datum, Marks, Unavailable, ValueScope};
 
@@ -130,7 +129,7 @@ impl Expander<'_> {
         }
         let mut entries = Vec::new();
         for (host, member) in &self.mesh().hosts {
-            if hosts.as_ref().is_some_and(|patterns| !patterns.iter().any(|pattern| glob_matches_host(pattern, host))) {
+            if hosts.as_ref().is_some_and(|choice| !choice.contains(host, |_| None)) {
                 continue;
             }
             let (Some(pattern), Some(start)) = (&map, fixed_part) else {
@@ -177,7 +176,9 @@ fn announced(bytes: &[u8], shape: Option<&Datum>, name: &str, place: SourceLocat
         match Some(text).filter(|text| text.starts_with(['[', '{'])).and_then(|text| serde_json::from_str(text).ok()) {
             Some(json) => Datum::from_json(&json, Marks::FOREIGN, place),
             None if shape.is_some_and(|shape| shape.data_type() == DataType::Text) => {
-                Datum::new(text, place).marked(Marks::FOREIGN)
+                let is_word = shape.is_some_and(|shape| shape.is_numeric() || shape.as_bool().is_some());
+                let datum = Datum::new(text, place).marked(Marks::FOREIGN);
+                if is_word { datum.as_word() } else { datum }
             }
             None => Datum::typed(text, place).marked(Marks::FOREIGN),
         };

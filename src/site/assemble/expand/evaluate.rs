@@ -4,13 +4,14 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_base::diagnostic::{GraphProblem, Severity, SourceLocation};
+use mgmt_engine::redaction::add_secret;
 
 use super::expander::{ErrorHandling, Expander};
 use crate::document::{GRAPH_FILE_BYTES_MAX, YamlNode, YamlPairs, YamlValue};
 use crate::jinja::{
     Binding, DataEntry, Datum, JinjaError, JinjaExpression, JinjaFailure, Marks, RenderedTemplate, TextPiece,
-    Unavailable, ValueScope,
+    Unavailable, ValueScope, text_or_word,
 };
 
 /// An expression, and the text that it is a part of.
@@ -41,6 +42,15 @@ fn visit_texts<'d>(node: YamlNode<'d>, visit: &mut impl FnMut(&'d str, SourceLoc
     }
 }
 
+/// Whether a text has an `{% if %}` or the like.
+fn has_statements(text: &str) -> bool {
+    let is_statement = |tag: &str| {
+        let tag = tag.trim_start_matches(['-', '+', ' ']);
+        ["if ", "for ", "set ", "raw", "include "].iter().any(|keyword| tag.starts_with(keyword))
+    };
+    text.split("{%").skip(1).any(is_statement) && text.contains("%}")
+}
+
 pub(super) fn has_expressions(node: YamlNode<'_>) -> bool {
     let mut found = false;
     visit_texts(node, &mut |_, _| found = true);
@@ -54,6 +64,14 @@ pub(super) fn all_of<T>(parts: impl Iterator<Item = Result<T, Unavailable>>) -> 
     first_failure.map_or(Ok(values), Err)
 }
 
+/// Lets a secret be blanked wherever a tool prints it. A switch in a secret file tells nothing by its text.
+fn register_secret(datum: Datum) -> Datum {
+    if let Some(text) = datum.text().filter(|_| datum.marks.has(Marks::HIDDEN) && datum.as_bool().is_none()) {
+        add_secret(&text);
+    }
+    datum
+}
+
 impl Expander<'_> {
     pub(super) fn evaluate(&mut self, node: YamlNode<'_>, scope: &Arc<ValueScope>) -> Binding {
         self.convert(node, Some(scope))
@@ -62,6 +80,14 @@ impl Expander<'_> {
     /// Without a scope, braces are plain text.
     pub(super) fn convert(&mut self, node: YamlNode<'_>, scope: Option<&Arc<ValueScope>>) -> Binding {
         let (place, scope) = (node.place(), scope.filter(|_| !node.is_literal()));
+        if scope.is_some() && node.as_text().is_some_and(has_statements) && !self.marks_at(place).has(Marks::SECRET) {
+            let message = "{% %} works only in template files, so it stays in this text as it is";
+            let hint = "write {{ a if x else b }}, or use `template`; if this is meant, write !text before it";
+            self.warn(
+                place,
+                JinjaError { message: message.to_owned(), hint: Some(hint.to_owned()), ..JinjaError::default() },
+            );
+        }
         let datum = match (node.value(), scope) {
             (YamlValue::Scalar(scalar), Some(scope)) if scalar.text.contains("{{") => {
                 self.fill_in(scalar.text, place, scope)?
@@ -74,7 +100,7 @@ impl Expander<'_> {
                     false => Datum::new(scalar.text, place),
                 };
                 datum.is_quoted = !is_plain;
-                return Ok(datum.marked(self.marks_at(place)));
+                return Ok(register_secret(datum.marked(self.marks_at(place))));
             }
             (YamlValue::List(items), _) => Datum::list(all_of(items.map(|item| self.convert(item, scope)))?, place),
             (YamlValue::Map(pairs), _) => self.convert_map(pairs, place, scope)?,
@@ -91,6 +117,7 @@ impl Expander<'_> {
         let entries = all_of(pairs.map(|pair| {
             let datum = self.convert(pair.value, scope);
             let key = match scope.filter(|_| pair.key.contains("{{")) {
+                None if pair.is_plain => Datum::new(text_or_word(pair.key), pair.location).marked(key_marks),
                 None => Datum::new(pair.key, pair.location).marked(key_marks),
                 Some(scope) => {
                     has_made_keys = true;
@@ -140,7 +167,8 @@ impl Expander<'_> {
             Ok(())
         }))?;
         self.count(0, result.len(), place)?;
-        Ok(Datum::new(result, place).marked(marks))
+        let datum = Datum::new(result, place).marked(marks);
+        Ok(if self.marks_at(place).has(Marks::SECRET) { register_secret(datum) } else { datum })
     }
 
     pub(super) fn run(
@@ -149,13 +177,33 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<Option<Datum>, Unavailable> {
         self.count(0, 0, placed.place)?;
-        match placed.expression.evaluate(scope, placed.place) {
+        let mut warnings = Vec::new();
+        let result = placed.expression.evaluate(scope, placed.place, &mut warnings);
+        for warning in warnings {
+            self.warn(self.locate(placed, warning.range.start).unwrap_or(placed.place), warning);
+        }
+        match result {
             Ok(datum) => {
+                let datum = datum.map(register_secret);
                 let made = datum.as_ref().map(Datum::unshared_totals).unwrap_or_default();
                 self.count(made.nodes, made.bytes, placed.place).map(|()| datum)
             }
             Err(JinjaFailure::Unavailable(reason)) => Err(reason),
             Err(JinjaFailure::Error(error)) => Err(self.fail_expression(placed, *error)),
+        }
+    }
+
+    fn warn(&mut self, place: SourceLocation, JinjaError { message, hint, .. }: JinjaError) {
+        if !self.pass.is_dry_run {
+            self.report(GraphProblem { severity: Severity::Warning, hint, ..self.problem(place, message, "") });
+        }
+    }
+
+    /// Reports the warnings of a template that is named at `named_at`.
+    pub(super) fn warn_of_template(&mut self, named_at: SourceLocation, rendered: &RenderedTemplate) {
+        for warning in &rendered.warnings {
+            let place = self.place_in_template(named_at, warning);
+            self.warn(place, warning.clone());
         }
     }
 
@@ -205,8 +253,8 @@ impl Expander<'_> {
         let JinjaError { message, mut hint, range, marks, is_certain, exceeds_limit, not_given, .. } = error;
         match (not_given, &mut hint) {
             (Some(reason), _) if self.error_handling == ErrorHandling::InValues => return reason,
-            (Some(Unavailable::NotGiven(_, declared)), Some(hint)) => {
-                *hint += &format!("; it is declared at {}", self.problems.file_and_line(declared))
+            (Some(Unavailable::NotGiven(missing)), Some(hint)) => {
+                *hint += &format!("; it is declared at {}", self.problems.file_and_line(missing.place))
             }
             _ => {}
         }
@@ -245,11 +293,16 @@ impl Expander<'_> {
         Err(reason)
     }
 
-    pub(super) fn fail_template(&mut self, named_at: SourceLocation, error: JinjaError) -> Unavailable {
+    fn fail_template(&mut self, named_at: SourceLocation, error: JinjaError) -> Unavailable {
+        let place = self.place_in_template(named_at, &error);
+        self.fail_jinja(place, error)
+    }
+
+    fn place_in_template(&mut self, named_at: SourceLocation, error: &JinjaError) -> SourceLocation {
         let path = Path::new(error.template.as_deref().unwrap_or_default());
         let file = self.input.files.get(path);
         let source = self.source(path, Some(&file), Some(("template of", named_at)));
-        self.fail_jinja(file.text().unwrap_or_default().location(error.range.start).in_source(source), error)
+        file.text().unwrap_or_default().location(error.range.start).in_source(source)
     }
 
     /// All expressions in a node.

@@ -4,31 +4,27 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use mgmt_base::diagnostic::{
     GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
 };
 use mgmt_resources::system::paths::normalize_path;
-use tokio::time::Instant;
 
-use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs};
+use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleEdge};
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
 use crate::document::{Document, NODES_MAX, YamlNode, YamlPair, YamlValue};
-use crate::jinja::{Datum, ExpressionCache, Marks, TemplateSet, Unavailable};
+use crate::jinja::{Datum, EXPANSION_TIME_MAX, ExpressionCache, Marks, TemplateSet, Unavailable, is_past_deadline};
 use crate::known_exports::KnownExports;
 use crate::mesh_values::MeshValues;
-use crate::secrets::is_secret_file;
+use crate::secrets::{OpenedSecrets, is_secret_file};
 use crate::site_files::{SiteFile, SiteFiles};
 
 /// Most nodes of all values and items together.
 const EXPANDED_NODES_MAX: usize = 2 * NODES_MAX;
 /// Most bytes of text in them.
 const EXPANDED_BYTES_MAX: usize = 128 << 20;
-/// Longest time of one expansion.
-const EXPANSION_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// How a file came into the graph, and where.
 pub(super) type FileOrigin = Option<(&'static str, SourceLocation)>;
@@ -43,6 +39,7 @@ pub(super) struct ExpansionInput<'a> {
     pub(super) templates: &'a TemplateSet,
     pub(super) host: &'a HostInputs,
     pub(super) memory: &'a ExpansionMemory,
+    pub(super) secrets: &'a OpenedSecrets,
 }
 
 /// What happens to the errors of an evaluation.
@@ -65,6 +62,8 @@ pub(super) struct ExpansionPass {
     pub(super) result: Expansion,
     /// The prefixes of all used modules, with the positions of their `use`.
     pub(super) used_modules: HashMap<String, SourceLocation>,
+    /// The `after` and `notify` of these uses.
+    pub(super) module_edges: Vec<ModuleEdge>,
     /// The modules that are being expanded, outermost first.
     pub(super) open_modules: Vec<PathBuf>,
     /// The names that the files of the site itself declare.
@@ -95,7 +94,6 @@ pub(super) struct Expander<'a> {
     reported: HashSet<(Option<String>, String)>,
     /// Failures with values from outside. They are warnings, unless the dry run shows a mistake at their position.
     outside_failures: BTreeMap<Option<SourceLocation>, GraphProblem>,
-    deadline: Instant,
     pub(super) is_stopped: bool,
 }
 
@@ -114,7 +112,6 @@ impl<'a> Expander<'a> {
             secret_sources: BTreeSet::new(),
             reported: HashSet::new(),
             outside_failures: BTreeMap::new(),
-            deadline: Instant::now() + EXPANSION_TIME_MAX,
             is_stopped: false,
         }
     }
@@ -276,7 +273,7 @@ impl<'a> Expander<'a> {
             pass if pass.bytes > EXPANDED_BYTES_MAX => {
                 format!("has more than {} MiB of text", EXPANDED_BYTES_MAX >> 20)
             }
-            _ if Instant::now() > self.deadline => format!("takes longer than {} s", EXPANSION_TIME_MAX.as_secs()),
+            _ if is_past_deadline() => format!("takes longer than {} s", EXPANSION_TIME_MAX.as_secs()),
             _ => return Ok(()),
         };
         self.is_stopped = true;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use mgmt_base::diagnostic::{GraphProblem, Printable, Severity, closest_word};
+use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_resources::kind::ParamType;
 use mgmt_resources::system::paths::normalize_path;
 
@@ -48,11 +48,6 @@ fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item =
     })
 }
 
-fn is_export(item: &ExpandedItem) -> bool {
-    let mut names = ["name", "names"].into_iter().filter_map(|key| item.get(key)).flat_map(Datum::as_list);
-    names.any(|name| name.text().is_some_and(|name| name.starts_with("@@")))
-}
-
 impl Expander<'_> {
     /// Fills in a resource for this host.
     ///
@@ -82,7 +77,7 @@ impl Expander<'_> {
         named?;
         match result {
             Ok(()) => {}
-            Err(reason @ Unavailable::Waiting(_)) if is_export(item) => return Err(reason),
+            Err(reason @ Unavailable::Waiting(_)) if item.is_export() => return Err(reason),
             Err(Unavailable::Waiting(reason)) => {
                 if node.get("path").is_some() && item.get("path").is_none() {
                     self.defer_purges(item.section, node, &item.module, scope);
@@ -284,6 +279,7 @@ impl Expander<'_> {
             Some(rendered) => Arc::clone(rendered),
             None => Arc::new(self.render(&path, named.place, scope)?),
         };
+        self.warn_of_template(named.place, &rendered);
         let mut content = rendered.text.clone();
         (content.place, content.is_quoted) = (named.place, true);
         item.set("content", content);
@@ -298,9 +294,10 @@ impl Expander<'_> {
         if !marks.has(Marks::SENSITIVE) {
             return Ok(());
         }
+        item.note.has_only_known_secrets = !item.has_flag("sensitive");
         item.set("sensitive", Datum::new(true, item.place));
         let secret = item.fields.iter().find(|field| field.datum.totals().marks.has(Marks::SECRET | Marks::SECRET_KEY));
-        if let Some(field) = secret.filter(|_| item.section.name() == "kv" || is_export(item)) {
+        if let Some(field) = secret.filter(|_| item.section.name() == "kv" || item.is_export()) {
             let message = format!(
                 "{}: a secret cannot be exported or announced, because every host of the mesh could read it",
                 field.name()
@@ -308,15 +305,6 @@ impl Expander<'_> {
             let problem =
                 self.problem(field.datum.place, message, "name the hosts that need it in the layer of the secret");
             return Err(self.fail(problem, marks, true));
-        }
-        if secret.is_some_and(|field| field.name() == "content") && item.get("mode").is_none() && !self.pass.is_dry_run
-        {
-            let problem = self.problem(
-                item.place,
-                "it contains a secret, and all users may read a new file",
-                "set `mode`, such as '0600'",
-            );
-            self.report(GraphProblem { severity: Severity::Warning, ..problem });
         }
         Ok(())
     }

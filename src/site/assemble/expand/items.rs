@@ -85,10 +85,12 @@ impl Expander<'_> {
             // Here `hosts` names other hosts.
             ItemSection::Collect => once(
                 self.round(node, &file.scope, false)?.applies
-                    && self.host_names(node, &file.scope)?.is_none_or(|hosts| !hosts.is_empty()),
+                    && self.host_names(node, &file.scope)?.is_none_or(|hosts| !hosts.0.is_empty()),
             ),
             _ => self.rounds(node, &file.scope).inspect_err(|_| self.check_syntax(node))?,
         };
+        // On another host, the loop may have other rounds.
+        self.pass.result.gaps.has_unnamed_modules |= matches!(section, ItemSection::Use) && node.get("for").is_some();
         if rounds.iter().all(|round| !round.applies) {
             self.check_syntax(node);
         }
@@ -132,6 +134,7 @@ impl Expander<'_> {
         let written = ["name", "path", "module"].iter().find_map(|key| node.get(key)?.as_text()).unwrap_or_default();
         let is_resource = matches!(section, ItemSection::Resources(_));
         self.pass.needs_dry_run = true;
+        self.pass.result.gaps.has_unnamed_modules |= matches!(section, ItemSection::Use);
         self.pass.result.gaps.may_share_more |= written.starts_with("@@") || matches!(section.name(), "use" | "kv");
         self.defer_purges(section, node, module, scope);
         let info = if is_resource { Some(section) } else { self.input.kinds.get("noop").map(ItemSection::Resources) };

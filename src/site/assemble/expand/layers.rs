@@ -7,16 +7,23 @@ use mgmt_base::diagnostic::{SourceLocation, suggest_word};
 use mgmt_resources::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
-use super::shapes::split_plus;
-use super::values::{AssignedValue, Assignment, ValueTable};
+use super::shapes::{AssignedValue, Assignment, split_operation};
+use super::values::ValueTable;
 use crate::assemble::{convert, top_level};
 use crate::document::{self, Document, YamlNode};
-use crate::jinja::{Datum, Unavailable};
-use crate::secrets::{self, SecretError, is_secret_file};
+use crate::jinja::{Datum, Marks, Unavailable};
+use crate::secrets::{SecretError, is_secret_file};
 use crate::site_files::SiteFile;
 
 /// The keys of a layer.
-pub const LAYER_KEYS: [&str; 5] = ["hosts", "when", "values", "file", "optional"];
+pub const LAYER_KEYS: [&str; 6] = ["hosts", "when", "values", "file", "optional", "as"];
+/// The name of `--set` in positions.
+const ARGUMENTS: &str = "--set";
+/// How the values of a test come into the graph.
+const TESTED: &str = "a test of";
+
+/// The names in a secret file that cannot be opened, if they are known, and what they wait for.
+type Unopened = (Option<Vec<String>>, Unavailable);
 
 impl Expander<'_> {
     pub(super) fn apply_layers(&mut self, table: &mut ValueTable<'_>, document: &Arc<Document>, directory: &Path) {
@@ -30,7 +37,10 @@ impl Expander<'_> {
                 Ok(true) => Ok(written),
                 Ok(false) => {
                     self.check_syntax(layer);
-                    for assignment in written.iter().filter(|assignment| !table.declares(assignment.name())) {
+                    for assignment in written
+                        .iter()
+                        .filter(|assignment| !table.declares(assignment.name()) && !assignment.name().contains('/'))
+                    {
                         self.report_undeclared(table, assignment.name(), assignment.place);
                     }
                     continue;
@@ -58,6 +68,9 @@ impl Expander<'_> {
 
     fn check_layer(&mut self, layer: YamlNode<'_>) -> Result<(), Unavailable> {
         self.check_keys(layer, &LAYER_KEYS)?;
+        if let Some(name) = layer.get("as").filter(|_| layer.get("file").is_none()) {
+            return Err(self.mistake(name.place(), "`as` needs a `file`", "it makes the text of that file a value"));
+        }
         if layer.get("file").is_some() == layer.get("values").is_some() {
             return Err(self.mistake(
                 layer.place(),
@@ -106,6 +119,14 @@ impl Expander<'_> {
         })?;
         let path = normalize_path(&directory.join(name));
         let (mut file, shown) = (self.input.files.get(&path), self.shown_path(&path));
+        let whole = self.text_setting(layer, "as", &table.scope)?;
+        self.pass.result.whole_files.extend(whole.as_ref().map(|_| path.clone()));
+        if layer
+            .get("file")
+            .is_some_and(|name| self.names_in(name).iter().any(|name| name == "host" || name == "facts"))
+        {
+            self.pass.result.host_value_files.insert(path.clone());
+        }
         if is_secret_file(&path) {
             self.host_names(layer, &table.scope)?;
             self.pass.result.secret_files.insert(path.clone());
@@ -114,7 +135,10 @@ impl Expander<'_> {
                 return Ok(Vec::new());
             }
         }
-        if file.is_missing && is_optional == Some(true) {
+        let draft = self.input.options.site.draft_secret.as_ref().filter(|draft| draft.is_for(&path));
+        if let Some(draft) = draft {
+            file = Arc::new(SiteFile::new(Ok(draft.plain.clone())));
+        } else if file.is_missing && is_optional == Some(true) {
             return Ok(Vec::new());
         } else if file.is_missing {
             let hint = match shown.strip_suffix(".age") {
@@ -123,23 +147,17 @@ impl Expander<'_> {
             };
             return Err(self.refuse(&named, format!("there is no {shown}"), hint));
         }
-        if let (true, Ok(bytes)) = (is_secret_file(&path), &file.bytes) {
-            let site = &self.input.options.site;
-            let host_key = self.input.host.files.get(&site.facts.host_key()).ok();
-            file = match secrets::decrypt(bytes, host_key.as_ref().map(|key| &*key.text), &site.identities) {
-                Ok(plain) => Arc::new(SiteFile::new(Ok(plain))),
-                Err(SecretError::NoKey { names }) => {
-                    let reason = format!("the secret {shown}, which this host cannot open: run `mgmt secret rekey`");
-                    return Ok(waiting(table, names, named.place, &Unavailable::Waiting(reason.into())));
-                }
-                Err(error) => {
-                    return Err(self.refuse(
-                        &named,
-                        format!("{shown}: {error}"),
-                        "restore it, or create it with `mgmt secret encrypt`",
-                    ));
+        if is_secret_file(&path) && draft.is_none() && file.bytes.is_ok() {
+            file = match self.open_secret(&path, &file, &named)? {
+                Ok(plain) => plain,
+                Err((names, reason)) => {
+                    return Ok(waiting(table, whole.map(|(name, _)| vec![name]).or(names), named.place, &reason));
                 }
             };
+        }
+        if let Some((key, name)) = whole {
+            let value = AssignedValue::Evaluated(Ok(self.whole_text(&path, &file, &named)?));
+            return Ok(vec![Assignment { key, place: name.place, value }]);
         }
         if file.is_blank() {
             return Ok(Vec::new());
@@ -149,11 +167,61 @@ impl Expander<'_> {
         Ok(self.assignments(&document, Some(document.root()), "a value file"))
     }
 
+    /// The plain text of a secret file. Without a key: the names of its values if they are known, and what they wait for.
+    fn open_secret(
+        &mut self,
+        path: &Path,
+        file: &SiteFile,
+        named: &Datum,
+    ) -> Result<Result<Arc<SiteFile>, Unopened>, Unavailable> {
+        let (site, shown) = (&self.input.options.site, self.shown_path(path));
+        let (bytes, host_key) =
+            (file.bytes.as_deref().unwrap_or_default(), self.input.host.files.get(&site.facts.host_key()).ok());
+        match self.input.secrets.open(path, bytes, host_key.as_ref().map(|key| &*key.text), &site.identities) {
+            Ok(plain) => Ok(Ok(plain)),
+            Err(SecretError::NoKey { names }) => {
+                let reason = match site.other_host {
+                    Some(_) => format!("the secret {shown}, which is not opened here: add --identity KEY"),
+                    None => format!("the secret {shown}, which this host cannot open: run `mgmt secret rekey`"),
+                };
+                Ok(Err((names, Unavailable::Waiting(reason.into()))))
+            }
+            Err(error) => Err(self.refuse(named, format!("{shown}: {error}"), error.remedy())),
+        }
+    }
+
+    /// All of a file as one value, byte for byte.
+    fn whole_text(&mut self, path: &Path, file: &SiteFile, named: &Datum) -> Result<Datum, Unavailable> {
+        let bytes = file.bytes.as_ref().map_err(|problem| problem.message.clone());
+        match bytes.and_then(|bytes| std::str::from_utf8(bytes).map_err(|_| "it is no text in UTF-8".to_owned())) {
+            Err(why) => {
+                Err(self.refuse(named, format!("{}: {why}", self.shown_path(path)), "keep binary data in base64"))
+            }
+            Ok(text) if is_secret_file(path) => {
+                mgmt_engine::redaction::add_secret(text);
+                Ok(Datum::new(text, named.place).marked(Marks::SECRET))
+            }
+            Ok(text) => Ok(Datum::new(text, named.place)),
+        }
+    }
+
+    pub(super) fn is_argument(&self, assignment: &Assignment) -> bool {
+        let has_test_values = self.input.options.site.test_values.is_some();
+        self.problems.source(assignment.place).is_some_and(|source| {
+            source.file == ARGUMENTS || (has_test_values && source.via.is_some_and(|(how, _)| how == TESTED))
+        })
+    }
+
     /// The assignments of `--set`. They are not shown in excerpts, because they may be passwords.
     pub(super) fn command_line_values(&mut self) -> Vec<Assignment> {
         let mut assignments = Vec::new();
+        if let Some(values) = &self.input.options.site.test_values {
+            let source = self.source(&values.file, None, Some((TESTED, SourceLocation::START)));
+            let document = Arc::new(values.document.in_source(source));
+            assignments = self.assignments(&document, Some(document.node(values.node)), "values");
+        }
         for (number, (key, text)) in (1..).zip(&self.input.options.site.set) {
-            let place = SourceLocation::new(number, 1).in_source(self.source(Path::new("--set"), None, None));
+            let place = SourceLocation::new(number, 1).in_source(self.source(Path::new(ARGUMENTS), None, None));
             let yaml = match text.starts_with(['[', '{']) {
                 false => Some(Datum::typed(text, place)),
                 true => document::parse(text.as_bytes()).ok().and_then(|document| {
@@ -175,7 +243,9 @@ impl Expander<'_> {
     pub(super) fn check_command_line_values(&mut self) {
         self.subject = ("", None);
         for assignment in self.command_line_values() {
-            if !self.pass.site_values.contains(assignment.name()) && !self.pass.result.gaps.has_errors {
+            if assignment.name().contains('/') {
+                self.check_module_is_named("", &assignment);
+            } else if !self.pass.site_values.contains(assignment.name()) && !self.pass.result.gaps.has_errors {
                 let hint = suggest_word(assignment.name(), self.pass.site_values.iter().map(String::as_str));
                 self.mistake(
                     assignment.place,
@@ -198,7 +268,7 @@ fn waiting(
     let keys = keys.unwrap_or_else(|| open.map(|value| value.name.clone()).collect());
     keys.iter()
         .map(|key| Assignment {
-            key: split_plus(key).0.to_owned(),
+            key: split_operation(key).0.to_owned(),
             place,
             value: AssignedValue::Evaluated(Err(reason.clone())),
         })

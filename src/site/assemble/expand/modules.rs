@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mgmt_base::diagnostic::{GraphProblem, closest_word};
+use mgmt_base::diagnostic::{GraphProblem, Printable, closest_word, suggest_word};
 use mgmt_resources::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
-use super::output::{ItemSection, ModuleUse};
+use super::output::{ItemSection, ModuleEdge, ModuleUse};
 use super::rounds::ItemRound;
-use super::values::{AssignedValue, Assignment};
+use super::shapes::{AssignedValue, Assignment};
 use crate::assemble::collect::makes_value;
 use crate::assemble::resources;
 use crate::assemble::top_level::{TopLevelKeys, declares_name};
@@ -20,7 +20,7 @@ use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
 use crate::site_files::{USUAL_GRAPH_FILE, list_directory};
 
 /// The keys of an item of `use`.
-pub const USE_KEYS: [&str; 6] = ["module", "name", "with", "hosts", "for", "when"];
+pub const USE_KEYS: [&str; 8] = ["module", "name", "with", "after", "notify", "hosts", "for", "when"];
 /// Deepest nesting of modules.
 const MODULE_DEPTH_MAX: usize = 16;
 /// What one use of a module counts against the limit of nodes.
@@ -43,8 +43,13 @@ impl Expander<'_> {
         let files = (!self.pass.is_dry_run).then(|| Arc::clone(&input.host.files));
         let scope =
             ValueScope::new(&input.options.hostname, Arc::clone(&input.host.facts), files, directory.clone(), marks);
-        let mut module =
-            ModuleUse { identity: format!("{prefix} {}", path.display()), prefix, directory, meta: Vec::new() };
+        let mut module = ModuleUse {
+            identity: format!("{prefix} {}", path.display()),
+            prefix,
+            directory,
+            meta: Vec::new(),
+            for_modules: Vec::new(),
+        };
 
         let (value_items, export_items): (Vec<_>, _) = self
             .maps(root.get("collect"), "collect", "{map: backends, hosts: ['web*']}")
@@ -59,7 +64,7 @@ impl Expander<'_> {
         }
         for assignment in given {
             // A value of `--set` may belong to another file of the directory.
-            if !module.prefix.is_empty() || table.declares(assignment.name()) {
+            if !module.prefix.is_empty() || table.declares(assignment.name()) || assignment.name().contains('/') {
                 self.assign(&mut table, assignment, false);
             }
         }
@@ -69,6 +74,7 @@ impl Expander<'_> {
         if file.applies {
             self.apply_layers(&mut table, document, &module.directory);
             self.resolve_all(&mut table, &module.prefix);
+            module.for_modules = self.module_assignments(&mut table);
             module.meta = self.file_meta(root, &file.scope, inherited_meta);
         }
         let module = Arc::new(module);
@@ -88,6 +94,72 @@ impl Expander<'_> {
         for (section, items) in sections {
             items.into_iter().for_each(|item| self.expand_declaration(section, item, &module, &file));
         }
+        // A value of `--set` may belong to another file of the directory.
+        let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
+        for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
+            self.check_module_is_named(&module.prefix, assignment);
+        }
+    }
+
+    /// Reports an assignment such as `app/port` if the file with this prefix has no `use` of that name.
+    pub(super) fn check_module_is_named(&mut self, prefix: &str, assignment: &Assignment) {
+        let (gaps, name) = (&self.pass.result.gaps, format!("{prefix}{}", assignment.name()));
+        let modules = self.pass.used_modules.keys().chain(&gaps.unused_modules);
+        let modules: std::collections::BTreeSet<_> =
+            modules.filter(|module| module.starts_with(prefix) && module.len() > prefix.len()).collect();
+        if !gaps.has_errors && !gaps.has_unnamed_modules && !modules.iter().any(|module| name.starts_with(*module)) {
+            let module = assignment.name().split('/').next().unwrap_or_default();
+            let hint = suggest_word(module, modules.iter().map(|module| module[prefix.len()..].trim_end_matches('/')));
+            self.subject = ("", None);
+            self.mistake(assignment.place, format!("no module is used as '{}'", Printable(module)), hint);
+        }
+    }
+
+    /// The assignments of `with`, which is a map, or an expression that gives one.
+    fn with_values(&mut self, item: YamlNode<'_>, scope: &Arc<ValueScope>) -> Result<Vec<Assignment>, Unavailable> {
+        let assign = |key: &str, place, binding| Assignment {
+            key: key.to_owned(),
+            place,
+            value: AssignedValue::Evaluated(binding),
+        };
+        if let Some(node) = item.get("with").filter(|node| node.as_text().is_some_and(|text| text.contains("{{"))) {
+            let map = self.evaluate(node, scope)?;
+            let Some(entries) = map.entries().or(map.is_nothing().then_some(&[])) else {
+                return Err(self.refuse(
+                    &map,
+                    format!("with must be a map, and this is {}", map.data_type()),
+                    "write NAME: VALUE",
+                ));
+            };
+            entries.iter().try_for_each(|entry| self.check_not_foreign(&entry.key, "with"))?;
+            let entries = entries.iter().filter(|entry| !entry.datum.is_nothing() || entry.name().ends_with('-'));
+            return Ok(entries
+                .map(|entry| assign(entry.name(), entry.key.place, Ok(entry.datum.clone().marked(map.marks))))
+                .collect());
+        }
+        let pairs = self.pairs(item.get("with"), "with").into_iter();
+        let given = pairs.map(|pair| (pair, self.evaluate(pair.value, scope)));
+        // An `if` without `else` leaves the default in force.
+        let given =
+            given.filter(|(pair, binding)| pair.value.is_null() || !binding.as_ref().is_ok_and(Datum::is_nothing));
+        Ok(given.map(|(pair, binding)| assign(pair.key, pair.location, binding)).collect())
+    }
+
+    /// Notes the `after` and `notify` of the use with this prefix.
+    fn note_module_edges(
+        &mut self,
+        item: YamlNode<'_>,
+        prefix: &str,
+        user: &Arc<ModuleUse>,
+        scope: &Arc<ValueScope>,
+    ) -> Result<(), Unavailable> {
+        for key in ["after", "notify"] {
+            for reference in self.setting(item, key, scope)?.iter().flat_map(Datum::as_list) {
+                let (prefix, user, reference) = (prefix.to_owned(), Arc::clone(user), reference.clone());
+                self.pass.module_edges.push(ModuleEdge { prefix, user, reference, notifies: key == "notify" });
+            }
+        }
+        Ok(())
     }
 
     /// The top-level `meta` of a file, followed by the inherited one.
@@ -122,7 +194,7 @@ impl Expander<'_> {
     }
 
     fn file_applies(&mut self, root: YamlNode<'_>, path: &Path, scope: &Arc<ValueScope>) -> bool {
-        let (Some(hosts), options) = (root.get("hosts"), self.input.options) else { return true };
+        let (hosts, options) = (root.get("hosts").unwrap_or(root), self.input.options);
         self.subject = ("", None);
         let result = self.is_for_this_host(root, scope);
         match result {
@@ -146,33 +218,25 @@ impl Expander<'_> {
     pub(super) fn use_module(
         &mut self,
         item: YamlNode<'_>,
-        user: &ModuleUse,
+        user: &Arc<ModuleUse>,
         round: &ItemRound,
     ) -> Result<(), Unavailable> {
         self.check_keys(item, &USE_KEYS)?;
         if !round.applies {
             let names = self.with_errors(ErrorHandling::Ignore, |this| this.module_names(item, &round.scope));
-            self.pass
-                .result
-                .gaps
-                .unused_modules
-                .extend(names.ok().map(|(_, _, name)| format!("{}{name}/", user.prefix)));
+            let gaps = &mut self.pass.result.gaps;
+            gaps.has_unnamed_modules |= names.is_err();
+            gaps.unused_modules.extend(names.ok().map(|(_, _, name)| format!("{}{name}/", user.prefix)));
             return Ok(());
         }
         self.count(USE_NODES, 0, item.place())?;
         let (module, named, name) = self.module_names(item, &round.scope)?;
-        let pairs = self.pairs(item.get("with"), "with").into_iter();
-        let given = pairs.map(|pair| (pair, self.evaluate(pair.value, &round.scope)));
-        // An `if` without `else` leaves the default in force.
-        let given =
-            given.filter(|(pair, binding)| pair.value.is_null() || !binding.as_ref().is_ok_and(Datum::is_nothing));
-        let given = given
-            .map(|(pair, binding)| Assignment {
-                key: pair.key.to_owned(),
-                place: pair.location,
-                value: AssignedValue::Evaluated(binding),
-            })
-            .collect();
+        let mut given = self.with_values(item, &round.scope)?;
+        let for_this = |assignment: &Assignment| {
+            let key = assignment.key.strip_prefix(&name)?.strip_prefix('/')?.to_owned();
+            Some(Assignment { key, ..assignment.clone() })
+        };
+        given.extend(user.for_modules.iter().filter_map(for_this));
         let path = self.find_module(&module, &named, &user.directory)?;
         if self.pass.open_modules.contains(&path) {
             let cycle = self.pass.open_modules.iter().skip_while(|open| **open != path).chain([&path]);
@@ -206,6 +270,7 @@ impl Expander<'_> {
                 "convert it with `mgmt import`",
             ));
         }
+        self.note_module_edges(item, &prefix, user, &round.scope)?;
         self.pass.open_modules.push(path.clone());
         self.expand_file(&path, &document, prefix, given, round.scope.marks, &user.meta);
         self.pass.open_modules.pop();

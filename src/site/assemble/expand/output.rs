@@ -7,15 +7,18 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblems, SourceLocation};
 use mgmt_resources::KindInfo;
+use mgmt_resources::system::paths::normalize_path;
 use serde::Serialize;
 
+use super::shapes::Assignment;
 use crate::assemble::model::{ExpansionGaps, ResourceNote};
 use crate::assemble::options::AssembleOptions;
 use crate::catalog::TranslatedCatalog;
 use crate::document::Document;
 use crate::facts::{self, HostFacts};
+use crate::host_choice::HostPattern;
 use crate::host_files::HostFiles;
-use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, RenderedTemplate, Unavailable};
+use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, MissingValue, RenderedTemplate, Unavailable};
 
 /// The text that replaces a secret in output.
 pub(super) const HIDDEN_TEXT: &str = "(sensitive)";
@@ -31,6 +34,35 @@ pub(super) struct ModuleUse {
     pub(super) identity: String,
     /// The top-level `meta` of its file, followed by that of the files that use it.
     pub(super) meta: Vec<DataEntry>,
+    /// What layers and `--set` assign to the modules that it uses, as in `app/port`.
+    pub(super) for_modules: Vec<Assignment>,
+}
+
+/// One entry of `after` or `notify` of a `use`.
+pub(super) struct ModuleEdge {
+    /// That of the module that is used.
+    pub(super) prefix: String,
+    /// The file in which the reference is written.
+    pub(super) user: Arc<ModuleUse>,
+    pub(super) reference: Datum,
+    pub(super) notifies: bool,
+}
+
+/// A resource that the rules of earlier releases made differently.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct RuleChange {
+    /// `kind[name]`.
+    pub resource: String,
+    /// The file and line that declare it.
+    pub at: String,
+    /// What differs now, without any value.
+    pub difference: String,
+}
+
+impl fmt::Display for RuleChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}: {}", self.resource, self.at, self.difference)
+    }
 }
 
 /// The list of a graph file that an item is in.
@@ -85,6 +117,32 @@ impl ExpandedItem {
             .find(|field| field.name() == key)
             .map(|field| &field.datum)
             .filter(|datum| !datum.is_nothing())
+    }
+
+    /// Its names, with that of its group of `names`.
+    pub(super) fn names(&self) -> impl Iterator<Item = &Datum> {
+        ["name", "names"].into_iter().filter_map(|key| self.get(key)).flat_map(Datum::as_list)
+    }
+
+    pub(super) fn is_export(&self) -> bool {
+        self.names().any(|name| name.text().is_some_and(|name| name.starts_with("@@")))
+    }
+
+    /// Whether it is a resource that is made on this host.
+    pub(super) fn is_local_resource(&self) -> bool {
+        matches!(self.section, ItemSection::Resources(_)) && !self.note.is_elsewhere && !self.is_export()
+    }
+
+    /// The absolute path that it is about.
+    pub(super) fn path(&self) -> Option<PathBuf> {
+        let name = || self.get("name")?.text().filter(|name| name.starts_with('/') && self.section.name() == "file");
+        let path = self.get("path").map_or_else(name, Datum::text)?;
+        Some(normalize_path(&self.module.directory.join(&*path)))
+    }
+
+    /// Whether a boolean parameter is on.
+    pub(super) fn has_flag(&self, key: &str) -> bool {
+        self.get(key).and_then(Datum::as_bool) == Some(true)
     }
 
     /// Adds the keys of the top-level `meta` that the resource does not set itself.
@@ -151,6 +209,14 @@ pub struct Expansion {
     pub catalog: Option<TranslatedCatalog>,
     /// The secret files that layers name for this host.
     pub secret_files: BTreeSet<PathBuf>,
+    /// The files that layers read as one text, with `as`.
+    pub whole_files: BTreeSet<PathBuf>,
+    /// The value files that layers have chosen by the name or the facts of this host. They may be missing.
+    pub host_value_files: BTreeSet<PathBuf>,
+    /// In a review: the names and labels in `hosts`, each with its first place.
+    pub host_patterns: BTreeMap<HostPattern, String>,
+    /// What earlier releases made differently, if the site was asked to compare.
+    pub rule_changes: Vec<RuleChange>,
     /// Whether a graph file or a layer has an error, so that there may be more of them.
     pub may_lack_secrets: bool,
     /// Number of templates that were rendered. The results of the others were still current.
@@ -165,7 +231,7 @@ impl Expansion {
                 Ok(datum) if datum.totals().marks.has(Marks::SENSITIVE) => (HIDDEN_TEXT.into(), None),
                 Ok(datum) => (serde_yaml::to_value(datum).expect("texts, numbers, lists and maps are YAML"), None),
                 Err(Unavailable::Waiting(reason)) => (serde_yaml::Value::Null, Some(format!("waits for {reason}"))),
-                Err(Unavailable::NotGiven(name, _)) => {
+                Err(Unavailable::NotGiven(MissingValue { name, .. })) => {
                     (serde_yaml::Value::Null, Some(format!("'{name}' is not given")))
                 }
                 Err(Unavailable::Reported) => (serde_yaml::Value::Null, Some("has an error".to_owned())),
@@ -216,8 +282,13 @@ impl HostInputs {
         self.facts.used().clone()
     }
 
-    /// The files that were read, and those that the used facts come from.
+    /// Those of [`Self::read_paths`], and those whose existence was asked.
     pub fn paths(&self, options: &AssembleOptions) -> BTreeSet<PathBuf> {
+        &self.read_paths(options) | &self.files.asked_paths()
+    }
+
+    /// The files that were read, and those that the used facts come from.
+    pub fn read_paths(&self, options: &AssembleOptions) -> BTreeSet<PathBuf> {
         let of_facts = self.used_facts().into_iter().flat_map(|name| facts::files_of(&name, &options.site.facts));
         of_facts.chain(self.files.paths()).collect()
     }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use mgmt_base::diagnostic::Printable;
-use mgmt_resources::system::paths::glob;
+use mgmt_base::diagnostic::{GraphProblem, Printable, Severity};
 
 use super::evaluate::{PlacedExpression, all_of, has_expressions};
 use super::expander::Expander;
 use crate::assemble::convert;
 use crate::document::{YamlNode, YamlValue};
-use crate::jinja::{DataType, Datum, Marks, TextPiece, Unavailable, ValueScope};
+use crate::host_choice::{HostChoice, HostEffect, HostPattern, parse_entry};
+use crate::jinja::{DataEntry, DataType, Datum, Marks, TextPiece, Unavailable, ValueScope, has_earlier_rules};
 
 /// What a round of a loop counts against the limit of nodes.
 const ROUND_NODES: usize = 2;
@@ -27,7 +27,7 @@ pub(super) fn is_value_name(name: &str) -> bool {
         ["host", "facts", "true", "false", "none", "True", "False", "None", "not", "in", "if", "loop"];
     name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        && !name.starts_with("__")
+        && !name.starts_with("__mgmt_")
         && !RESERVED.contains(&name)
 }
 
@@ -42,35 +42,68 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<Vec<ItemRound>, Unavailable> {
         let Some(node) = item.get("for") else { return Ok(vec![self.round(item, scope, true)?]) };
-        let (names, list) = self.parse_for(node)?;
-        let in_hosts = item.get("hosts").map(|hosts| self.names_in(hosts)).unwrap_or_default();
-        let hosts_vary = in_hosts.iter().any(|name| names.iter().any(|variable| **variable == *name));
+        let levels = if let YamlValue::List(levels) = node.value() { levels.collect() } else { vec![node] };
+        let levels = all_of(levels.into_iter().map(|level| self.parse_for(level)))?;
+        let is_variable =
+            |name: &String| name == "loop" || levels.iter().flat_map(|(names, _)| names).any(|own| **own == *name);
+        let hosts_vary =
+            item.get("hosts").map(|hosts| self.names_in(hosts)).unwrap_or_default().iter().any(is_variable);
         let never = || Ok(vec![ItemRound { scope: Arc::clone(scope), applies: false }]);
         if !hosts_vary && !self.is_for_this_host(item, scope)? {
             return never();
         }
         // A condition that is the same in all rounds may guard the list itself.
-        let conditions = self.conditions(item)?;
-        let varies = |placed: &PlacedExpression<'_>| {
-            placed.expression.names().iter().any(|name| names.iter().any(|variable| **variable == *name))
-        };
-        if !hosts_vary && !conditions.iter().any(varies) && !self.round(item, scope, false)?.applies {
+        let in_conditions: Vec<_> =
+            self.conditions(item)?.iter().flat_map(|placed| placed.expression.names()).collect();
+        if !hosts_vary && !in_conditions.iter().any(is_variable) && !self.round(item, scope, false)?.applies {
             return never();
         }
-        let Some(datum) = self.run(&list, scope)? else { return never() };
+        let in_lists = levels.iter().flat_map(|(_, list)| list.expression.names());
+        let needs_loop = item.get("template").is_some()
+            || self.names_in(item).into_iter().chain(in_conditions).chain(in_lists).any(|name| name == "loop");
+        let mut scopes = vec![Arc::clone(scope)];
+        for (names, list) in &levels {
+            let inner = scopes.iter().map(|outer| self.loop_scopes(names, list, outer, needs_loop));
+            scopes = inner.collect::<Result<Vec<_>, _>>()?.concat();
+        }
+        if scopes.is_empty() || levels.is_empty() {
+            return never();
+        }
+        scopes.iter().map(|scope| self.round(item, scope, hosts_vary)).collect()
+    }
+
+    /// The scope of each round of one `NAME in LIST`.
+    fn loop_scopes(
+        &mut self,
+        names: &[Arc<str>],
+        list: &PlacedExpression<'_>,
+        scope: &Arc<ValueScope>,
+        needs_loop: bool,
+    ) -> Result<Vec<Arc<ValueScope>>, Unavailable> {
+        let used = list.expression.names();
+        if let Some(name) =
+            names.iter().find(|name| used.iter().any(|used| *used == ***name) && scope.get(name).is_none())
+            && list.expression.source.contains(" if ")
+        {
+            return Err(self.mistake(
+                list.place,
+                format!("the list cannot use '{name}'"),
+                "move the condition to `when`",
+            ));
+        }
+        let Some(datum) = self.run(list, scope)? else { return Ok(Vec::new()) };
         let values = loop_values(&datum, names.len()).ok_or_else(|| {
             let wanted = if names.len() == 1 { "a list" } else { "a map" };
             let message = format!("'for' needs {wanted}, and this is {}", datum.data_type());
-            self.refuse_result(&list, &datum, message, "write `for: NAME in LIST` or `for: KEY, VALUE in MAP`")
+            self.refuse_result(list, &datum, message, "write `for: NAME in LIST` or `for: KEY, VALUE in MAP`")
         })?;
-        self.count(values.len() * ROUND_NODES, 0, node.place())?;
-        if values.is_empty() {
-            return never();
-        }
-        let round = |values: Vec<Datum>| {
-            self.round(item, &scope.inner(names.iter().cloned().zip(values).collect(), datum.marks), hosts_vary)
+        let length = values.len();
+        self.count(length * ROUND_NODES, 0, list.place)?;
+        let scope_of = |(index, values): (usize, Vec<Datum>)| {
+            let state = needs_loop.then(|| ("loop".into(), loop_state(index, length, list)));
+            scope.inner(names.iter().cloned().zip(values).chain(state).collect(), datum.marks)
         };
-        values.into_iter().map(round).collect()
+        Ok(values.into_iter().enumerate().map(scope_of).collect())
     }
 
     pub(super) fn round(
@@ -148,25 +181,40 @@ impl Expander<'_> {
         Ok((names, self.bare_expression(node, head.len() + " in ".len())?))
     }
 
-    /// The patterns of `hosts`. An empty list is for all hosts if it is written so, and for none if it is computed.
-    pub(super) fn host_patterns(
-        &mut self,
-        item: YamlNode<'_>,
-        scope: &Arc<ValueScope>,
-    ) -> Result<Option<Vec<(String, Datum)>>, Unavailable> {
-        let Some(hosts) = self.setting(item, "hosts", scope)? else { return Ok(None) };
-        let patterns =
-            all_of(hosts.as_list().iter().map(|pattern| Ok((self.single_text(pattern, "hosts")?, pattern.clone()))))?;
-        let names: Vec<_> = patterns
-            .iter()
-            .filter(|(text, _)| !text.contains('='))
-            .map(|(text, datum)| (text.as_str(), datum.place))
-            .collect();
+    /// The entries of `hosts`; `None` if the item is for all hosts.
+    fn host_choice(&mut self, item: YamlNode<'_>, scope: &Arc<ValueScope>) -> Result<Option<HostChoice>, Unavailable> {
+        let YamlValue::Map(mut pairs) = item.value() else { return Ok(None) };
+        let Some(pair) = pairs.find(|pair| pair.key == "hosts") else { return Ok(None) };
+        let hosts = self.setting(item, "hosts", scope)?.unwrap_or_else(|| Datum::new((), pair.location));
+        if hosts.as_list().is_empty() && !has_expressions(pair.value) {
+            if has_earlier_rules() {
+                return Ok(None);
+            }
+            let problem =
+                self.problem(pair.location, "`hosts` is empty, so this is for no host", "for all hosts, leave it out");
+            self.report(GraphProblem { severity: Severity::Warning, ..problem });
+        }
+        let (mut choice, mut names) = (HostChoice::default(), Vec::new());
+        for entry in hosts.as_list() {
+            let text = self.single_text(entry, "hosts")?;
+            let (effect, pattern) =
+                if has_earlier_rules() { (HostEffect::Adds, HostPattern(text)) } else { parse_entry(&text) };
+            names.extend((!pattern.is_label()).then(|| (pattern.0.clone(), entry.place)));
+            if self.input.options.site.is_review && !self.pass.is_dry_run {
+                self.pass
+                    .result
+                    .host_patterns
+                    .entry(pattern.clone())
+                    .or_insert_with(|| self.problems.file_and_line(entry.place));
+            }
+            choice.0.push((effect, pattern));
+        }
+        let names: Vec<_> = names.iter().map(|(name, place)| (name.as_str(), *place)).collect();
         if let Some(error) = convert::misleading_pattern(&names, &self.input.options.hostname) {
             self.report(error.into_problem(self.subject.0, "hosts"));
             return Err(Unavailable::Reported);
         }
-        Ok((!patterns.is_empty() || item.get("hosts").is_some_and(has_expressions)).then_some(patterns))
+        Ok(Some(choice))
     }
 
     /// The same where `hosts` gives other hosts a right. A host chooses its own labels, so they do not count.
@@ -174,16 +222,19 @@ impl Expander<'_> {
         &mut self,
         item: YamlNode<'_>,
         scope: &Arc<ValueScope>,
-    ) -> Result<Option<Vec<String>>, Unavailable> {
-        let Some(patterns) = self.host_patterns(item, scope)? else { return Ok(None) };
-        if let Some((_, label)) = patterns.iter().find(|(text, _)| text.contains('=')) {
+    ) -> Result<Option<HostChoice>, Unavailable> {
+        let choice = self.host_choice(item, scope)?;
+        if choice.iter().flat_map(|choice| &choice.0).any(|(_, pattern)| pattern.is_label())
+            && let Some(hosts) = self.setting(item, "hosts", scope)?
+        {
+            let label = hosts.as_list().iter().find(|entry| entry.text().is_some_and(|text| text.contains('=')));
             return Err(self.refuse(
-                label,
+                label.unwrap_or(&hosts),
                 "hosts: a label cannot be used here, because any host can give it to itself",
                 "write names, such as 'web*'",
             ));
         }
-        Ok(Some(patterns.into_iter().map(|(text, _)| text).collect()))
+        Ok(choice)
     }
 
     pub(super) fn is_for_this_host(
@@ -192,14 +243,17 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<bool, Unavailable> {
         let options = self.input.options;
-        let matches = |(pattern, _): &(String, Datum)| match pattern.split_once('=') {
-            Some((label, wanted)) => {
-                options.site.facts.labels.get(label.trim()).is_some_and(|value| glob::matches(wanted.trim(), value))
-            }
-            None => convert::glob_matches_host(pattern, &options.hostname),
-        };
-        Ok(self.host_patterns(item, scope)?.is_none_or(|patterns| patterns.iter().any(matches)))
+        let label = |name: &str| options.site.facts.labels.get(name).map(String::as_str);
+        Ok(self.host_choice(item, scope)?.is_none_or(|choice| choice.contains(&options.hostname, label)))
     }
+}
+
+/// The variable `loop`, as in a template.
+fn loop_state(index: usize, length: usize, list: &PlacedExpression<'_>) -> Datum {
+    let number = |name, number: usize| DataEntry::new(name, Datum::new(number, list.place));
+    let flag = |name, flag: bool| DataEntry::new(name, Datum::new(flag, list.place));
+    let numbers = [number("index", index + 1), number("index0", index), number("length", length)];
+    Datum::map([&numbers[..], &[flag("first", index == 0), flag("last", index + 1 == length)]].concat(), list.place)
 }
 
 /// The values of `count` loop variables in each round.

@@ -6,19 +6,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+use mgmt_resources::system::checksum::short_digest;
 use mgmt_resources::system::paths::normalize_path;
 
 use super::catalog::OpenedCatalog;
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
+use super::exposure::exposed_secrets;
+use super::merge::complete_duplicates;
+use super::module_order::order_modules;
 use super::output::{Expansion, ExpansionMemory, HostInputs};
+use super::rule_changes::{find_changes, hold};
 use super::write::write_document;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
 use crate::catalog::Catalog;
 use crate::document::{self, Document};
-use crate::jinja::{Marks, TemplateSet};
+use crate::jinja::{LanguageRules, Marks, TemplateSet, run_bounded};
 use crate::known_exports::KnownExports;
+use crate::secrets::OpenedSecrets;
 use crate::site_files::{
     SiteFile, SiteFiles, graph_path, is_graph_directory, is_graph_member, is_misnamed_member, list_directory,
 };
@@ -31,15 +37,40 @@ enum SiteRoot {
     Text(Arc<SiteFile>),
 }
 
+/// What an expansion does about the rules of earlier releases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum EarlierRules {
+    /// Nothing.
+    #[default]
+    Ignore,
+    /// It names the resources that they made differently.
+    Compare,
+    /// It also holds those resources, and follows the earlier rules for all others.
+    Hold,
+}
+
 /// The files of a graph at one moment. It can be expanded many times, for other hosts, facts and announcements.
 pub struct GraphSite {
     root: SiteRoot,
     files: Arc<SiteFiles>,
     templates: TemplateSet,
+    /// The same files, with the white space of the earlier rules.
+    earlier_templates: TemplateSet,
+    /// What the next expansions do about them.
+    pub earlier_rules: EarlierRules,
+    secrets: Arc<OpenedSecrets>,
     memory: Arc<ExpansionMemory>,
     host_inputs: Option<HostInputs>,
     /// Set by the first expansion of a file that is a Puppet catalog.
     catalog: Option<OpenedCatalog>,
+}
+
+/// The items of all files, by one set of rules.
+struct ExpandedFiles {
+    pass: ExpansionPass,
+    has_second_format: bool,
+    /// Whether a limit was reached.
+    is_stopped: bool,
 }
 
 fn members(directory: &Path) -> Result<Vec<PathBuf>, GraphProblem> {
@@ -54,6 +85,9 @@ impl GraphSite {
         Self {
             root,
             templates: TemplateSet::new(Arc::clone(&files)),
+            earlier_templates: TemplateSet::new(Arc::clone(&files)),
+            earlier_rules: EarlierRules::Ignore,
+            secrets: Arc::default(),
             files,
             memory: Arc::default(),
             host_inputs: None,
@@ -86,7 +120,7 @@ impl GraphSite {
             SiteRoot::File(path) | SiteRoot::Directory(path, _) => Self::open(path),
             SiteRoot::Text(text) => Self::new(SiteRoot::Text(Arc::clone(text))),
         };
-        Self { memory: Arc::clone(&self.memory), ..site }
+        Self { memory: Arc::clone(&self.memory), secrets: Arc::clone(&self.secrets), ..site }
     }
 
     /// Whether it starts at this absolute path.
@@ -107,6 +141,12 @@ impl GraphSite {
     /// The files that were read, and those that were looked for.
     pub fn paths(&self) -> BTreeSet<PathBuf> {
         self.files.paths()
+    }
+
+    /// A hash of each file that was read.
+    pub fn digests(&self) -> BTreeMap<PathBuf, String> {
+        let digest = |path: PathBuf| Some((path.clone(), short_digest(self.files.get(&path).bytes.as_deref().ok()?)));
+        self.paths().into_iter().filter_map(digest).collect()
     }
 
     /// The directory whose files are the graph.
@@ -195,7 +235,7 @@ impl GraphSite {
         kinds: KindTable<'_>,
         problems: &mut GraphProblems,
     ) -> Expansion {
-        let host = HostInputs::new(options);
+        let (host, unused) = (HostInputs::new(options), problems.clone());
         let input = ExpansionInput {
             options,
             kinds,
@@ -204,7 +244,43 @@ impl GraphSite {
             templates: &self.templates,
             host: &host,
             memory: &self.memory,
+            secrets: &self.secrets,
         };
+        let mut files = self.expand_roots(input, LanguageRules::Current, problems);
+        if self.earlier_rules != EarlierRules::Ignore && files.has_second_format {
+            let (input, mut earlier_problems) =
+                (ExpansionInput { templates: &self.earlier_templates, ..input }, unused);
+            let mut earlier = self.expand_roots(input, LanguageRules::Earlier, &mut earlier_problems);
+            // No earlier release has run a graph that had errors for it.
+            if earlier_problems.errors() == 0 {
+                let changes = find_changes((&earlier.pass, &earlier_problems), (&files.pass, problems));
+                if self.earlier_rules == EarlierRules::Hold && !changes.is_empty() {
+                    hold(&mut earlier.pass, &files.pass, &changes);
+                    (files, *problems) = (earlier, earlier_problems);
+                }
+                files.pass.result.rule_changes = changes;
+            }
+        }
+        let ExpandedFiles { mut pass, has_second_format, is_stopped } = files;
+        pass.result.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
+        if !is_stopped && (has_second_format || self.directory().is_some()) {
+            let wrong_references = order_modules(&mut pass, kinds);
+            problems.extend(wrong_references);
+            complete_duplicates(&mut pass.items);
+            problems.extend(exposed_secrets(&pass.items, options.site.other_host.is_none()));
+            let document = write_document(&pass.items, &mut pass.result);
+            pass.result.documents.push(Arc::new(document));
+            self.host_inputs = Some(host);
+        }
+        pass.result
+    }
+
+    fn expand_roots(
+        &self,
+        input: ExpansionInput<'_>,
+        rules: LanguageRules,
+        problems: &mut GraphProblems,
+    ) -> ExpandedFiles {
         let mut expander = Expander::new(input, problems);
         let (first_format, second_format): (Vec<_>, Vec<_>) =
             self.open_roots(&mut expander).into_iter().partition(|(_, document)| declares_name(document));
@@ -215,24 +291,27 @@ impl GraphSite {
                 expander.expand_file(path, document, String::new(), given, Marks::NONE, &[]);
             }
         };
-        expand_all(&mut expander);
-        expander.check_command_line_values();
-        let pass =
-            std::mem::replace(&mut expander.pass, ExpansionPass { is_dry_run: true, ..ExpansionPass::default() });
-        // The dry run finds the mistakes that would show only when other hosts have announced something.
-        if pass.needs_dry_run && (self.host_inputs.is_none() || options.site.is_review) {
+        let wants_dry_run =
+            rules == LanguageRules::Current && (self.host_inputs.is_none() || input.options.site.is_review);
+        let mut expand = || {
             expand_all(&mut expander);
-        }
+            expander.check_command_line_values();
+            let pass =
+                std::mem::replace(&mut expander.pass, ExpansionPass { is_dry_run: true, ..ExpansionPass::default() });
+            // The dry run finds the mistakes that would show only when other hosts have announced something.
+            if pass.needs_dry_run && wants_dry_run {
+                expand_all(&mut expander);
+            }
+            pass
+        };
+        let result = if second_format.is_empty() { Ok(expand()) } else { run_bounded(rules, expand) };
+        let mut pass = result.unwrap_or_else(|error| {
+            expander.report(GraphProblem::error(None, "", format!("cannot start a thread to expand it: {error}")));
+            ExpansionPass::default()
+        });
         expander.report_outside_failures();
-        let mut expansion = pass.result;
-        expansion.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
-        expansion.documents = first_format.into_iter().map(|(_, document)| document).collect();
-        if !expander.is_stopped && (!second_format.is_empty() || self.directory().is_some()) {
-            let document = write_document(&pass.items, &mut expansion);
-            expansion.documents.push(Arc::new(document));
-            self.host_inputs = Some(host);
-        }
-        expansion
+        pass.result.documents = first_format.into_iter().map(|(_, document)| document).collect();
+        ExpandedFiles { pass, has_second_format: !second_format.is_empty(), is_stopped: expander.is_stopped }
     }
 
     fn open_roots(&self, expander: &mut Expander<'_>) -> Vec<(PathBuf, Arc<Document>)> {

@@ -11,36 +11,9 @@ use super::evaluate::has_expressions;
 use super::expander::{ErrorHandling, Expander};
 use super::output::ResolvedValue;
 use super::rounds::{NAME_RULE, is_value_name};
-use super::shapes::{self, ShapeError};
-use crate::document::{Document, NESTING_MAX, YamlNode, YamlValue};
-use crate::jinja::{Binding, DataType, Datum, TextPiece, Unavailable, ValueScope};
-
-/// One `NAME: VALUE` or `NAME+: VALUE` of a layer, of `with`, or of `--set`.
-#[derive(Clone)]
-pub(super) struct Assignment {
-    pub(super) key: String,
-    pub(super) place: SourceLocation,
-    pub(super) value: AssignedValue,
-}
-
-#[derive(Clone)]
-pub(super) enum AssignedValue {
-    /// The node with this number. Its expressions see the values after all layers.
-    Node(Arc<Document>, u32),
-    Evaluated(Binding),
-    /// An argument as text, and as YAML if it can be read so. The type of the default decides.
-    Argument(Datum, Option<Datum>),
-}
-
-impl Assignment {
-    pub(super) fn name(&self) -> &str {
-        shapes::split_plus(&self.key).0
-    }
-
-    fn adds(&self) -> bool {
-        shapes::split_plus(&self.key).1
-    }
-}
+use super::shapes::{self, AssignedValue, Assignment, Operation, ShapeError, WantedType};
+use crate::document::{NESTING_MAX, YamlNode, YamlValue};
+use crate::jinja::{Binding, DataType, Datum, MissingValue, TextPiece, Unavailable, ValueScope};
 
 /// A name of `values` or `collect`.
 pub(super) struct DeclaredValue<'d> {
@@ -61,7 +34,7 @@ impl DeclaredValue<'_> {
     /// The assignments that count, and whether the default does.
     fn in_force(&self) -> (Vec<Assignment>, bool) {
         let mut all = [&self.layers[..], &self.given].concat();
-        match all.iter().rposition(|assignment| !assignment.adds()) {
+        match all.iter().rposition(Assignment::replaces) {
             Some(start) => (all.split_off(start), false),
             None => (all, true),
         }
@@ -79,6 +52,8 @@ pub(super) struct ValueTable<'d> {
     in_progress: Vec<usize>,
     /// The layer that is being chosen.
     pub(super) choosing: Option<SourceLocation>,
+    /// What layers assign to modules, as in `app/port`, and what is given from outside the file.
+    for_modules: [Vec<Assignment>; 2],
     /// Whether a layer or a name has an error. It may have been meant to give a value.
     pub(super) has_errors: bool,
 }
@@ -105,6 +80,7 @@ impl Expander<'_> {
             numbers: HashMap::new(),
             in_progress: Vec::new(),
             choosing: None,
+            for_modules: Default::default(),
             has_errors: false,
         };
         self.subject = ("", None);
@@ -146,6 +122,9 @@ impl Expander<'_> {
         self.subject = ("", None);
         let hint = match table.numbers.contains_key(name) {
             true => "it comes from `collect`, and cannot be set".to_owned(),
+            false if name.contains('.') => {
+                format!("for a value of a module, write {}", Printable(&name.replace('.', "/")))
+            }
             false if table.declared.is_empty() => "declare it there below `values`".to_owned(),
             false => suggest_word(name, table.declared.iter().map(|value| value.name.as_str())),
         };
@@ -154,11 +133,13 @@ impl Expander<'_> {
 
     /// Adds an assignment of a layer, or one that is given from outside the file.
     pub(super) fn assign(&mut self, table: &mut ValueTable<'_>, assignment: Assignment, is_layer: bool) {
-        if !table.declares(assignment.name()) {
+        if assignment.name().contains('/') {
+            return table.for_modules[usize::from(!is_layer)].push(assignment);
+        } else if !table.declares(assignment.name()) {
             return self.report_undeclared(table, assignment.name(), assignment.place);
         }
         let value = &mut table.declared[table.numbers[assignment.name()]];
-        if let Some(layer) = value.has_chosen.filter(|_| value.given.iter().all(Assignment::adds)) {
+        if let Some(layer) = value.has_chosen.filter(|_| !value.given.iter().any(Assignment::replaces)) {
             let message = format!(
                 "'{}' has chosen the layer at {}, and cannot change after it",
                 value.name,
@@ -184,6 +165,20 @@ impl Expander<'_> {
                 .collect();
             self.pass.result.values.push(ResolvedValue { name: format!("{prefix}{}", value.name), binding, places });
         }
+    }
+
+    /// The assignments for modules, with their expressions filled in. Later ones win.
+    pub(super) fn module_assignments(&mut self, table: &mut ValueTable<'_>) -> Vec<Assignment> {
+        self.subject = ("layers", None);
+        let mut assignments = std::mem::take(&mut table.for_modules).concat();
+        for assignment in &mut assignments {
+            if let AssignedValue::Node(document, number) = &assignment.value {
+                let node = document.node(*number);
+                let binding = self.with_errors(ErrorHandling::InValues, |this| this.evaluate_in(table, node));
+                assignment.value = AssignedValue::Evaluated(binding);
+            }
+        }
+        assignments
     }
 
     /// Works out those of these names that are values.
@@ -249,25 +244,26 @@ impl Expander<'_> {
             return self.collect_value(node, &name, shape.as_ref(), &table.scope);
         }
         let mut value = if has_default { self.evaluate_in(table, node)? } else { Datum::new((), place) };
-        let wanted = if has_default { value.data_type() } else { self.type_of_default(node, &table.scope) };
+        let wanted = if has_default { WantedType::of(&value) } else { self.type_of_default(node, &table.scope) };
+        let is_null = !has_default || node.as_text().is_some_and(|text| node.is_null() && !text.is_empty());
         for assignment in assignments {
             let new = match &assignment.value {
                 AssignedValue::Node(document, number) => self.evaluate_in(table, document.node(*number))?,
                 AssignedValue::Evaluated(binding) => binding.clone()?,
-                AssignedValue::Argument(text, yaml) => {
-                    yaml.as_ref().filter(|_| wanted != DataType::Text).unwrap_or(text).clone()
-                }
+                AssignedValue::Argument(text, yaml) => wanted.read_argument(text, yaml.as_ref()),
             };
-            let result = match assignment.adds() {
-                true => shapes::add(Some(&value), &new, &name),
-                false if new.is_nothing() => Ok(new.clone()),
-                false => shapes::fit_type(&new, wanted, || format!("'{name}'")),
+            self.count(0, 0, assignment.place)?;
+            let result = match assignment.operation() {
+                Operation::Add => shapes::add(Some(&value), &new, &name),
+                Operation::Remove => shapes::remove(&value, &new, &name),
+                Operation::Replace if new.is_nothing() => Ok(new.clone()),
+                Operation::Replace => shapes::fit_type(&new, wanted, || format!("'{name}'")),
             };
             value = result.map_err(|errors| self.report_misfits(errors, &new))?;
         }
         match shape {
             _ if value.is_nothing() && table.has_errors => Err(Unavailable::Reported),
-            _ if value.is_nothing() => Err(Unavailable::NotGiven(name.into(), place)),
+            _ if value.is_nothing() => Err(Unavailable::NotGiven(MissingValue { name: name.into(), place, is_null })),
             Some(shape) => {
                 shapes::fit_entries(&value, &shape, &name).map_err(|errors| self.report_misfits(errors, &value))
             }
@@ -276,23 +272,23 @@ impl Expander<'_> {
     }
 
     /// The type of a default that is replaced. One that cannot be evaluated yet demands none.
-    fn type_of_default(&mut self, node: YamlNode<'_>, scope: &Arc<ValueScope>) -> DataType {
+    fn type_of_default(&mut self, node: YamlNode<'_>, scope: &Arc<ValueScope>) -> WantedType {
         self.check_syntax(node);
         match node.value() {
-            YamlValue::List(_) => DataType::List,
-            YamlValue::Map(_) => DataType::Map,
+            YamlValue::List(_) => DataType::List.into(),
+            YamlValue::Map(_) => DataType::Map.into(),
             YamlValue::Scalar(scalar)
                 if has_expressions(node)
                     && !matches!(self.expressions.split(scalar.text)[..], [TextPiece::Expression(..)]) =>
             {
-                DataType::Text
+                DataType::Text.into()
             }
             YamlValue::Scalar(_) => {
                 let default = self.with_errors(ErrorHandling::Ignore, |this| this.evaluate(node, scope));
                 default
                     .ok()
                     .filter(|datum| !datum.marks.has(crate::jinja::Marks::OUTSIDE))
-                    .map_or(DataType::Nothing, |datum| datum.data_type())
+                    .map_or(DataType::Nothing.into(), |datum| WantedType::of(&datum))
             }
         }
     }

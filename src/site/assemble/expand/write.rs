@@ -36,8 +36,7 @@ impl ResourceIndex<'_> {
         let names = self.names.get_or_init(|| {
             self.resources()
                 .flat_map(|item| {
-                    let names = ["name", "names"].into_iter().filter_map(|key| item.get(key)).flat_map(Datum::as_list);
-                    names.filter_map(|name| {
+                    item.names().filter_map(|name| {
                         Some(((item.section.name(), name.text()?.into_owned()), !item.note.is_elsewhere))
                     })
                 })

@@ -14,6 +14,7 @@ use crate::assemble::model::DeclaredResource;
 #[derive(Debug, PartialEq)]
 struct WaitingResource {
     reason: Arc<str>,
+    is_held: bool,
     last_version: Option<AnyResource>,
 }
 
@@ -33,6 +34,9 @@ impl Resource for WaitingResource {
             && let drifted @ CheckResult::Drifted(_) = Arc::clone(last).check(context.clone()).await?
         {
             return Ok(drifted);
+        }
+        if self.is_held {
+            return Err(Fault::held(&*self.reason));
         }
         Ok(CheckResult::NotReady(self.reason.to_string().into()))
     }
@@ -71,6 +75,7 @@ pub(super) fn waiting(
     });
     // A command would run again, and a directory may have unknown members.
     let is_repaired = !declared.note.is_incomplete
+        && !declared.note.is_held
         && matches!(declared.info.name, "file" | "line" | "ini")
         && !relations.manages_members;
     if !is_repaired {
@@ -79,6 +84,7 @@ pub(super) fn waiting(
         relations.uses.extend(paths);
         declared.meta.sema.clear();
     }
-    let resource = WaitingResource { reason, last_version: resource.filter(|_| is_repaired) };
+    let resource =
+        WaitingResource { reason, is_held: declared.note.is_held, last_version: resource.filter(|_| is_repaired) };
     BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() }
 }

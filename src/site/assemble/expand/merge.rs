@@ -1,0 +1,140 @@
+//! Lets several resources describe one thing of the host. Each gets the parameters that only the others have. If they
+//! are equal then, they become one vertex; if not, they contradict each other, which is reported there.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::output::ExpandedItem;
+use crate::jinja::{DataEntry, Datum};
+
+/// The kinds in which a missing parameter means "leave it as it is".
+const MERGED_KINDS: [&str; 6] = ["file", "svc", "user", "group", "pkg", "mount"];
+/// Keys that each resource keeps for itself.
+const OWN_KEYS: [&str; 7] = ["name", "names", "path", "meta", "after", "order_after", "notify"];
+/// Flags that change what the other parameters mean: with `recurse`, a `mode` is for all members. All must agree on them.
+const SHARED_FLAGS: [&str; 3] = ["recurse", "symlink", "session"];
+/// The lists of a user, each with the flag that decides whether it is complete, and the value that says so.
+const USER_LISTS: [(&str, &str, bool); 2] = [("groups", "append", false), ("authorized_keys", "exact_keys", true)];
+
+/// What a resource with this name is about.
+pub(super) fn thing(item: &ExpandedItem, name: &Datum) -> Option<(&'static str, String)> {
+    let (kind, name) = (item.section.name(), name.text()?);
+    Some(match item.path().filter(|_| super::fields::PATH_KINDS.contains(&kind)) {
+        Some(path) => (kind, path.to_string_lossy().into_owned()),
+        None if kind == "svc" => (kind, name.trim_end_matches(".service").to_owned()),
+        None => (kind, name.into_owned()),
+    })
+}
+
+/// The things that an item is about. A `name` beside `names` only names the group.
+pub(super) fn things(item: &ExpandedItem) -> impl Iterator<Item = (&'static str, String)> {
+    item.get("names").or(item.get("name")).map_or(&[][..], Datum::as_list).iter().filter_map(|name| thing(item, name))
+}
+
+fn is_mergeable(item: &ExpandedItem) -> bool {
+    MERGED_KINDS.contains(&item.section.name()) && item.is_local_resource() && item.note.waits_for.is_none()
+}
+
+pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
+    let mut groups = duplicates(items);
+    if groups.iter().flatten().any(|number| items[*number].get("names").is_some()) {
+        let shared: std::collections::HashSet<_> = groups.iter().flatten().copied().collect();
+        let parts = |(number, item): (usize, &Arc<ExpandedItem>)| {
+            if shared.contains(&number) { one_for_each_name(item) } else { vec![Arc::clone(item)] }
+        };
+        *items = items.iter().enumerate().flat_map(parts).collect();
+        groups = duplicates(items);
+    }
+    for numbers in groups {
+        let group: Vec<&ExpandedItem> = numbers.iter().map(|number| &*items[*number]).collect();
+        let Some(fields) = merged_fields(&group) else { continue };
+        let is_from_outside = group.iter().any(|item| item.note.is_from_outside);
+        let has_only_known_secrets = group.iter().any(|item| item.note.has_only_known_secrets)
+            && group.iter().all(|item| item.note.has_only_known_secrets || !item.has_flag("sensitive"));
+        for number in numbers {
+            let item = Arc::make_mut(&mut items[number]);
+            fields.iter().for_each(|field| item.set(field.name(), field.datum.clone()));
+            (item.note.is_from_outside, item.note.has_only_known_secrets) = (is_from_outside, has_only_known_secrets);
+        }
+    }
+}
+
+/// The numbers of the items for each thing that has several.
+fn duplicates(items: &[Arc<ExpandedItem>]) -> Vec<Vec<usize>> {
+    let mut numbers = HashMap::<_, Vec<_>>::new();
+    for (number, item) in items.iter().enumerate().filter(|(_, item)| is_mergeable(item)) {
+        things(item).for_each(|thing| numbers.entry(thing).or_default().push(number));
+    }
+    let mut groups: Vec<_> = numbers.into_values().filter(|numbers| numbers.len() > 1).collect();
+    groups.sort_unstable();
+    groups
+}
+
+/// The `name` of the group stays with each part, so edges to it still reach them all.
+fn one_for_each_name(item: &Arc<ExpandedItem>) -> Vec<Arc<ExpandedItem>> {
+    let Some(names) = item.get("names") else { return vec![Arc::clone(item)] };
+    let part = |name: &Datum| {
+        let mut part = (**item).clone();
+        part.set("names", Datum::list(vec![name.clone()], names.place));
+        Arc::new(part)
+    };
+    names.as_list().iter().map(part).collect()
+}
+
+/// The parameters that all of a group get. `None` if even a missing one contradicts another.
+fn merged_fields(group: &[&ExpandedItem]) -> Option<Vec<DataEntry>> {
+    let all_agree = |test: &dyn Fn(&ExpandedItem) -> bool| group.iter().all(|item| test(item) == test(group[0]));
+    let is_gone = |item: &ExpandedItem| {
+        item.get("state")
+            .and_then(Datum::text)
+            .is_some_and(|state| matches!(&*state, "absent" | "uninstalled" | "unmounted"))
+    };
+    if !all_agree(&is_gone) || !SHARED_FLAGS.iter().all(|flag| all_agree(&|item| item.has_flag(flag))) {
+        return None;
+    }
+    let mut merged = Vec::new();
+    if group[0].section.name() == "user" {
+        for list in USER_LISTS {
+            merged.extend(merged_list(group, list)?);
+        }
+    }
+    let is_list_key = |key: &str| USER_LISTS.iter().any(|(list, flag, _)| key == *list || key == *flag);
+    let mut seen = std::collections::HashSet::new();
+    for field in group.iter().flat_map(|item| &item.fields).filter(|field| !field.datum.is_nothing()) {
+        let key = field.name();
+        if OWN_KEYS.contains(&key) || is_list_key(key) || !seen.insert(key) {
+            continue;
+        }
+        let given = || group.iter().filter_map(|item| item.get(key));
+        // `0644` and `644` may be one mode: the kind decides.
+        if given().all(|other| other.has_same_text(&field.datum)) {
+            let marks = given().fold(field.datum.marks, |marks, other| marks | other.marks);
+            merged.push(DataEntry { key: field.key.clone(), datum: field.datum.clone().marked(marks) });
+        }
+    }
+    Some(merged)
+}
+
+/// Lists that only add are joined. One that is complete must have all their items.
+fn merged_list(group: &[&ExpandedItem], (list, flag, means_complete): (&str, &str, bool)) -> Option<Vec<DataEntry>> {
+    let is_complete = |item: &ExpandedItem| item.has_flag(flag) == means_complete;
+    let with_list = || group.iter().filter(|item| item.get(list).is_some() || (means_complete && is_complete(item)));
+    let members = |item: &'_ ExpandedItem| item.get(list).map_or(&[][..], Datum::as_list).to_vec();
+    let mut all = indexmap::IndexMap::new();
+    all.extend(
+        with_list().flat_map(|item| members(item)).map(|member| (member.text().map(|text| text.into_owned()), member)),
+    );
+    let lacks_some = |item: &&ExpandedItem| {
+        let own = members(item);
+        own.iter().map(Datum::text).collect::<std::collections::HashSet<_>>().len() < all.len()
+    };
+    if with_list().any(|item| is_complete(item) && lacks_some(item)) {
+        return None;
+    }
+    let Some(first) = with_list().next() else { return Some(Vec::new()) };
+    let flag_value = with_list().any(|item| is_complete(item)) == means_complete;
+    Some(vec![
+        DataEntry::new(list, Datum::list(all.into_values().collect(), first.place)),
+        DataEntry::new(flag, Datum::new(flag_value, first.place)),
+    ])
+}

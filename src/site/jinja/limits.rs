@@ -1,0 +1,68 @@
+//! The thread on which a graph is expanded. It has the same stack and the same deadline in every command and in the
+//! agent, so a template that `validate` accepts cannot overflow the stack of a host.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// Longest time of one expansion.
+pub(crate) const EXPANSION_TIME_MAX: Duration = Duration::from_secs(20);
+/// Most steps of one expression or template. 64 bytes of new text count as a step, so this also limits memory.
+pub(super) const STEPS_MAX: u64 = 3_000_000;
+/// Only the pages that are used cost memory. The longest chain of `elif` needs a third of it without optimization.
+const STACK_BYTES: usize = 96 << 20;
+/// How much of it a comparison or a print of lists that contain each other may use.
+const NESTED_VALUE_STACK_BYTES: usize = STACK_BYTES / 4;
+
+/// The rules by which values, templates and `hosts` are read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LanguageRules {
+    /// Those of docs/reference/authoring.md.
+    #[default]
+    Current,
+    /// Those of the releases with format version 2. An upgraded agent compares the results of both.
+    Earlier,
+}
+
+#[derive(Clone, Copy)]
+struct ThreadLimits {
+    rules: LanguageRules,
+    deadline: Instant,
+    stack_start: usize,
+}
+
+thread_local! {
+    static LIMITS: Cell<Option<ThreadLimits>> = const { Cell::new(None) };
+}
+
+fn stack_position() -> usize {
+    let marker = 0_u8;
+    std::ptr::from_ref(std::hint::black_box(&marker)).addr()
+}
+
+/// Runs an expansion on a thread of its own, and waits for it.
+///
+/// # Errors
+/// The thread cannot be started.
+pub(crate) fn run_bounded<T: Send>(rules: LanguageRules, expand: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread =
+            std::thread::Builder::new().name("expand".into()).stack_size(STACK_BYTES).spawn_scoped(scope, || {
+                let deadline = Instant::now() + EXPANSION_TIME_MAX;
+                LIMITS.set(Some(ThreadLimits { rules, deadline, stack_start: stack_position() }));
+                expand()
+            })?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+pub(crate) fn has_earlier_rules() -> bool {
+    LIMITS.get().is_some_and(|limits| limits.rules == LanguageRules::Earlier)
+}
+
+pub(crate) fn is_past_deadline() -> bool {
+    LIMITS.get().is_some_and(|limits| Instant::now() > limits.deadline)
+}
+
+pub(super) fn is_stack_deep() -> bool {
+    LIMITS.get().is_some_and(|limits| limits.stack_start.abs_diff(stack_position()) > NESTED_VALUE_STACK_BYTES)
+}

@@ -29,6 +29,3 @@ pub(super) use scope::{Binding, LazyFacts, ValueScope};
 pub(super) use template::{RenderedTemplate, TemplateSet};
 pub(super) use trace::{Marks, MissingValue, Unavailable};
 pub(super) use words::text_or_word;
-
-#[cfg(test)]
-mod tests;

@@ -173,7 +173,8 @@ fn check_units_are_told_apart(root: &[&str]) {
         .flat_map(|other| changes.iter().map(move |change| format!("{change}{other}")));
     for (number, change) in changes.enumerate() {
         let before = main_process();
-        host.sh(&change);
+        // systemd refuses a sixth start within ten seconds.
+        host.sh(&format!("{change}; systemctl reset-failed labd"));
         write_graph(&format!("version-{number}"));
         host.sh("mgmt apply /srv/graph.yaml");
         assert_ne!(main_process(), before, "{change}");

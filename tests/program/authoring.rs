@@ -5,4 +5,7 @@ mod equivalents;
 mod language;
 mod mesh;
 mod mistakes;
+mod reviews;
+mod secret_files;
 mod secrets;
+mod upgrade;

@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 use mgmt_agent::kinds::KINDS;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 15] = [
+pub const TOPICS: [(&str, &str); 17] = [
     ("meta", "meta parameters: how any resource is treated"),
     ("graph", "the graph file: its keys, edges, and the keys that every resource has"),
     ("edges", "automatic edges: which resources wait for which others"),
@@ -21,6 +21,8 @@ pub const TOPICS: [(&str, &str); 15] = [
     ("collect", "what other hosts announce and export"),
     ("waiting", "values that are not there yet; `check` and `once`"),
     ("secrets", "encrypted value files"),
+    ("tests", "expectations that a site or module keeps, for `mgmt test`"),
+    ("upgrade", "what an upgraded host holds, because earlier releases read its graph differently"),
     ("deploy", "how `mgmt deploy` tries a version"),
     ("settings", "the settings of the service, in /etc/mgmt/agent.yaml"),
     ("exit-codes", "what each exit code means, and what to do"),

@@ -65,7 +65,8 @@ fn object<'k>(keys: impl IntoIterator<Item = &'k KeyDoc>) -> Value {
 fn key_schema(key: &str) -> Value {
     match key {
         "resources" | "meta" => json!({"allOf": [{"$ref": format!("#/definitions/{key}")}]}),
-        "values" | "entries" | "with" => json!({"type": ["object", "null"]}),
+        "values" | "entries" => json!({"type": ["object", "null"]}),
+        "with" => or_expression(json!({"type": ["object", "null"]})),
         "layers" => list_of(object(authoring::LAYERS.keys)),
         "deploy" => object(authoring::DEPLOY.keys),
         "first" | "checks" | "undo" => parameter(ParamType::Texts),

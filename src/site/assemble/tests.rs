@@ -5,6 +5,7 @@ mod exchange;
 pub(super) mod fake;
 mod formats;
 mod hostile;
+mod language;
 mod lines;
 mod options;
 mod owners;

@@ -5,20 +5,7 @@ use crate::site::site;
 #[test]
 fn a_remedy_for_an_unknown_filter_or_method_can_be_copied() {
     let site = site("resources: {file: [{path: /out, template: t}]}");
-    for (unknown, result) in [
-        ("1|to_nice_json", "[1]"),
-        ("1|to_yaml", "- 1"),
-        ("1|ternary", "a"),
-        ("1|random", "50"),
-        ("1|hash", "ca978112"),
-        ("1|difference", "[2]"),
-        ("1|intersect", "[1]"),
-        ("1|union", "[1,2]"),
-        ("1|dict2items", r#"[["a",1]]"#),
-        ("1|regex_search", "true"),
-        ("'7'.zfill(3)", "007 a"),
-        ("'%03d' % 7", "007 a"),
-    ] {
+    for (unknown, result) in [("1|random", "50"), ("{}.has_key('a')", "true"), ("1|to_uuid", "659a7fb2")] {
         let expand = |expression: &str| {
             site.write("t", format!("is {{{{ {expression} }}}}").as_str());
             site.mgmt(["expand", "graph.yaml", "--hostname", "web1"])

@@ -128,7 +128,7 @@ fn a_secret_stays_hidden_in_every_example() {
         let announcement = "resources: {kv: [{name: metrics.a, mapped: true, value: 1}]}";
         site.write("graph.yaml", format!("values: {{s: }}\nlayers: [{{file: s.yaml.age}}]\nuse: [{{module: modules/{example}, with: {{{given}}}}}]\n{announcement}"));
         site.write("s.yaml", format!("s: {words}"));
-        site.ok("secret encrypt s.yaml --local");
+        site.ok("secret encrypt s.yaml --local --force");
         let fleet = format!(
             ". --hostname {host} -i operators --mesh modules/{}/fleet.yaml",
             example.split('/').next().unwrap()

@@ -206,7 +206,8 @@ fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
         SecretRecipient::parse(&fs::read_to_string(anna.generate_key("host_key", &["-t", "ed25519"])).unwrap());
     anna.write(
         "graph.d/secrets.age",
-        encrypt(format!("password: {secret}\n").as_bytes(), &[host_key.unwrap()]).unwrap(),
+        encrypt(format!("password: {secret}\n").as_bytes(), Some(vec!["password".into()]), &[host_key.unwrap()])
+            .unwrap(),
     );
     let graph = fleet.graph("  file:\n  - {name: password, path: 'HERE/password', content: '{{ password }}'}\n");
     anna.write(

@@ -152,7 +152,8 @@ pub(super) fn explain_failure(output: &ToolOutput, status: &str) -> (Option<Repa
 fn words_of_script(package: &str, output: &ToolOutput) -> String {
     let is_about = |line: &str, start: &str| {
         let name = line.strip_prefix(start).and_then(|rest| rest.split([' ', ':']).next());
-        name == package.split(':').next()
+        // Before a package is unpacked, dpkg names its file.
+        name.map(package_of_file) == package.split(':').next()
     };
     let last_lines = |lines: Vec<&str>| {
         let first = lines.len().saturating_sub(SCRIPT_LINES_MAX);
@@ -160,7 +161,7 @@ fn words_of_script(package: &str, output: &ToolOutput) -> String {
     };
     let mut before_error = Vec::new();
     for line in output.stderr.lines() {
-        if is_about(line, "dpkg: error processing package ") {
+        if is_about(line, "dpkg: error processing package ") || is_about(line, "dpkg: error processing archive ") {
             break;
         }
         // The reason of an earlier error is indented.
@@ -176,8 +177,11 @@ fn words_of_script(package: &str, output: &ToolOutput) -> String {
     let steps =
         ["Setting up ", "Preparing to unpack ", "Unpacking ", "Removing ", "Purging ", "Processing triggers for "];
     let is_step = |line: &str| steps.iter().any(|step| line.starts_with(step));
-    let announced = ["Setting up ", "Removing "];
-    let after = output.stdout.lines().skip_while(|line| !announced.iter().any(|start| is_about(line, start)));
+    let announced = ["Setting up ", "Removing ", "Preparing to unpack "];
+    // The last step of the package is the one that has failed.
+    let is_announcement = |line: &&str| announced.iter().any(|start| is_about(line, start));
+    let lines: Vec<_> = output.stdout.lines().collect();
+    let after = lines[lines.iter().rposition(is_announcement).unwrap_or(lines.len())..].iter().copied();
     let is_end = |line: &str| is_step(line) || line.starts_with("Errors were encountered");
     last_lines(after.skip(1).take_while(|line| !is_end(line)).filter(|line| !line.starts_with("dpkg: ")).collect())
 }

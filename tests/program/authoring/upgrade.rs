@@ -1,0 +1,76 @@
+//! An upgrade alone changes no host.
+
+use crate::site::{SiteDirectory, assert_has, site};
+
+const GRAPH: &str = r#"
+values: {ssl: off}
+resources:
+  file:
+  - {path: out/, state: exists, recurse: true, purge: true}
+  - {path: out/ssl, content: "{{ 'on' if ssl else 'off' }}"}
+  - {path: out/everywhere, content: data, hosts: []}
+  - {path: out/new, content: new, when: not ssl}
+  - {path: plain, content: "{{ ssl }}"}"#;
+
+/// The files and the state that an earlier release leaves. Its list of resources names no rules.
+fn left_by_earlier_release(command: &str, list: &str) -> SiteDirectory {
+    let site = site(GRAPH);
+    site.ok(command);
+    site.shell(&format!(
+        r#"rm out/new; printf on > out/ssl; printf data > out/everywhere; rm plain
+        list=$(find . -path '{list}'); grep -q ',"rules":"current"' "$list"; sed -i 's/,"rules":"current"//' "$list""#
+    ));
+    site
+}
+
+fn files(site: &SiteDirectory) -> String {
+    site.shell("grep -r '' out plain | sort | xargs")
+}
+
+const HELD: &str = "out/everywhere:data out/ssl:on plain:off\n";
+const ACCEPTED: &str = "out/new:new out/ssl:off plain:off\n";
+
+#[test]
+fn an_agent_holds_what_the_rules_change_until_it_is_accepted() {
+    let site = left_by_earlier_release("run . --hostname web1 --no-network --converged-timeout 0", "*/web1/resources");
+    assert_has(
+        &site.ok("validate ."),
+        &["file[out/ssl] at ./graph.yaml:5: another content", "no longer made", "is new"],
+    );
+    site.start(". --hostname web1 --no-network").stop();
+    let agent = site.start(". --hostname web1 --no-network");
+    assert_eq!(files(&site), HELD);
+    assert_has(
+        &site.mgmt(["status"]).out,
+        &["file[out/ssl]", "file[out/everywhere]", "file[out/new]", "mgmt resume --accept"],
+    );
+    assert_has(&site.ok("resume --accept"), &["another content", "accepted"]);
+    mgmt_testkit::wait::wait_until("the changes are made", || files(&site) == ACCEPTED);
+    agent.stop();
+    site.ok("run . --hostname web1 --no-network --converged-timeout 0");
+}
+
+#[test]
+fn a_run_from_cron_holds_until_the_graph_is_edited_or_accepted() {
+    for is_edited in [true, false] {
+        let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+        for _ in 0..2 {
+            site.ends(1, "apply . --hostname web1");
+            assert_eq!(files(&site), HELD);
+        }
+        match is_edited {
+            true => site.edit("graph.yaml", "ssl: off", "ssl: off # read"),
+            false => drop(site.ok("resume out/ssl --accept")),
+        }
+        site.ok("apply . --hostname web1");
+        assert_eq!(files(&site), ACCEPTED);
+    }
+}
+
+#[test]
+fn a_graph_that_the_earlier_release_has_not_run_is_not_held() {
+    let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    site.write("other.yaml", GRAPH.replace("out/", "second/").replace("plain", "third"));
+    site.ok("apply other.yaml --hostname web1");
+    assert_eq!(site.read("second/ssl"), "off");
+}

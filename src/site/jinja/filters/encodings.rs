@@ -96,10 +96,10 @@ fn from_yaml(state: &mut State<'_, '_>, value: &Value, _: &[Value]) -> Result<Va
     }
 }
 
-fn sorted_data(value: &Value, sorts: bool) -> Result<PlainData, Error> {
+fn sorted_data(value: &Value, sorts: bool, by_value: bool) -> Result<PlainData, Error> {
     let mut data = PlainData::of(&whole(value)?, Dialect::Ansible);
     if sorts {
-        data.sort_keys();
+        data.sort_keys(by_value);
     }
     Ok(data)
 }
@@ -122,7 +122,7 @@ fn to_yaml(
         flow: given_flow.0.map_or(flow, |given| (!given.is_none()).then(|| given.is_true())),
         has_start: has_start.flag_or(false),
     };
-    let yaml = style.text(state, &sorted_data(value, sorts.flag_or(true))?)?;
+    let yaml = style.text(state, &sorted_data(value, sorts.flag_or(true), true)?)?;
     Ok((yaml + if has_end.flag_or(false) { "...\n" } else { "" }).into())
 }
 
@@ -146,7 +146,7 @@ fn to_json(
     let (comma, colon) = (separator(0)?, separator(1)?);
     let (comma, colon) = (comma.text_or(if indent.is_some() { "," } else { ", " })?, colon.text_or(": ")?);
     let style = JsonStyle { indent, comma: &comma, colon: &colon, is_ascii: is_ascii.flag_or(true) };
-    style.text(state, &sorted_data(value, given_sorts.flag_or(sorts))?)
+    style.text(state, &sorted_data(value, given_sorts.flag_or(sorts), false)?)
 }
 
 struct JsonStyle<'a> {

@@ -58,13 +58,17 @@ impl PlainData {
         if let Self::Literal(text) | Self::Word(text) | Self::Text(text) = self { Some(text) } else { None }
     }
 
-    pub(super) fn sort_keys(&mut self) {
+    /// Keys that are numbers are ordered by their value if `by_value`, and else as texts.
+    pub(super) fn sort_keys(&mut self, by_value: bool) {
         match self {
-            Self::List(items) => items.iter_mut().for_each(Self::sort_keys),
+            Self::List(items) => items.iter_mut().for_each(|item| item.sort_keys(by_value)),
             Self::Map(pairs) => {
-                let number = |key: &Self| if let Self::Literal(text) = key { text.parse::<i64>().ok() } else { None };
+                let number = |key: &Self| match key {
+                    Self::Literal(text) if by_value => text.parse::<i64>().ok(),
+                    _ => None,
+                };
                 pairs.sort_by(|(a, _), (b, _)| (number(a), a.scalar()).cmp(&(number(b), b.scalar())));
-                pairs.iter_mut().for_each(|(_, value)| value.sort_keys());
+                pairs.iter_mut().for_each(|(_, value)| value.sort_keys(by_value));
             }
             _ => {}
         }

@@ -10,7 +10,7 @@ use std::sync::{LazyLock, PoisonError, RwLock};
 use foldhash::HashSet;
 use foldhash::fast::RandomState;
 
-/// What stands in place of a secret.
+/// The text that replaces a secret.
 pub const BLANK: &str = "(secret)";
 /// A shorter text would blank parts of most messages, and hide nothing.
 const BYTES_MIN: usize = 4;

@@ -10,3 +10,4 @@ pub mod progress;
 pub mod run;
 pub mod service;
 pub mod settings;
+pub mod upgrade;

@@ -22,7 +22,6 @@ mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
-pub mod upgrade_hold;
 mod whole_input;
 
 use std::collections::BTreeSet;
@@ -54,6 +53,7 @@ use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
+use crate::upgrade::UpgradeHold;
 use control_handler::AgentControlHandler;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
@@ -64,7 +64,6 @@ use mesh_convergence::MeshConvergenceWait;
 use operator_inputs::OperatorInputs;
 use pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use signals::{ProcessSignals, SignalRequest};
-use upgrade_hold::UpgradeHold;
 
 /// After this time without work, the events of all repairs have arrived.
 const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -133,7 +132,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
     let runtime = runtime()?;
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;
-    let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(settings.state.directory()));
+    let (mut site, upgrade) = (loading::open_site(&settings.source), UpgradeHold::open(&settings.host_directory));
     // The service stays even if its graph has errors, so it loads the graph as it does after an edit.
     let mut graph = None;
     for _ in (0..START_READS_MAX).filter(|_| !host.is_service) {

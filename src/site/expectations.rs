@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, Severity, SourceLocation, suggest_word};
 use mgmt_engine::Id;
+use mgmt_resources::kind::KindInfo;
 use serde_json::json;
 use serde_yaml::Value;
 
 use crate::assemble::options::{AssembleOptions, TestValues};
-use crate::assemble::{AssembledGraph, canonical_kind};
+use crate::assemble::{AssembledGraph, canonical_kind, explain_missing_kind};
 use crate::document::{self, Document, YamlNode, YamlPair, YamlValue};
 use crate::facts::{FactSettings, HostFacts};
 use crate::fleet::{AssumedHost, complete_facts};
@@ -137,7 +138,7 @@ impl SiteTest<'_> {
     }
 
     /// Compares the graph for its host with what it expects.
-    pub fn check(&self, assembled: &AssembledGraph) -> Vec<UnmetExpectation> {
+    pub fn check(&self, assembled: &AssembledGraph, kinds: &[&'static KindInfo]) -> Vec<UnmetExpectation> {
         let unmet =
             |place, message: String| UnmetExpectation { problem: GraphProblem::error(place, "", message), texts: None };
         let errors = assembled.problems.iter().filter(|problem| problem.severity == Severity::Error);
@@ -161,7 +162,7 @@ impl SiteTest<'_> {
         let mut found = Vec::new();
         for reference in items(self.node.get("absent")) {
             let text = reference.as_text().unwrap_or_default();
-            match find_resource(&documents, text) {
+            match find_resource(&documents, text, kinds) {
                 Err(why) => found.push(unmet(reference.place(), why)),
                 Ok(None) if !assembled.exchange.waiting.keys().any(|id| id.to_string() == text) => {}
                 Ok(_) => found.push(unmet(reference.place(), format!("{} is in the graph", Printable(text)))),
@@ -169,7 +170,7 @@ impl SiteTest<'_> {
         }
         for YamlPair { key, location, value, .. } in pairs(self.node.get("expect")) {
             let waits = assembled.exchange.waiting.iter().find(|(id, _)| id.to_string() == key);
-            match (find_resource(&documents, key), waits) {
+            match (find_resource(&documents, key, kinds), waits) {
                 (Err(why), _) => found.push(unmet(location, why)),
                 (Ok(None), Some((_, reason))) => {
                     found.push(unmet(location, format!("{} waits for {reason}", Printable(key))))
@@ -192,16 +193,26 @@ fn text_of(value: &Value) -> String {
 }
 
 /// The resource with this name, among its `names`, or with this path.
-fn find_resource<'d>(documents: &'d [Value], reference: &str) -> Result<Option<&'d Value>, String> {
+fn find_resource<'d>(
+    documents: &'d [Value],
+    reference: &str,
+    kinds: &[&'static KindInfo],
+) -> Result<Option<&'d Value>, String> {
     let id = Id::parse(reference)
         .ok_or_else(|| format!("expected a resource such as svc[nginx], found '{}'", Printable(reference)))?;
+    let kind = canonical_kind(id.kind.as_str());
+    if !kinds.iter().any(|known| known.name == kind) {
+        let (message, hint) = explain_missing_kind(&kind, kinds);
+        return Err(hint.into_iter().fold(message, |message, hint| format!("{message}: {hint}")));
+    }
     let is_named = |resource: &&Value| {
         let names = [&resource["name"], &resource["path"]]
             .into_iter()
             .chain(resource["names"].as_sequence().into_iter().flatten());
-        names.map(text_of).any(|name| name == *id.name)
+        names
+            .map(text_of)
+            .any(|name| name == *id.name || (name.contains('/') && Path::new(&name) == Path::new(&*id.name)))
     };
-    let kind = canonical_kind(id.kind.as_str());
     Ok(documents.iter().filter_map(|document| document["resources"][&*kind].as_sequence()).flatten().find(is_named))
 }
 

@@ -1,7 +1,7 @@
 //! Secret files: value files in the format of the tool `age`, encrypted for SSH keys. The only module that uses its library.
 //!
 //! The header of a file also lists the names of its values, in a stanza that other programs ignore. So a host that
-//! cannot open the file knows which values have to wait. It also tells, without any private key, whom the file is for.
+//! cannot open the file knows which values have to wait. It also tells, without any private key, which keys can open the file.
 
 pub mod merge;
 
@@ -180,7 +180,7 @@ impl SecretRecipient {
     }
 }
 
-/// Whom a file is encrypted for, as its header says.
+/// The recipients of a file, as its header says.
 pub struct SecretHeader {
     /// The tags of the keys.
     tags: BTreeSet<String>,

@@ -57,6 +57,7 @@ const DOORS: &[(&str, &[&str])] = &[
     (
         "base64",
         &[
+            "src/site/secrets",
             "resources/src/kinds/file/desired/encoding",
             "src/cli/host/page",
             "src/agent/deploy/files/blobs",
@@ -79,6 +80,7 @@ const DOORS: &[(&str, &[&str])] = &[
     (
         "sha2",
         &[
+            "src/site/secrets",
             "resources/src/system/checksum",
             "src/cli/host/page",
             "src/base/diff",
@@ -101,7 +103,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("rcgen", &["consensus/src/pki", "resources/src/kinds/download/tests"]),
     ("x509_parser", &["consensus/src/pki"]),
     ("pem", &["consensus/src/pki"]),
-    ("ring", &["consensus/src/pki", "consensus/src/quic"]),
+    ("ring", &["consensus/src/pki", "consensus/src/quic", "src/site/jinja/filters/encodings"]),
     ("quinn", &["consensus/src/quic"]),
     ("rustls", &["consensus/src/pki/tests", "consensus/src/quic", "resources/src/kinds/download"]),
 ];

@@ -13,10 +13,10 @@ use mgmt_site::assemble::{self, AssembledGraph, CollectFilter, GraphExchange, Kn
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
-use crate::run::upgrade_hold::UpgradeHold;
 use crate::service::index::HostIndex;
 use crate::service::trust::untrusted_file;
 use crate::settings::{GraphSource, RunSettings};
+use crate::upgrade::UpgradeHold;
 
 /// Why the engine gets another graph.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) struct LoadedGraph {
     pub(super) needs_mesh: bool,
     pub(super) declares_name: bool,
     pub(super) problems: GraphProblems,
-    /// What is held because an upgrade has changed its result.
+    /// The resources that are held because an upgrade has changed their result.
     pub(super) held: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn load_quietly(
     host: &Arc<HostServices>,
 ) -> Result<LoadedGraph, GraphProblems> {
     let assemble = |site: &mut GraphSite| assemble::assemble(site, &settings.options, &exports.known, KINDS, host);
-    let (assembled, rules) = upgrade.assemble(site, (&settings.host_directory, &settings.options.file), assemble);
+    let (assembled, rules) = upgrade.assemble(site, &settings.options.file, assemble);
     let AssembledGraph {
         graph,
         mut problems,

@@ -1,9 +1,9 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::SystemTime;
 
 use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
@@ -106,11 +106,6 @@ pub enum IndexRules {
     /// Those of the releases that did not write this field.
     #[default]
     Earlier,
-    /// The same, by a release that holds the differences.
-    Held {
-        /// A hash of each file of the graph.
-        files: BTreeMap<PathBuf, String>,
-    },
     /// Those of this release.
     Current,
 }
@@ -177,14 +172,18 @@ impl HostIndex {
         })
     }
 
-    /// Only the rules of the index in a state directory; `None` without an index.
-    pub(crate) fn load_rules(directory: &Path) -> Option<IndexRules> {
+    /// When the index in a state directory was written, if that was by the earlier rules.
+    pub(crate) fn written_by_earlier_release(directory: &Path) -> Option<SystemTime> {
         #[derive(Deserialize)]
         struct OnlyRules {
             #[serde(default)]
             rules: IndexRules,
         }
-        serde_json::from_slice(&std::fs::read(directory.join(INDEX_FILE)).ok()?).ok().map(|OnlyRules { rules }| rules)
+        let path = directory.join(INDEX_FILE);
+        match serde_json::from_slice::<OnlyRules>(&std::fs::read(&path).ok()?).ok()?.rules {
+            IndexRules::Earlier => path.metadata().ok()?.modified().ok(),
+            IndexRules::Current => None,
+        }
     }
 
     /// Writes the index into a state directory, unless it is there.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
-use mgmt_agent::run::upgrade_hold::UPGRADE_HOLD;
 use mgmt_agent::service::index::IndexedResource;
 use mgmt_agent::settings::ConsentPrompt;
+use mgmt_agent::upgrade::{NEEDS_EDIT, UPGRADE_HOLD};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_resources::safety::removals::{HeldRemoval, RemovalGuard};
@@ -90,6 +90,9 @@ fn show(removal: &HeldRemoval) -> Result<(), Failure> {
 }
 
 fn accept(host: &OperatedHost, removal: &HeldRemoval, yes: bool) -> Result<(), Failure> {
+    if removal.reason.starts_with(NEEDS_EDIT) {
+        return Err(Failure::new(Exit::Graph, format!("{} {}", removal.resource, removal.reason)));
+    }
     show(removal)?;
     confirm(if is_upgrade(removal) { "Change all of them?" } else { "Remove them?" }, yes)?;
     let result = RemovalGuard::in_directory(&host.directory).accept(removal);

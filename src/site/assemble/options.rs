@@ -50,7 +50,7 @@ pub struct SiteOptions {
     pub is_review: bool,
     /// Whether the graph is read to find its secret files. They are not opened then, and need not exist.
     pub lists_secrets: bool,
-    /// A secret that is being edited. It stands in place of its file.
+    /// A secret that is being edited. It replaces its file.
     pub draft_secret: Option<DraftSecret>,
     /// The values of a test. They count like those of `--set`.
     pub test_values: Option<TestValues>,

@@ -7,6 +7,7 @@ use minijinja::value::ValueKind;
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 
 use super::data::{DataType, invalid, scalar_text};
+use super::limits::has_earlier_rules;
 use super::trace::check_limits;
 use super::words;
 
@@ -66,13 +67,13 @@ fn compare(state: &State<'_, '_>, left: &Value, operator: &str, right: &Value) -
     Ok(orders.contains(&order))
 }
 
-/// Two words are equal only if they are written alike: the versions 1.10 and 1.1 differ.
+/// Two words are equal if they are the same boolean, or written alike: the versions 1.10 and 1.1 differ.
 pub(super) fn equals(state: &State<'_, '_>, left: &Value, right: &Value) -> bool {
     match (left.kind(), right.kind()) {
         (ValueKind::Bool, _) => words::equals_boolean(state, right, left.is_true()),
         (_, ValueKind::Bool) => words::equals_boolean(state, left, right.is_true()),
         (ValueKind::Number, _) | (_, ValueKind::Number) => words::meaning(left) == words::meaning(right),
-        _ => left == right,
+        _ => words::truth(left).zip(words::truth(right)).map_or_else(|| left == right, |(left, right)| left == right),
     }
 }
 
@@ -114,7 +115,7 @@ fn mixed_types(left: &Value, right: &Value) -> Error {
     invalid(format!("{MIXED_TYPES} {} with {}", DataType::of(left), DataType::of(right)))
 }
 
-/// A number may be tested for equality with a text such as `''` or `'auto'`, which nobody takes for a number.
+/// A number may be tested for equality with a text such as `''` or `'auto'`, which does not look like a number.
 fn check_types(left: &Value, right: &Value, is_equality: bool) -> Result<(), Error> {
     let misleads = |number: &Value, text: &Value| {
         let looks_numeric = |text: &str| text.trim_start_matches([' ', '-', '+', '.']).starts_with(char::is_numeric);
@@ -135,7 +136,11 @@ fn satisfying_orders(operator: &str) -> Result<&'static [Ordering], Error> {
 }
 
 /// `left is version(right, operator)`: runs of digits are compared as numbers, so 1.10 comes after 1.9.
-pub(super) fn compare_versions(left: &Value, right: &Value, operator: &str) -> Result<bool, Error> {
+/// In the schemes other than `loose`, 1.0 is 1.0.0.
+pub(super) fn compare_versions(left: &Value, right: &Value, operator: &str, scheme: &str) -> Result<bool, Error> {
+    if !["loose", "strict", "semver", "semantic", "pep440"].contains(&scheme) {
+        return Err(invalid("version_type is one of loose, strict, semver, semantic and pep440"));
+    }
     let parts = |version: &Value| -> Result<Vec<Result<u128, String>>, Error> {
         if version.is_number() && !version.is_integer() {
             return Err(invalid("a version needs quotes: as numbers, 1.10 and 1.1 are equal"));
@@ -143,7 +148,17 @@ pub(super) fn compare_versions(left: &Value, right: &Value, operator: &str) -> R
         let text = scalar_text(version).ok_or(ErrorKind::UndefinedError)?;
         let words = text.as_bytes().split(u8::is_ascii_punctuation);
         let runs = words.flat_map(|word| word.chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()));
-        Ok(runs.map(String::from_utf8_lossy).map(|run| run.parse().map_err(|_| run.into_owned())).collect())
+        let mut parts: Vec<_> =
+            runs.map(String::from_utf8_lossy).map(|run| run.parse().map_err(|_| run.into_owned())).collect();
+        if scheme != "loose" && !has_earlier_rules() {
+            if !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+                return Err(invalid(format!(
+                    "a {scheme} version can have only digits and dots here: cut off the rest with |regex_search('^[0-9.]+')"
+                )));
+            }
+            while parts.pop_if(|part| *part == Ok(0)).is_some() {}
+        }
+        Ok(parts)
     };
     Ok(satisfying_orders(operator)?.contains(&parts(left)?.cmp(&parts(right)?)))
 }

@@ -36,7 +36,7 @@ pub(super) fn new_environment() -> Environment<'static> {
 fn print(out: &mut Output<'_>, _: &mut State<'_, '_>, value: &Value) -> Result<(), Error> {
     // The only undefined value that gets here is that of an `if` without `else`.
     let text = if value.is_undefined() { "".into() } else { filters::text(value)? };
-    // A secret may have been encoded or hashed on its way here.
+    // A secret may have been encoded or hashed before this.
     if with_trace(|trace| std::mem::take(&mut trace.has_unprinted_secret)) {
         mgmt_engine::redaction::add_secret(&text);
     }

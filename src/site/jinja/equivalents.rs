@@ -1,8 +1,14 @@
 //! What to do in place of the filters and functions of Ansible that do not exist here.
 
 /// Names, and an expression that does their job.
-const EQUIVALENTS: [(&str, &str); 3] =
-    [("random", "(host|sha256)[:8]|int(base=16) % 60"), ("has_key", "'a' in {'a': 1}"), ("to_uuid md5", "host|sha256")];
+const EQUIVALENTS: [(&str, &str); 6] = [
+    ("truncate", "host[:8]"),
+    ("wordcount", "host.split()|length"),
+    ("human_to_bytes", "512 * 1024 ** 2"),
+    ("random", "(host|sha256)[:8]|int(base=16) % 60"),
+    ("has_key", "'a' in {'a': 1}"),
+    ("to_uuid md5", "host|sha256"),
+];
 
 /// Names, and the advice for them.
 const ADVICE: [(&str, &str); 5] = [

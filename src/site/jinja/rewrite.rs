@@ -27,7 +27,7 @@ pub(super) fn rewritten_syntax() -> SyntaxConfig {
 #[derive(Debug, Default)]
 pub(super) struct RewrittenSource {
     pub(super) text: String,
-    /// Parts of the text, each with the part of the source that it stands for.
+    /// Parts of the text, each with the part of the source that it comes from.
     places: Vec<(Range<usize>, Range<usize>)>,
     /// The variables that it reads.
     pub(super) names: BTreeSet<String>,

@@ -41,7 +41,7 @@ pub(super) fn number(value: &Value) -> Option<Value> {
     if value.is_number() {
         return Some(value.clone());
     }
-    let word = as_word(value)?;
+    let word = as_word(value)?.replace('_', "");
     match word.parse::<i128>() {
         Ok(whole) => (whole.to_string() == word).then(|| whole.into()),
         Err(_) if word.contains('.') => word.parse::<f64>().ok().filter(|decimal| decimal.is_finite()).map(Value::from),
@@ -78,6 +78,9 @@ pub(super) fn equals_boolean(state: &State<'_, '_>, value: &Value, boolean: bool
 }
 
 fn warn_of_text(state: &State<'_, '_>) {
+    if has_earlier_rules() {
+        return;
+    }
     with_trace(|trace| {
         let point = SourcePoint { source_name: state.name().to_owned(), offset: trace.condition_offset };
         if trace.doubtful_conditions.len() < mgmt_base::diagnostic::PROBLEMS_SHOWN_MAX

@@ -194,3 +194,7 @@ cases:
   result: "[<>\n<>]"
 - template: "[{{ '\\nüa'|regex_replace('\\\\d{,2}', '<>') }}]"
   result: "[<>\n<>ü<>a<>]"
+- template: "{{ 1 if ssl == debug else 0 }}{{ 1 if debug in [ssl] else 0 }}{{ 1 if '1.0' is version('1.0.0', '==', strict=true) else 0 }}"
+  result: "111"
+- template: "{{ {'a': 'b c/'}|urlencode }} {{ 'a_b c1d'.title() }} {{ '</a>\\''|e }}"
+  result: "a=b+c%2F A_B C1D &lt;/a&gt;&#39;"

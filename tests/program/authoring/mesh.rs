@@ -27,7 +27,7 @@ fn a_list_follows_announcements_and_outlives_the_mesh() {
     site.wait_for_file("summary", "1 ");
     site.ok("cluster size 1 --hostname lb");
     let [web1, web2] = ["web1", "web2 --set port=8"].map(|host| site.start(&format!(". --hostname {host}")));
-    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 100;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 100;\n");
     site.ok("kv put app/version 2 --hostname lb");
     site.wait_for_file("summary", "2 web1 web2");
     site.write("fleet.yaml", site.ok("facts --all-hosts --hostname lb"));
@@ -43,32 +43,32 @@ fn a_list_follows_announcements_and_outlives_the_mesh() {
     site.wait_for_output("status --hostname lb", "file[list], waits for a value that fits");
     site.ok("kv put app/version 3 --hostname lb");
     site.wait_for_file("summary", "3 web1 web2");
-    assert_eq!(site.read("list"), "web1 127.0.0.1 10;web2 127.0.0.1 100;");
+    assert_eq!(site.read("list"), "web1 127.0.0.1 10;web2 127.0.0.1 100;\n");
     announce(r#"{port: 1, note: "a\nb"}"#);
     balancer.wait_for_log("skipping 'backends' of web2: it has a line break", 1);
-    site.wait_for_file("list", "web1 127.0.0.1 10;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;\n");
 
     // The resource leaves the graph while no agent runs.
     announce("{port: 2}");
-    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 400;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 400;\n");
     web2.stop();
     site.write("web2.yaml", "resources: {}");
     let web2 = site.start("web2.yaml --hostname web2");
-    site.wait_for_file("list", "web1 127.0.0.1 10;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;\n");
     announce("{port: 4}");
-    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 200;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;web2 127.0.0.1 200;\n");
     web2.stop();
     site.ok("exports --forget web2 --hostname lb");
-    site.wait_for_file("list", "web1 127.0.0.1 10;");
+    site.wait_for_file("list", "web1 127.0.0.1 10;\n");
 
     web1.stop();
     balancer.stop();
     site.write("list", "");
     site.ok("apply . --hostname lb");
-    assert_eq!(site.read("list"), "web1 127.0.0.1 10;");
+    assert_eq!(site.read("list"), "web1 127.0.0.1 10;\n");
     let _balancer = site.start(". --hostname lb");
     wait_until("web1 is removed", || site.mgmt(["cluster", "remove", "web1", "--hostname", "lb"]).code == 0);
-    site.wait_for_file("list", "");
+    site.wait_for_file("list", "\n");
     assert!(site.ends(1, "exports --forget web1 --hostname lb").err.contains("exports nothing"));
 }
 

@@ -59,7 +59,7 @@ fn a_run_from_cron_holds_until_the_graph_is_edited_or_accepted() {
             assert_eq!(files(&site), HELD);
         }
         match is_edited {
-            true => site.edit("graph.yaml", "ssl: off", "ssl: off # read"),
+            true => site.edit("graph.yaml", "{ssl: off}", "{ssl: off} # read"),
             false => drop(site.ok("resume out/ssl --accept")),
         }
         site.ok("apply . --hostname web1");
@@ -73,4 +73,36 @@ fn a_graph_that_the_earlier_release_has_not_run_is_not_held() {
     site.write("other.yaml", GRAPH.replace("out/", "second/").replace("plain", "third"));
     site.ok("apply other.yaml --hostname web1");
     assert_eq!(site.read("second/ssl"), "off");
+}
+
+#[test]
+fn the_hold_is_shared_by_apply_and_run_and_outlasts_other_graphs() {
+    let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    site.write("other.yaml", "resources: {noop: [{name: other}]}");
+    site.ok("apply other.yaml --hostname web1");
+    site.ends(1, "run . --hostname web1 --no-network --converged-timeout 0");
+    site.ends(1, "apply . --hostname web1");
+    assert_eq!(files(&site), HELD);
+}
+
+#[test]
+fn a_graph_that_the_earlier_release_ran_before_another_one_is_held() {
+    let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    site.shell(r#"echo '{"resources":[],"exports":[]}' > "$(find . -path '*/apply/resources')""#);
+    site.ends(1, "apply . --hostname web1");
+    assert_eq!(files(&site), HELD);
+}
+
+#[test]
+fn a_graph_with_a_new_error_cannot_be_accepted() {
+    let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    site.edit("graph.yaml", "{ssl: off}", "{ssl: off, map: {key: }}");
+    site.edit(
+        "graph.yaml",
+        "content: data,",
+        "content: data, hosts: []}\n  - {path: empty, content: \"{{ 'a' ~ map.key }}\",",
+    );
+    site.ends(1, "apply . --hostname web1");
+    assert_has(&site.ends(65, "resume --accept").err, &["needs an edit of the graph", "graph.yaml:"]);
+    site.ends(1, "apply . --hostname web1");
 }

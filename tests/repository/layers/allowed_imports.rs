@@ -10,7 +10,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
         "src/agent",
         &[
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
-            (&["settings"], ImportAbove),
+            (&["settings", "upgrade"], ImportAbove),
             (&["deploy"], ImportOnly(&["exchange", "service", "settings"])),
             (&["run"], ImportAbove),
             (&["deploy_tasks"], ImportAbove),
@@ -53,7 +53,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
     (
         "engine/src",
         &[
-            (&["clock", "resource"], ImportAbove),
+            (&["clock", "redaction", "resource"], ImportAbove),
             (&["dyn_resource"], ImportAbove),
             (&["graph"], ImportAbove),
             (&["cluster_semaphores", "report"], ImportAbove),

@@ -164,7 +164,7 @@ pub const TEMPLATES: ProseTopic = ProseTopic {
     names: &["templates", "template", "jinja", "filters"],
     paragraphs: &[
         "template: a Jinja file that makes the contents of a `file`. Its path is relative to the graph file. It \
-         sees the values of that file, the variables of `for`, `facts` and `host`. Besides the filters of Jinja and \
+         sees the values of that file, the variables of `for`, `facts` and `host`. Besides most filters of Jinja and \
          methods such as .items() and .split(), templates and expressions have:",
         "An undefined name or key is an error; ask with `is defined` or |default(…). Nothing is escaped. A line with \
          nothing but {% %} tags vanishes whole, and the last newline stays. A first line `#jinja2: lstrip_blocks: \

@@ -10,7 +10,7 @@ use mgmt_engine::redaction::add_secret;
 use super::expander::{ErrorHandling, Expander};
 use crate::document::{GRAPH_FILE_BYTES_MAX, YamlNode, YamlPairs, YamlValue};
 use crate::jinja::{
-    Binding, DataEntry, Datum, JinjaError, JinjaExpression, JinjaFailure, Marks, RenderedTemplate, TextPiece,
+    Binding, DataEntry, DataType, Datum, JinjaError, JinjaExpression, JinjaFailure, Marks, RenderedTemplate, TextPiece,
     Unavailable, ValueScope, text_or_word,
 };
 
@@ -160,7 +160,11 @@ impl Expander<'_> {
                     marks = marks | datum.marks;
                     result += &datum.text().ok_or_else(|| {
                         let message = format!("this is {}, and it is inside a text", datum.data_type());
-                        self.refuse_result(&placed, &datum, message, "convert it: |join(', ') or |json")
+                        let hint = match datum.data_type() {
+                            DataType::List | DataType::Map => "convert it: |join(', ') or |json",
+                            _ => "give it a value: |default('…', true)",
+                        };
+                        self.refuse_result(&placed, &datum, message, hint)
                     })?;
                 }
             }

@@ -79,10 +79,26 @@ impl Expander<'_> {
         }
         let module = Arc::new(module);
 
+        self.expand_sections(root, export_items, &module, &file);
+        // A value of `--set` may belong to another file of the directory.
+        let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
+        for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
+            self.check_module_is_named(&module.prefix, assignment);
+        }
+    }
+
+    fn expand_sections<'d>(
+        &mut self,
+        root: YamlNode<'d>,
+        export_items: Vec<YamlNode<'d>>,
+        module: &Arc<ModuleUse>,
+        file: &ItemRound,
+    ) {
+        let kinds = self.input.kinds;
         let mut sections = vec![(ItemSection::Use, self.maps(root.get("use"), "use", "module: NAME"))];
         for (_, info, list) in root
             .get("resources")
-            .map(|map| self.checked(|problems| resources::kind_lists(map, input.kinds, problems)))
+            .map(|map| self.checked(|problems| resources::kind_lists(map, kinds, problems)))
             .unwrap_or_default()
         {
             self.pass.result.gaps.has_errors |= info.is_none();
@@ -92,12 +108,7 @@ impl Expander<'_> {
         sections.push((ItemSection::Edges, self.maps(root.get("edges"), "edges", "{from: …, to: …}")));
         sections.push((ItemSection::Collect, export_items));
         for (section, items) in sections {
-            items.into_iter().for_each(|item| self.expand_declaration(section, item, &module, &file));
-        }
-        // A value of `--set` may belong to another file of the directory.
-        let is_own = |assignment: &&Assignment| !module.prefix.is_empty() || !self.is_argument(assignment);
-        for assignment in module.for_modules.iter().filter(is_own).collect::<Vec<_>>() {
-            self.check_module_is_named(&module.prefix, assignment);
+            items.into_iter().for_each(|item| self.expand_declaration(section, item, module, file));
         }
     }
 

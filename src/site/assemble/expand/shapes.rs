@@ -113,7 +113,7 @@ fn gather<T>(results: impl Iterator<Item = Result<T, Vec<ShapeError>>>) -> Resul
     if errors.is_empty() { Ok(values) } else { Err(errors) }
 }
 
-/// Checks a value against the type of its default. A number serves as a text, and a word as what it stands for.
+/// Checks a value against the type of its default. A number serves as a text, and a word as its boolean or number.
 pub(super) fn fit_type(datum: &Datum, wanted_type: WantedType, what: impl FnOnce() -> String) -> Fitted {
     let wanted = wanted_type.data_type;
     let hint = match (datum.data_type(), wanted) {

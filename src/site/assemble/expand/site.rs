@@ -123,9 +123,14 @@ impl GraphSite {
         Self { memory: Arc::clone(&self.memory), secrets: Arc::clone(&self.secrets), ..site }
     }
 
+    /// The absolute path at which it starts; `None` for a text.
+    pub fn path(&self) -> Option<&Path> {
+        if let SiteRoot::File(path) | SiteRoot::Directory(path, _) = &self.root { Some(path) } else { None }
+    }
+
     /// Whether it starts at this absolute path.
     pub fn is_at(&self, path: Option<&Path>) -> bool {
-        matches!(&self.root, SiteRoot::File(own) | SiteRoot::Directory(own, _) if Some(own.as_path()) == path)
+        path.is_some() && self.path() == path
     }
 
     /// Remembers an expansion as the one in force.

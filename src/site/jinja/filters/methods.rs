@@ -7,6 +7,7 @@ use minijinja_contrib::pycompat::unknown_method_callback as library_method;
 use super::arguments::{bind, text};
 use super::texts::{pad, with_format_arguments};
 use crate::jinja::data::invalid;
+use crate::jinja::limits::has_earlier_rules;
 use crate::jinja::mutable::{CHANGING_METHODS, change, items, new_map, pairs, storable};
 use crate::jinja::trace::check_limits;
 
@@ -40,6 +41,13 @@ fn text_method(state: &mut State<'_, '_>, own: &str, method: &str, args: &[Value
         ("ljust" | "rjust" | "center" | "zfill", _) => {
             let [width, filler] = bind(args, ["width", "fillchar"])?;
             pad(state, method, own, width.count_or(0)?, &filler.text_or(if method == "zfill" { "0" } else { " " })?)
+        }
+        ("title", []) if !has_earlier_rules() => {
+            let words = own.split_inclusive(|c: char| !c.is_alphabetic()).map(|word| {
+                let (first, rest) = word.split_at(word.chars().next().map_or(0, char::len_utf8));
+                first.to_uppercase() + &rest.to_lowercase()
+            });
+            Ok(words.collect::<String>().into())
         }
         ("removeprefix", [part]) => Ok(own.strip_prefix(&*text(part)?).unwrap_or(own).into()),
         ("removesuffix", [part]) => Ok(own.strip_suffix(&*text(part)?).unwrap_or(own).into()),

@@ -1,4 +1,4 @@
-//! Filters on booleans and numbers, and those that order values. A word counts as what it stands for.
+//! Filters on booleans and numbers, and those that order values. A word counts as its boolean or number.
 
 use minijinja::value::Kwargs;
 use minijinja::{Error, ErrorKind, State, Value};
@@ -82,7 +82,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
 pub(in crate::jinja) fn operand(value: &Value) -> Result<Value, Error> {
     match words::as_word(value).filter(|_| words::number(value).is_none()) {
         Some(word) if word.starts_with(|c: char| c.is_ascii_digit()) => {
-            Err(invalid("a number with a leading zero, a colon or an underscore is a text: convert it with |int"))
+            Err(invalid("a number with a leading zero or a colon is a text: convert it with |int"))
         }
         _ => Ok(words::meaning(value)),
     }

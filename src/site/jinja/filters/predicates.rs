@@ -1,4 +1,4 @@
-//! Tests, as in `x is boolean`. A word has the type of what it stands for.
+//! Tests, as in `x is boolean`. A word has the type of its meaning.
 
 use minijinja::value::ValueKind;
 use minijinja::{Error, State, Value};
@@ -39,8 +39,9 @@ pub(super) const TESTS: &[(&str, Filter)] = &[
     ("superset issuperset", |state, list, args| is_subset(state, bind(args, ["b"])?[0].required()?, list)),
     ("abs is_abs", |_, path, _| Ok(text(path)?.starts_with('/').into())),
     ("version version_compare", |_, version, args| {
-        let [other, operator, ..] = bind(args, ["version", "operator", "strict", "version_type"])?;
-        compare_versions(version, other.required()?, &operator.text_or("==")?).map(Value::from)
+        let [other, operator, is_strict, scheme] = bind(args, ["version", "operator", "strict", "version_type"])?;
+        let scheme = scheme.text_or(if is_strict.flag_or(false) { "strict" } else { "loose" })?;
+        compare_versions(version, other.required()?, &operator.text_or("==")?, &scheme).map(Value::from)
     }),
 ];
 

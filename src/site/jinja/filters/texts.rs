@@ -20,10 +20,16 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
     ("capitalize", |state, value, args| on_texts(state, "capitalize", value, args)),
     ("trim", |state, value, args| on_texts(state, "trim", value, args)),
     ("lines", |state, value, args| on_texts(state, "lines", value, args)),
-    ("escape e", |state, value, args| Ok(on_texts(state, "escape", value, args)?.to_string().into())),
+    ("escape e", |state, value, args| {
+        let escaped = on_texts(state, "escape", value, args)?.to_string();
+        Ok(respelled(escaped, &[("&#x2f;", "/"), ("&#x27;", "&#39;"), ("&quot;", "&#34;")]))
+    }),
     ("split", |state, value, args| library(state, "split", &spelled(state, value)?, args)),
     ("urlencode", |state, value, args| match DataType::of(value) {
         DataType::Boolean => on_texts(state, "urlencode", value, args),
+        DataType::Map => {
+            Ok(respelled(library(state, "urlencode", value, args)?.to_string(), &[("%20", "+"), ("/", "%2F")]))
+        }
         _ => library(state, "urlencode", value, args),
     }),
     ("format", |state, value, args| {
@@ -54,6 +60,12 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
         Ok(path.to_string_lossy().into())
     }),
 ];
+
+/// Puts Python's spellings in place of those of the library.
+fn respelled(text: String, spellings: &[(&str, &str)]) -> Value {
+    let spellings = spellings.iter().filter(|_| !has_earlier_rules());
+    spellings.fold(text, |text, (library, python)| text.replace(library, python)).into()
+}
 
 fn on_texts(state: &State<'_, '_>, name: &str, value: &Value, args: &[Value]) -> Result<Value, Error> {
     let args = args.iter().map(|argument| spelled(state, argument)).collect::<Result<Vec<_>, _>>()?;

@@ -74,7 +74,7 @@ impl PlainData {
         }
     }
 
-    /// `|yaml`. The library writes YAML 1.2, and cannot be told to quote a text, except by a first `@`.
+    /// `|yaml`. The library writes YAML 1.2, and has no option to quote a text. A first `@` forces quotes.
     pub(super) fn own_yaml(&self) -> Result<String, Error> {
         let marker = format!("@{:016x}", fingerprint("quote"));
         Ok(serde_yaml::to_string(&self.marked(&marker)).map_err(invalid)?.replace(&marker, ""))

@@ -1,4 +1,4 @@
-//! Writes expressions. What is written for one is a variable, a literal, a call or a bracket, followed by filters, so
+//! Writes expressions. Each becomes a variable, a literal, a call or a bracket, followed by filters, so
 //! that a further filter applies to all of it.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ const GUARDS: [&str; 5] = ["default", "d", "mandatory", "defined", "undefined"];
 const ASKING_TRUTH: [&str; 11] =
     ["default", "d", "ternary", "select", "reject", "selectattr", "rejectattr", "truthy", "falsy", "any", "all"];
 
-/// Parts of the written text, each with the part of the source that it stands for.
+/// Parts of the written text, each with the part of the source that it comes from.
 type Places = Vec<(Range<usize>, Range<usize>)>;
 
 pub(super) struct ExpressionWriter<'s> {

@@ -1,0 +1,149 @@
+//! Keeps an upgrade alone from changing the host.
+//!
+//! If the rules of an earlier release gave another result for a graph that it may have run, the differences are held
+//! until an operator accepts them, the graph is edited, or a new version is deployed.
+
+mod record;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use mgmt_base::diagnostic::Severity;
+use mgmt_resources::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
+
+use crate::service::index::IndexRules;
+use record::{FileDigests, GraphUpgrade, UpgradeRecord};
+
+/// How the name of the held item begins. `mgmt resume --accept` looks for it.
+pub const UPGRADE_HOLD: &str = "the upgrade of ";
+/// How its reason begins if the graph has an error by the current rules. That cannot be accepted.
+pub const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
+
+#[derive(Debug, Default)]
+struct HoldState {
+    /// The files of the graph that is held.
+    held: Option<FileDigests>,
+    /// While a new version is on trial: the files of the held one that the host may go back to.
+    suspended: Option<FileDigests>,
+    /// Whether it is known if the graph of this run is held.
+    is_decided: bool,
+    /// The path of the graph, once the record says that it is not held.
+    ended: Option<String>,
+}
+
+/// The hold of one run. The default holds nothing.
+#[derive(Debug, Default)]
+pub struct UpgradeHold {
+    /// The state directory, if an earlier release has used it.
+    directory: Option<PathBuf>,
+    state: Mutex<HoldState>,
+}
+
+impl UpgradeHold {
+    /// The hold for the state in this directory.
+    pub(crate) fn open(host_directory: &Path) -> Self {
+        let directory = UpgradeRecord::load(host_directory).map(|_| host_directory.to_owned());
+        Self { directory, state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, HoldState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_in_force(&self) -> bool {
+        self.state().held.is_some()
+    }
+
+    /// A new version has had its plan and gets its trial, so nothing of it is held. The old one is, if it comes back.
+    pub(crate) fn switch_version(&self, is_new: bool) {
+        let mut state = self.state();
+        let files = state.held.take().or(state.suspended.take());
+        (state.is_decided, state.ended) = (true, None);
+        *(if is_new { &mut state.suspended } else { &mut state.held }) = files;
+    }
+
+    /// Assembles a site with or without the hold, and returns the rules for its list of resources.
+    pub(crate) fn assemble(
+        &self,
+        site: &mut GraphSite,
+        name: &str,
+        assemble: impl Fn(&mut GraphSite) -> AssembledGraph,
+    ) -> (AssembledGraph, IndexRules) {
+        let (mut state, path) = (self.state(), site.path().map(Path::to_string_lossy).unwrap_or_default().into_owned());
+        let directory = self.directory.as_deref().filter(|_| state.ended.as_ref() != Some(&path));
+        let Some((directory, mut record)) = directory.zip(directory.and_then(UpgradeRecord::load)) else {
+            return (assemble(site), IndexRules::Current);
+        };
+        if !state.is_decided
+            && let Some(known) = record.get(&path)
+        {
+            state.is_decided = true;
+            state.held = if let GraphUpgrade::Held(files) = known { Some(files.clone()) } else { None };
+        }
+        let hold = GraphHold { guard: RemovalGuard::in_directory(directory), name: format!("{UPGRADE_HOLD}{name}") };
+        let mut held = None;
+        if state.held.is_some() || !state.is_decided {
+            site.earlier_rules = EarlierRules::Hold;
+            let assembled = assemble(site);
+            site.earlier_rules = EarlierRules::Ignore;
+            // A broken or half-written file ends nothing.
+            let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Earlier) };
+            let mut files = site.digests();
+            files.retain(|path, _| path.to_str().is_some());
+            let is_same_graph = state.held.as_ref().map_or_else(
+                || record.may_have_run(graph, &files),
+                |known| files.iter().all(|(path, digest)| known.get(path).is_none_or(|known| known == digest)),
+            );
+            files.extend(state.held.take().unwrap_or_default());
+            state.is_decided = true;
+            if is_same_graph && hold.continues(&assembled, || assemble(site)) {
+                (state.held, held) = (Some(files), Some(assembled));
+            }
+        }
+        let assembled = held.unwrap_or_else(|| {
+            hold.guard.release(&hold.name);
+            assemble(site)
+        });
+        let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Current) };
+        record.set(&path, state.held.clone().map_or(GraphUpgrade::Ended, GraphUpgrade::Held), graph);
+        match record.save(directory) {
+            Ok(()) => {
+                state.ended = state.held.is_none().then_some(path);
+                (assembled, IndexRules::Current)
+            }
+            // The list of resources then tells the next run of the upgrade.
+            Err(error) => {
+                tracing::warn!("cannot note the upgrade in {}: {error}", directory.display());
+                (assembled, if state.held.is_some() { IndexRules::Earlier } else { IndexRules::Current })
+            }
+        }
+    }
+}
+
+/// What `status` shows of a hold, and `resume --accept` accepts.
+struct GraphHold {
+    guard: RemovalGuard,
+    name: String,
+}
+
+impl GraphHold {
+    /// Whether a graph that was assembled with the hold still needs it. If so, its differences are published.
+    fn continues(&self, held: &AssembledGraph, assemble_without: impl FnOnce() -> AssembledGraph) -> bool {
+        let items: BTreeSet<_> = held.expansion.rule_changes.iter().map(ToString::to_string).collect();
+        if items.is_empty() {
+            self.guard.release(&self.name);
+            // What waits for a value is compared when that is there.
+            return !held.exchange.waiting.is_empty() || !held.exchange.collected_kinds.is_empty();
+        }
+        let problems = assemble_without().problems;
+        let reason = match problems.iter().find(|problem| problem.severity == Severity::Error) {
+            Some(error) => format!("{NEEDS_EDIT}{}", problems.headline(error)),
+            None if items.is_subset(&self.guard.accepted(&self.name)) => return false,
+            None => "has changed what these resources come to".to_owned(),
+        };
+        drop(self.guard.hold(&HeldRemoval { resource: self.name.clone(), reason, items }));
+        true
+    }
+}

@@ -152,6 +152,7 @@ mod tests {
                 "hostname": "web1",
                 "os": {
                   "id": "debian",
+                  "family": null,
                   "name": "Debian",
                   "version": null,
                   "major": null,

@@ -134,8 +134,9 @@ fn lists_may_be_missing_empty_or_null() {
     check(
         "graph: g\nresources:\nedges: []\ncollect: ~\ntypes: {}\nhosts: []",
         expect![[r#"
-        graph g
-    "#]],
+            graph g
+            g:6:8: hosts: in a file with `graph:`, an empty list means all hosts, and ! and & mean nothing (list the hosts, or convert the file with `mgmt import`)
+        "#]],
     );
     check(
         "graph: g\nresources:\n  file:\n  noop: []\n  exec: null",

@@ -1,4 +1,4 @@
-# Templates, each with what ansible-core 2.19 makes of it. `benches/ansible.py --cases` asks Ansible again.
+# Templates, each with what ansible-core 2.19 makes of it. `benches/templates.py --cases` asks Ansible again.
 values:
   ssl: off
   tls: yes

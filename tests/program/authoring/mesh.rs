@@ -68,7 +68,7 @@ fn a_list_follows_announcements_and_outlives_the_mesh() {
     assert_eq!(site.read("list"), "web1 127.0.0.1 10;\n");
     let _balancer = site.start(". --hostname lb");
     wait_until("web1 is removed", || site.mgmt(["cluster", "remove", "web1", "--hostname", "lb"]).code == 0);
-    site.wait_for_file("list", "\n");
+    site.wait_for_file("list", "");
     assert!(site.ends(1, "exports --forget web1 --hostname lb").err.contains("exports nothing"));
 }
 

@@ -97,11 +97,7 @@ fn a_graph_that_the_earlier_release_ran_before_another_one_is_held() {
 fn a_graph_with_a_new_error_cannot_be_accepted() {
     let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
     site.edit("graph.yaml", "{ssl: off}", "{ssl: off, map: {key: }}");
-    site.edit(
-        "graph.yaml",
-        "content: data,",
-        "content: data, hosts: []}\n  - {path: empty, content: \"{{ 'a' ~ map.key }}\",",
-    );
+    site.edit("graph.yaml", "{{ ssl }}", "{{ 'a' ~ map.key }}");
     site.ends(1, "apply . --hostname web1");
     assert_has(&site.ends(65, "resume --accept").err, &["needs an edit of the graph", "graph.yaml:"]);
     site.ends(1, "apply . --hostname web1");

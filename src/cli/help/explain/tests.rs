@@ -52,6 +52,10 @@ fn the_list_names_kinds_and_topics() {
               waiting     values that are not there yet; `check` and
                           `once`
               secrets     encrypted value files
+              tests       expectations that a site or module keeps, for
+                          `mgmt test`
+              upgrade     what an upgraded host holds, because earlier
+                          releases read its graph differently
               deploy      how `mgmt deploy` tries a version
               settings    the settings of the service, in
                           /etc/mgmt/agent.yaml

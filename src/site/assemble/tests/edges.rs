@@ -41,7 +41,7 @@ edges:
 ",
         expect![[r#"
             graph g
-            file[a] at 5:5 "path": Text("/a") sensitive: true,
+            file[a] at 5:5 "path": Text("/a") sensitive: true, shows_faults: true,
             exec[b] at 7:5
             noop[c] at 9:5
             noop[d] at 10:5

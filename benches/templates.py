@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Renders the templates of Ansible roles with ansible-core and with mgmt, and compares the bytes.
 
-  benches/ansible.py [--diff] PROGRAM DIRECTORY...   every role at or below these directories
-  benches/ansible.py --cases                         checks the results in src/site/testdata/ansible.yaml
+  benches/templates.py [--diff] PROGRAM DIRECTORY...   every role at or below these directories
+  benches/templates.py --cases                         checks the results in src/site/testdata/ansible.yaml
 
 It needs ansible-core 2.19 or later. Both sides get the defaults and variables of a role as they are written, and the
 facts below as plain values. mgmt gets only the values that a template uses, so that one refused value does not hide all
@@ -136,7 +136,7 @@ def listed_differences(source, values, search_path, theirs, ours):
     for name, applies, change in [
         ("true for True", True, lower),
         ("yes and no print as they are written", re.search(r"(?im): +(yes|no|on|off)\b", values),
-         lambda text: re.sub(r"(?i)\b(no|off)\b", "false", re.sub(r"(?i)\b(yes|on)\b", "true", text))),
+         lambda text: re.sub(r"(?i)\b(no|off)\b", "false", re.sub(r"(?i)\b(yes|on)\b", "true", lower(text)))),
         ("quote always adds quotes", re.search(r"\|\s*quote", source + values), lambda text: text.replace("'", "")),
         ("a result that is a list or a boolean keeps its last newline", re.fullmatch(r"\[.*\]|True|False", theirs),
          lambda text: text.rstrip("\n")),

@@ -169,7 +169,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         agent.deploy_tasks = agent.control.start_deploy_tasks();
         agent.ask_guards_regularly();
         agent.run_loop().await;
-        Ok(agent.shut_down().await)
+        Ok(Box::pin(agent.shut_down()).await)
     });
     // Blocked work, such as a hanging name lookup or a wait for a child, must not delay the exit.
     let restarts = outcome.as_ref().is_ok_and(|outcome| outcome.restart.is_some());

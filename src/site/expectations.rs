@@ -57,7 +57,11 @@ impl TestFile {
     /// # Errors
     /// It cannot be read, or has a test that would check nothing.
     pub fn read(path: &Path) -> Result<Self, GraphProblem> {
-        let document = Arc::new(document::parse(&document::read(path)?)?);
+        let document =
+            Arc::new(document::parse(&document::read(path)?).map_err(|problem| match &*problem.message {
+                "is empty" => problem.hint("see `mgmt explain tests`".to_owned()),
+                _ => problem,
+            })?);
         let YamlValue::List(tests) = document.root().value() else {
             return Err(mistake(document.root().place(), "expected a list of tests", "see `mgmt explain tests`"));
         };
@@ -228,7 +232,7 @@ fn is_same(wanted: YamlNode<'_>, found: &Value) -> bool {
             items.count() == found.len() && items.zip(found).all(|(wanted, found)| is_same(wanted, found))
         }
         (YamlValue::Map(mut pairs), _) => {
-            found.as_mapping().is_some_and(|map| map.len() == pairs.clone().count())
+            found.as_mapping().is_some_and(|map| map.len() == pairs.count())
                 && pairs.all(|pair| is_same(pair.value, &found[pair.key]))
         }
     }

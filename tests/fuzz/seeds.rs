@@ -410,9 +410,10 @@ pub(crate) fn dense_inputs() -> Vec<Seed> {
 }
 
 /// Texts to start from.
-const EXPRESSIONS: [&str; 4] = [
+const EXPRESSIONS: [&str; 5] = [
     "a {{ 1 < n <= 3 and 'c' not in l }} ä {{ {'a': {'b': '}}'}}.a.b }}",
     "{{ l|select('==', 'a')|join(\"\\n\") if m.k is not none else error('x') }}",
     "{{ file('/none/' ~ l[0]) == t }}",
     "{{ [n, m]|json }}{{ t is version('1.9', '>') }}",
+    r"{{ t|regex_replace('(?i)(?P<a>[^a-c\\d]+?){1,2}(?<!b)\\1|\\b$', '\\g<a>') }}",
 ];

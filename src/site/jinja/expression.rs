@@ -32,10 +32,13 @@ pub(crate) enum TextPiece {
 
 impl JinjaExpression {
     fn new(source: &str) -> Self {
-        let compiled = prepare(source, true).map_err(|error| *error).and_then(|rewritten| {
-            let compiled = ENVIRONMENT.compile_expression_owned(rewritten.text.clone());
-            Ok((compiled.map_err(|error| JinjaError::syntax(&error, source, 0))?, rewritten))
-        });
+        let compiled = match prepare(source, true) {
+            Ok(rewritten) => match ENVIRONMENT.compile_expression_owned(rewritten.text.clone()) {
+                Ok(compiled) => Ok((compiled, rewritten)),
+                Err(error) => Err(JinjaError::syntax(&error, source, 0)),
+            },
+            Err(error) => Err(*error),
+        };
         Self { source: source.to_owned(), compiled }
     }
 

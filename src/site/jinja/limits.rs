@@ -2,7 +2,9 @@
 //! agent, so a template that `validate` accepts cannot overflow the stack of a host.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Longest time of one expansion.
 pub(crate) const EXPANSION_TIME_MAX: Duration = Duration::from_secs(20);

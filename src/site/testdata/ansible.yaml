@@ -198,3 +198,5 @@ cases:
   result: "111"
 - template: "{{ {'a': 'b c/'}|urlencode }} {{ 'a_b c1d'.title() }} {{ '</a>\\''|e }}"
   result: "a=b+c%2F A_B C1D &lt;/a&gt;&#39;"
+- template: "{% for host in [] %}{{ host }};{% endfor %}\n"
+  result: ""

@@ -243,9 +243,7 @@ impl YamlWriter<'_, '_> {
         if !is_ambiguous && can_be_plain(text, is_in_brackets) {
             return self.folded(text, "", indent, width);
         } else if text.chars().all(is_printable)
-            && !text.contains(" \n")
-            && !text.contains("\n ")
-            && !(is_key && text.contains('\n'))
+            && !(text.contains(" \n") || text.contains("\n ") || (is_key && text.contains('\n')))
         {
             return self.folded(&text.replace('\'', "''"), "'", indent, width);
         }

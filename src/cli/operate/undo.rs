@@ -62,6 +62,12 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
             true => print_line("nothing to restore for that time; --list shows the versions").map(|()| Exit::Done)?,
             false => restore(&host, &store, &path, &chosen, args.yes, style)?,
         };
+        if chosen.iter().any(|version| version.stored.is_dir()) {
+            let size = store.limits().file_size >> 10;
+            print_line(format!(
+                "a directory comes back with its kept files only: none above {size} KiB, and no sensitive one"
+            ))?;
+        }
         return Ok(if is_complete { exit } else { Exit::Failed });
     }
     Ok(Exit::Done)

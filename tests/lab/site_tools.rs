@@ -63,7 +63,7 @@ schema = json.load(open('/tmp/schema'))
 jsonschema.Draft7Validator.check_schema(schema)
 validator = jsonschema.Draft7Validator(schema)
 files = [yaml.safe_load(open(path)) for path in glob.glob('/srv/**/*.yaml', recursive=True)]
-graphs = [file for file in files if {'resources', 'use', 'graph'} & set(file)]
+graphs = [file for file in files if isinstance(file, dict) and {'resources', 'use', 'graph'} & set(file)]
 assert len(graphs) > 30
 for graph in graphs:
     validator.validate(graph)

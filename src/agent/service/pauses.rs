@@ -218,6 +218,10 @@ impl PauseFile {
                 format!("a host has at most {limits}: pause a directory, or everything"),
             ));
         }
+        // Replacing a file that was a spare would give its room away, and the disk may be full again at the next change.
+        if is_spare(&self.0) && self.write_into_spare(&text).is_ok() {
+            return lock.sync_all().map_err(failure);
+        }
         match replace_file(&self.0, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes())) {
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 self.write_into_spare(&text).and_then(|()| lock.sync_all()).map_err(|_| {
@@ -271,6 +275,28 @@ fn is_spare(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_room_for_pauses_stays_when_the_disk_is_no_longer_full() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = PauseFile::in_directory(directory.path());
+        let add = |pauses: &mut Vec<HostPause>| {
+            pauses.push(HostPause::new(
+                ResourceSelector::Everything,
+                PAUSE_TIME_MAX,
+                String::new(),
+                None,
+                &HostIndex::default(),
+            ));
+        };
+        file.reserve_room();
+        file.change(add).unwrap();
+        file.write_into_spare(&std::fs::read_to_string(&file.0).unwrap()).unwrap();
+        file.change(add).unwrap();
+        assert_eq!(file.load().unwrap().len(), 2);
+        file.change(Vec::clear).unwrap();
+        assert!(file.spares().all(|spare| is_spare(&spare)));
+    }
 
     #[test]
     fn the_calendar_counts_only_after_a_reboot() {

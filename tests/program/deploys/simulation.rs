@@ -23,7 +23,7 @@ use super::seeds::for_each_seed;
 use super::signers::{START_MS, manifest, new_site, sign};
 
 /// Every seed that has ever broken a law.
-const FAILED_SEEDS: &[u64] = &[];
+const FAILED_SEEDS: &[u64] = &[89];
 /// No deploy may take more seconds than this for each host.
 const SECONDS_PER_HOST_MAX: u64 = 400;
 const STAGES: [HostStage; 7] = [

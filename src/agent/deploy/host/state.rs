@@ -162,6 +162,9 @@ impl HostDeployState {
 
     /// The report for a site, with what the host says about a version that it has not tried.
     pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, labels: HostLabels) -> HostReport {
+        // A forged version with the same number must not hide how the trial of the real one has ended.
+        let is_tried = |number| self.tried.as_ref().is_some_and(|tried| tried.number == number);
+        let offer = offer.filter(|offer| offer.stage != HostStage::Waits || !is_tried(offer.number));
         HostReport {
             runs: self.runs.as_ref().filter(|runs| runs.site == site).map(|runs| (runs.number, runs.hash())),
             offer: offer.or_else(|| self.tried.clone()),

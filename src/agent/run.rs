@@ -317,16 +317,10 @@ impl Agent {
     async fn run_loop(&mut self) {
         let mut engine_state = self.engine.subscribe_state();
         let mut convergence_logged = false;
-        let interval = if self.settings.progress.is_drawn() {
-            crate::progress::REDRAW_INTERVAL
-        } else {
-            crate::progress::PROGRESS_LOG_INTERVAL
-        };
-        let mut progress_timer = tokio::time::interval_at(Instant::now() + interval, interval);
-        progress_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut progress_timer = self.progress_timer();
         let runtime_limit = tokio::time::sleep(self.settings.max_runtime.unwrap_or(Duration::MAX / 4));
         tokio::pin!(runtime_limit);
-        let mut exchange_deadline = None;
+        let (mut exchange_deadline, mut has_hangup) = (None, false);
         loop {
             let state = *engine_state.borrow_and_update();
             if state == EngineState::Converged && !convergence_logged {
@@ -346,7 +340,7 @@ impl Agent {
                         tracing::info!("{signal}: {explanation}");
                         return;
                     }
-                    SignalRequest::Reload => convergence_logged &= !self.reload_everything("HUP").await,
+                    SignalRequest::Reload => has_hangup = true,
                 },
                 () = &mut runtime_limit, if self.settings.max_runtime.is_some() => {
                     tracing::warn!("--max-runtime passed");
@@ -357,6 +351,11 @@ impl Agent {
                     if self.handle_operator_input(input).await.is_break() {
                         return;
                     }
+                }
+                // After the watchdog and a restart, which a flood of signals would otherwise hold up.
+                () = async {}, if has_hangup => {
+                    has_hangup = false;
+                    convergence_logged &= !self.reload_everything("HUP").await;
                 }
                 change = self.site_watch.changed() => convergence_logged &= !self.apply_change(change).await,
                 event = next_puppet_event(&mut self.puppet) => convergence_logged &= !self.handle_puppet(event).await,
@@ -382,6 +381,17 @@ impl Agent {
                 self.settings.progress.hide();
             }
         }
+    }
+
+    fn progress_timer(&self) -> tokio::time::Interval {
+        let interval = if self.settings.progress.is_drawn() {
+            crate::progress::REDRAW_INTERVAL
+        } else {
+            crate::progress::PROGRESS_LOG_INTERVAL
+        };
+        let mut timer = tokio::time::interval_at(Instant::now() + interval, interval);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        timer
     }
 
     async fn publish_changed_sources(&mut self) {

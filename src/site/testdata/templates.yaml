@@ -4,6 +4,7 @@ values:
   country: NO
   quoted: 'no'
   version: 1.10
+  grouped: 1_000
   share: 0.5
   mode: 0644
   debug: False
@@ -79,3 +80,5 @@ cases:
   error: more than 3000000 steps
 - template: "{{ [[1]]|to_nice_json(indent=10 ** 12) }}"
   error: more than 3000000 steps
+- template: "{{ grouped }} {{ grouped + grouped }} {{ grouped|int }} {{ grouped|json }}"
+  result: "1_000 2000 1000 \"1_000\""

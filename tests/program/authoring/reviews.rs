@@ -28,6 +28,8 @@ resources:
     site.edit("modules/app/graph.yaml", "'RedHat'", "'Debian'");
     let wanted = ["tests/site.yaml:1:", "lack 'port 443'", "-port 443", "+port 444", "is in the graph", "3 failed"];
     assert_has(&site.ends(1, "test").out, &wanted);
+    site.write("tests/site.yaml", "- {absent: ['fiel[/etc/shop]', 'file[/etc//shop]']}");
+    assert_has(&site.ends(1, "test tests/site.yaml").out, &["unknown kind 'fiel'", "file[/etc//shop] is in the graph"]);
     site.write("tests/site.yaml", "- {name: a, expects: {}}");
     assert_has(&site.ends(65, "test tests/site.yaml").err, &["did you mean 'expect'"]);
     assert_has(&site.ends(1, "test modules").err, &["has no tests"]);

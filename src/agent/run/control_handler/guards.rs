@@ -66,7 +66,11 @@ impl GuardAnswers {
         loop {
             tokio::select! {
                 biased;
-                () = self.graph_changed.notified() => has_guards = engine.graph().vertices().iter().any(is_asked),
+                () = self.graph_changed.notified() => {
+                    has_guards = engine.graph().vertices().iter().any(is_asked);
+                    // The graph may have converged before this task began.
+                    state.mark_changed();
+                }
                 () = sleep_until(due_at), if has_guards => {
                     self.ask_all(engine, host).await;
                     due_at = Instant::now() + interval;

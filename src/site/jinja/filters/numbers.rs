@@ -26,7 +26,9 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
     }),
     ("bool", |_, value, _| boolean(value).map(Value::from)),
     ("int", |state, value, args| {
-        library(state, "int", &words::truth(value).map_or_else(|| value.clone(), Value::from), args)
+        let grouped = || words::number(value).filter(|_| value.as_str().is_some_and(|text| text.contains('_')));
+        let meant = words::truth(value).map(Value::from).or_else(grouped);
+        library(state, "int", meant.as_ref().unwrap_or(value), args)
     }),
     ("float", |state, value, args| library(state, "float", &words::meaning(value), args)),
     ("abs", |state, value, args| library(state, "abs", &operand(value)?, args)),

@@ -36,7 +36,7 @@ pub(super) fn truth(value: &Value) -> Option<bool> {
     }
 }
 
-/// A number, or the one that a word stands for. `0644` is none: it may be octal or not.
+/// The value as a number. A word such as `0644` does not count, because it may be octal or decimal.
 pub(super) fn number(value: &Value) -> Option<Value> {
     if value.is_number() {
         return Some(value.clone());

@@ -366,7 +366,7 @@ pub const TESTS: ProseTopic = ProseTopic {
          tests. A test expands the graph for an assumed host, and compares the result. Nothing is applied.",
     ],
     keys: &[
-        key_doc("name", "", "What it shows."),
+        key_doc("name", "", "The name of the test in the output."),
         key_doc("host", "host1", "The name of the host."),
         key_doc("facts", "", "Facts that differ from those of a Debian 13 with 2 processors and 4 GiB."),
         key_doc("values", "", "Values, above all layers."),

@@ -7,7 +7,6 @@
 
 mod build;
 mod read;
-mod simple;
 mod syntax_help;
 mod text;
 mod write;
@@ -16,7 +15,7 @@ use std::iter::FusedIterator;
 
 pub use mgmt_base::diagnostic::SourceLocation;
 pub use read::read;
-pub use text::{decode, parse, parse_in_full, read_text};
+pub use text::{decode, parse, read_text};
 pub(crate) use write::DocumentWriter;
 
 /// Largest file, in bytes.

@@ -66,22 +66,6 @@ impl DocumentBuilder {
         builder
     }
 
-    /// Adds a scalar without a tag or an anchor.
-    pub(super) fn add_plain(
-        &mut self,
-        text: &str,
-        kind: NodeKind,
-        location: SourceLocation,
-    ) -> Result<(), GraphProblem> {
-        let style = if kind == NodeKind::Plain { ScalarStyle::Plain } else { ScalarStyle::DoubleQuoted };
-        self.scalar(text, style, 0, None, location)
-    }
-
-    /// Starts a list or map without a tag or an anchor.
-    pub(super) fn start_plain(&mut self, kind: NodeKind, location: SourceLocation) -> Result<(), GraphProblem> {
-        self.start_collection(kind, 0, None, location)
-    }
-
     pub(super) fn handle_event(&mut self, event: Event<'_>, location: SourceLocation) -> Result<(), GraphProblem> {
         match event {
             Event::Scalar(text, style, anchor, tag) => self.scalar(&text, style, anchor, tag.as_deref(), location),

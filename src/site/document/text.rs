@@ -1,4 +1,4 @@
-//! Decodes the bytes of a file, and passes its text to the quick reader or the full parser.
+//! Decodes the bytes of a file, and passes its text to the parser.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
 use saphyr_parser::{Marker, Parser, ScanError};
 
 use crate::document::build::{DocumentBuilder, too_deep};
-use crate::document::{Document, GRAPH_FILE_BYTES_MAX, SYNTAX_CHARS_MAX, read, simple, syntax_help};
+use crate::document::{Document, GRAPH_FILE_BYTES_MAX, SYNTAX_CHARS_MAX, read, syntax_help};
 
 /// Reads a text file with the limits and encodings of a graph file. Its lines end as in Unix.
 ///
@@ -22,32 +22,11 @@ pub fn read_text(path: &std::path::Path) -> Result<String, GraphProblem> {
 /// The first problem that makes the bytes an invalid YAML document or exceeds a limit. Further problems are not
 /// reported, because positions after the first one are unreliable.
 pub fn parse(bytes: &[u8]) -> Result<Document, GraphProblem> {
-    let text = &*checked_text(bytes)?;
-    let mut builder = DocumentBuilder::for_text(text);
-    match simple::read(text, &mut builder) {
-        Some(()) => Ok(builder.document),
-        None => parse_text(text),
-    }
-}
-
-/// Like [`parse`], but always with the full parser. Tests compare both.
-///
-/// # Errors
-/// As for [`parse`].
-pub fn parse_in_full(bytes: &[u8]) -> Result<Document, GraphProblem> {
-    parse_text(&checked_text(bytes)?)
-}
-
-fn checked_text(bytes: &[u8]) -> Result<Cow<'_, str>, GraphProblem> {
     if bytes.len() > GRAPH_FILE_BYTES_MAX {
         return Err(read::too_large());
     }
-    let text = decode(bytes)?;
+    let text = &*decode(bytes)?;
     check_syntax_chars(text.as_bytes())?;
-    Ok(text)
-}
-
-fn parse_text(text: &str) -> Result<Document, GraphProblem> {
     let mut builder = DocumentBuilder::for_text(text);
     let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {

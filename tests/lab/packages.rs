@@ -48,6 +48,16 @@ impl SystemdHost {
         }
     }
 
+    /// Runs dpkg as soon as its lock is free. A transaction holds the lock for a while after its packages are installed.
+    #[track_caller]
+    fn dpkg(&self, [action, package]: [&str; 2]) {
+        wait_until("dpkg gets its lock", || {
+            let ended = self.run_any(&["dpkg", action, package]);
+            assert!(ended.code == 0 || ended.err.contains("locked by another process"), "{ended:?}");
+            ended.code == 0
+        });
+    }
+
     /// The number of apt transactions on this host.
     fn transactions(&self) -> usize {
         self.read("/var/log/apt/history.log").unwrap_or_default().matches("Start-Date").count()
@@ -87,10 +97,10 @@ fn check_all_states(host: &mut SystemdHost, provider: &str) {
         wait_for_version(host, name, version);
     }
 
-    host.run(&["dpkg", "-r", "pa"]);
+    host.dpkg(["-r", "pa"]);
     let took = wait_for_version(host, "pa", "1.0");
     print_result(&format!("{provider}: a package removed by dpkg -r is installed again after {took:.2?}"));
-    host.run(&["sh", "-c", "dpkg -i /srv/lab-repo/pd_1.0_all.deb"]);
+    host.dpkg(["-i", "/srv/lab-repo/pd_1.0_all.deb"]);
     let took = wait_for_version(host, "pd", "");
     print_result(&format!("{provider}: a package installed by dpkg -i is removed after {took:.2?}"));
 
@@ -107,7 +117,7 @@ fn check_all_states(host: &mut SystemdHost, provider: &str) {
 
     let again = host.apply_ok(&wanted("1.0"));
     assert!(!again.contains("installed 1.0") && !again.contains("changed from"), "{again}");
-    host.run(&["dpkg", "-r", "pa"]);
+    host.dpkg(["-r", "pa"]);
     host.write("/etc/mgmt/once.yaml", &wanted("2.0"));
     let plan = host.shell("mgmt plan --hostname once --prefix /var/lib/once /etc/mgmt/once.yaml");
     assert!(plan.contains("is not installed") && plan.contains("is 1.0, wanted 2.0"), "{plan}");
@@ -317,7 +327,7 @@ fn packagekit_errors_are_reported_and_a_killed_daemon_is_replaced() {
     assert_eq!(host.shell("dpkg --audit"), "");
     // After a restart of the bus, changes are reported again.
     host.run(&["systemctl", "restart", "dbus"]);
-    host.run(&["dpkg", "-r", "slow"]);
+    host.dpkg(["-r", "slow"]);
     wait_for_version(&host, "slow", "1.0");
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
 }
@@ -542,7 +552,7 @@ fn five_hundred_packages() {
     ));
 
     let before = wait_until_steady(Duration::from_secs(1), WAIT_MAX, "the agent is idle", cpu);
-    host.run(&["dpkg", "-r", "many25"]);
+    host.dpkg(["-r", "many25"]);
     let start = Instant::now();
     wait_until("it is installed again", || host.log().matches("installed 1.0").count() == count + 1);
     print_result(&format!("{count} packages: a removed one is installed again after {:.2?}", start.elapsed()));

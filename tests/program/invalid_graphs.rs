@@ -146,7 +146,8 @@ fn a_running_agent_rejects_invalid_graphs_with_little_memory() {
     agent.wait_for_log("the previous graph keeps running", refused + 1);
     fs::remove_file(bench.path("g.yaml")).unwrap();
     agent.wait_for_log("the previous graph keeps running", refused + 2);
-    let grown = agent.proc_folder().memory_peak_kib() - before;
+    // The kernel does not record the peak before it reclaims pages, so the figure can fall.
+    let grown = agent.proc_folder().memory_peak_kib().saturating_sub(before);
     assert!(grown <= MEMORY_KIB_MAX, "invalid files added {grown} KiB");
     bench.write("a", "drift");
     wait_until("the first graph repairs drift", || bench.read("a") == "x");

@@ -74,7 +74,8 @@ echo '== labels that differ from matchpathcon'
 find /srv/mirror -mindepth 1 -printf '%p\t%Z\n' | sort >found
 cut -f1 found | xargs -d '\n' matchpathcon | grep -v '<<none>>$' | sort >wanted
 # The policy has two rules for this one path. They differ only in the SELinux user, which restorecon does not compare.
-comm -13 found wanted | grep -v 'root/\.k5login' || true
+sed -i '/root.\.k5login/s/\t[a-z_]*:/\t:/' found wanted
+comm -13 found wanted
 
 echo '== compared paths'
 wc -l <wanted

@@ -1,11 +1,12 @@
 //! Turns a document into a graph, with every vertex and edge, and reports all problems with their positions.
 //!
-//! Files without `graph:` are expanded first. There is a graph if and only if the files have no errors; exports of other
-//! hosts cannot cause one. The same files, facts and exports give the same graph. Must not know how any kind works, or
+//! Files without `graph:` are expanded first. There is a graph if and only if the files have no errors; what other
+//! hosts share cannot cause one. The same files, facts and exports give the same graph. Must not know how any kind works, or
 //! access the store.
 
 mod automatic;
 pub mod builder;
+mod claims;
 mod collect;
 mod collect_exports;
 mod collect_filter;
@@ -33,7 +34,7 @@ use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::{HostServices, KindInfo};
 
 pub use crate::assemble::options::AssembleOptions;
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity, SourceLocation};
 
 use builder::VertexBuilder;
 use kinds::KindTable;
@@ -116,7 +117,22 @@ pub fn assemble(
     if site.leave_refused_to_puppet(&assembled.expansion, &assembled.problems) {
         return assemble_once(site, options, known_exports, kinds, host);
     }
-    assembled
+    let error = assembled.problems.shown().iter().find(|problem| problem.severity == Severity::Error);
+    let is_known = known_exports.view.entries().next().is_some() || !known_exports.earlier.is_empty();
+    let Some(error) =
+        error.filter(|_| is_known && !options.site.is_review && !assembled.expansion.key_prefixes.is_empty())
+    else {
+        return assembled;
+    };
+    // Values of other hosts may cause errors that no single resource is to blame for, such as a cycle.
+    let mut alone = assemble_once(site, options, &KnownExports::default(), kinds, host);
+    if alone.graph.is_none() {
+        return assembled;
+    }
+    let hint = "values of other hosts cause this, so all that they share is set aside until they change".to_owned();
+    alone.problems.push(GraphProblem { severity: Severity::Warning, ..error.clone() }.hint(hint));
+    alone.exchange.collected_kinds.extend(assembled.exchange.collected_kinds);
+    alone
 }
 
 fn assemble_once(

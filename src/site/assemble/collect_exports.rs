@@ -7,17 +7,17 @@ mod trust;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashSet, HashSetExt as _};
 use mgmt_base::diagnostic::Printable;
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::KindInfo;
-use mgmt_resources::kind::{KeptState, ParamValue, Params};
-use mgmt_resources::system::paths::{is_within, normalize_path, overlap};
+use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_resources::system::paths::{normalize_path, overlap};
 
 use crate::assemble::builder::VertexBuilder;
+use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
 use crate::assemble::meta;
 use crate::assemble::model::{BuiltDeclaration, BuiltDeclarations, DeclaredResource, ParameterOrigin, VertexTable};
@@ -37,13 +37,7 @@ const COLLECTED_MAX: usize = 100_000;
 pub(super) struct ExportCollector<'a, 'd> {
     builder: &'a VertexBuilder<'a>,
     items: &'a [CollectItem],
-    /// The owner of each path, for messages. Sorted, so that paths below a path can be found; as bytes, because
-    /// splitting the paths would dominate the cost.
-    owners: BTreeMap<OsString, Id>,
-    /// The owner of each exclusive name, for parts of the host that are not paths.
-    exclusive_names: BTreeMap<String, String>,
-    /// The value and the first owner of each kept state.
-    kept_states: BTreeMap<String, (&'static str, String)>,
+    claims: Claims,
     ids: HashSet<Id>,
     pub(super) resources: Vec<BuiltDeclaration<'d>>,
     pub(super) collected: Vec<CollectedResource>,
@@ -74,38 +68,12 @@ impl<'a> ExportCollector<'a, '_> {
         own_declarations: &BuiltDeclarations<'_>,
         builder: &'a VertexBuilder<'a>,
         vertices: &'a VertexTable,
+        claims: Claims,
     ) -> Self {
-        let (mut owners, mut exclusive_names) = (BTreeMap::new(), BTreeMap::new());
-        let (mut ids, mut kept_states) = (HashSet::new(), BTreeMap::new());
-        if !vertices.items.is_empty() {
-            ids = own_declarations.iter().map(|(declared, _)| declared.id.clone()).collect();
-            let path_owners = own_declarations
-                .iter()
-                .filter_map(|(declared, built)| Some((built.relations.owns.clone()?.into(), declared.id.clone())));
-            owners = path_owners.collect();
-            let name_owners = own_declarations.iter().filter_map(|(declared, built)| {
-                Some((built.relations.exclusive_name.clone()?, declared.id.to_string()))
-            });
-            exclusive_names = name_owners.collect();
-            for (declared, built) in own_declarations.iter() {
-                for KeptState { property, value } in &built.relations.keeps {
-                    kept_states.entry(property.clone()).or_insert_with(|| (*value, declared.id.to_string()));
-                }
-            }
-        }
+        let own_ids = own_declarations.iter().map(|(declared, _)| declared.id.clone());
+        let ids = if vertices.items.is_empty() { HashSet::new() } else { own_ids.collect() };
         let (resources, collected, skipped, unpurged_paths) = Default::default();
-        Self {
-            builder,
-            items: &vertices.items,
-            owners,
-            exclusive_names,
-            kept_states,
-            ids,
-            resources,
-            collected,
-            skipped,
-            unpurged_paths,
-        }
+        Self { builder, items: &vertices.items, claims, ids, resources, collected, skipped, unpurged_paths }
     }
 
     /// Collects what the items ask for, host by host in alphabetical order. If two exports have the same path, the
@@ -200,20 +168,14 @@ impl<'a> ExportCollector<'a, '_> {
         }
         let (declared, built) = self.build(item, (id.clone(), &candidate.id.name), params, sensitive)?;
         let path = built.relations.owns.clone();
-        let exclusive_name = built.relations.exclusive_name.clone();
-        if let Some((name, owner)) = exclusive_name.as_ref().and_then(|name| self.exclusive_names.get_key_value(name)) {
-            return Err(SkipReason(format!("{name} already belongs to {owner}"), path));
+        if let Some(why) = self.claims.export_contradiction(&built.relations) {
+            return Err(SkipReason(why, path));
         }
-        for KeptState { property, value } in &built.relations.keeps {
-            if let Some((other, owner)) = self.kept_states.get(property).filter(|(other, _)| other != value) {
-                return Err(SkipReason(format!("{property} would be '{value}', but {owner} wants '{other}'"), path));
-            }
+        let protected = &self.builder.host.protected_paths;
+        if let Some(path) = path.as_ref().filter(|path| protected.iter().any(|protected| overlap(path, protected))) {
+            return Err(SkipReason(format!("its path {} is used by mgmt itself", path.display()), None));
         }
-        self.claim_path(&id, path.as_deref())?;
-        for KeptState { property, value } in &built.relations.keeps {
-            self.kept_states.entry(property.clone()).or_insert_with(|| (*value, id.to_string()));
-        }
-        self.exclusive_names.extend(exclusive_name.map(|name| (name, id.to_string())));
+        self.claims.add(&id, &built.relations);
         self.ids.insert(id.clone());
         let (host, name) = (candidate.host.to_owned(), candidate.id.name.to_string());
         let dropped_parameters = dropped_parameters.into_iter().map(shorten).collect();
@@ -247,24 +209,6 @@ impl<'a> ExportCollector<'a, '_> {
                 Err(SkipReason(messages.collect::<Vec<_>>().join("; "), path))
             }
         }
-    }
-
-    /// Registers the owner of a path, unless the path is already taken.
-    fn claim_path(&mut self, id: &Id, path: Option<&Path>) -> Result<(), SkipReason> {
-        let Some(path) = path else { return Ok(()) };
-        if let Some(owner) = self.owners.get(path.as_os_str()) {
-            return Err(SkipReason(format!("its path {} already belongs to {owner}", path.display()), None));
-        }
-        // The file would be where another resource needs a directory.
-        let mut below = self.owners.range(path.join("").into_os_string()..);
-        if let Some((_, owner)) = below.next().filter(|(other, _)| is_within(Path::new(other), path)) {
-            return Err(SkipReason(format!("its path {} has to be a directory for {owner}", path.display()), None));
-        }
-        if self.builder.host.protected_paths.iter().any(|protected| overlap(path, protected)) {
-            return Err(SkipReason(format!("its path {} is used by mgmt itself", path.display()), None));
-        }
-        self.owners.insert(path.into(), id.clone());
-        Ok(())
     }
 }
 

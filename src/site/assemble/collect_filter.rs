@@ -15,8 +15,9 @@ impl CollectFilter {
     /// Whether the graph that was assembled with `before` may be another one with `now`.
     #[must_use]
     pub fn notices_change(&self, before: &KnownExports, now: &KnownExports) -> bool {
-        let KnownExports { mesh, view, earlier, unconfirmed } = before;
+        let KnownExports { mesh, view, earlier, unconfirmed, may_be_old } = before;
         (mesh, view.kinds(), earlier, unconfirmed) != (&now.mesh, now.view.kinds(), &now.earlier, &now.unconfirmed)
+            || *may_be_old != now.may_be_old
             || view.differing_keys(&now.view).any(|key| self.includes(key))
     }
 

@@ -222,6 +222,13 @@ pub(super) struct VertexTable {
     pub(super) placeholders: Vec<usize>,
 }
 
+impl VertexTable {
+    /// The relations of the vertices that are not collected.
+    pub(super) fn own_relations(&self) -> &[ResourceRelations] {
+        &self.relations[..self.relations.len() - self.exchange.collected.len()]
+    }
+}
+
 /// A declared resource with its built form.
 pub(super) type BuiltDeclaration<'d> = (DeclaredResource<'d>, BuiltResource);
 

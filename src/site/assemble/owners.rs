@@ -24,7 +24,7 @@ use crate::assemble::model::VertexTable;
 pub(super) fn check_owners(graph: &Graph, vertices: &VertexTable, problems: &mut GraphProblems) {
     let mut check = OwnerCheck { graph, vertices, problems };
     check.check_names();
-    let mut real_paths = real_paths_of(&vertices.relations);
+    let mut real_paths = real_paths_of(vertices.own_relations());
     check.check_real_paths(&mut real_paths);
     check.check_edited_files(&mut real_paths);
     check.check_homes();
@@ -37,9 +37,9 @@ struct OwnerCheck<'a> {
 }
 
 impl<'a> OwnerCheck<'a> {
-    /// The relations of each vertex, with its number.
+    /// The relations of each vertex of the file, with its number.
     fn relations(&self) -> impl Iterator<Item = (usize, &'a ResourceRelations)> + use<'a> {
-        self.vertices.relations.iter().enumerate()
+        self.vertices.own_relations().iter().enumerate()
     }
 
     fn report(&mut self, number: usize, first: usize, message: String) {
@@ -50,17 +50,11 @@ impl<'a> OwnerCheck<'a> {
         self.problems.push(GraphProblem { is_path_conflict: true, ..self.problem(number, first, message) });
     }
 
-    /// The problem that `number` contradicts `first`. Exports of other hosts cause no errors, only warnings.
+    /// The problem that `number` contradicts `first`.
     fn problem(&self, number: usize, first: usize, message: String) -> GraphProblem {
-        let own_count = self.vertices.relations.len() - self.vertices.exchange.collected.len();
         let hint = format!("also at {}", self.problems.place(self.vertices.locations[first]));
         let subject = self.graph.vertices()[number].id.to_string();
-        let location = self.vertices.locations[number];
-        let problem = match number.max(first) < own_count {
-            true => GraphProblem::error(location, subject, message),
-            false => GraphProblem::warning(location, subject, message),
-        };
-        problem.hint(hint)
+        GraphProblem::error(self.vertices.locations[number], subject, message).hint(hint)
     }
 
     /// Compares paths as written, exclusive names, and the states of shared things.

@@ -1,5 +1,6 @@
 //! Tests of the rules for graph files, one by one.
 
+mod contradictions;
 mod edges;
 mod exchange;
 pub(super) mod fake;

@@ -21,6 +21,7 @@ use mgmt_resources::kind::{
 
 use super::model::ExpansionGaps;
 use crate::assemble::builder::VertexBuilder;
+use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
 use crate::assemble::collect_exports::ExportCollector;
 use crate::assemble::convert;
@@ -59,7 +60,8 @@ impl VertexBuilder<'_> {
         let mut declarations = self.build_declared(resources.declared, &mut vertices, problems);
         declarations.extend(self.check_exports(resources.exported, &mut vertices, problems));
         declarations.extend(vertices.items.iter().filter_map(rejected_item));
-        let mut collector = ExportCollector::new(&declarations, self, &vertices);
+        let claims = settle_claims(&mut declarations, !vertices.items.is_empty(), problems);
+        let mut collector = ExportCollector::new(&declarations, self, &vertices, claims);
         collector.collect_all(&vertices.exchange.exports);
         let ExportCollector { resources: collected_resources, collected, skipped, unpurged_paths, .. } = collector;
         vertices.exchange.skipped = skipped;
@@ -80,6 +82,7 @@ impl VertexBuilder<'_> {
                 .exchange
                 .waiting
                 .extend(note.waits_for.filter(|_| !note.is_held).map(|reason| (id.clone(), reason)));
+            vertices.exchange.health_entries.extend(built.relations.health_map.clone().map(|map| (id.clone(), map)));
             let result = graph.add(Vertex { id, resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
@@ -134,9 +137,15 @@ impl VertexBuilder<'_> {
                 semaphores.check(semaphore, *location, &declared.id, problems);
             }
             let kept_at = |number: usize| (&earlier[number], &kept[number]);
-            if let Some(number) = numbers.get(&declared.id) {
-                if !may_be_equal(kept_at(*number), (declared, &built)) {
-                    problems.push(duplicate_problem(declared, &problems.place(earlier[*number].location)));
+            if let Some(&number) = numbers.get(&declared.id) {
+                if !may_be_equal(kept_at(number), (declared, &built)) {
+                    // What is made from values of other hosts yields, to a local resource or to an earlier one.
+                    if earlier[number].note.is_from_outside && !declared.note.is_from_outside {
+                        std::mem::swap(&mut earlier[number], declared);
+                        kept[number] = built;
+                    }
+                    let problem = duplicate_problem(declared, &problems.place(earlier[number].location));
+                    problems.push(declared.excuse(problem));
                 }
             } else if let Some(number) = same_owner(declared, &built, &owners).filter(|number| {
                 earlier[*number].id.kind == declared.id.kind && may_be_equal(kept_at(*number), (declared, &built))
@@ -365,6 +374,33 @@ impl VertexBuilder<'_> {
             Err(errors) => (None, errors),
         }
     }
+}
+
+/// Gathers the claims of the resources of the file. One that is made from values of other hosts, and contradicts
+/// another one, waits for a value that fits.
+fn settle_claims(declarations: &mut BuiltDeclarations<'_>, collects: bool, problems: &mut GraphProblems) -> Claims {
+    let is_local = |declared: &DeclaredResource<'_>| !declared.note.is_from_outside;
+    if !collects && declarations.declared.iter().all(is_local) {
+        return Claims::default();
+    }
+    let mut claims = Claims::with_links_of(declarations.built.iter().map(|built| &built.relations));
+    for (declared, built) in declarations.iter().filter(|(declared, _)| is_local(declared)) {
+        claims.add(&declared.id, &built.relations);
+    }
+    let all = declarations.declared.iter_mut().zip(&mut declarations.built);
+    for (declared, built) in all.filter(|(declared, _)| !is_local(declared)) {
+        let Some(why) = claims.contradiction(&built.relations) else {
+            claims.add(&declared.id, &built.relations);
+            continue;
+        };
+        let problem = GraphProblem::error(declared.location, declared.id.to_string(), why);
+        problems.push(declared.excuse(problem));
+        let reason = declared.note.waits_for.clone().expect("an excused resource waits");
+        let path = built.relations.owns.take();
+        *built = waiting::waiting(declared, None, Vec::new(), reason);
+        built.relations.uses.extend(path);
+    }
+    claims
 }
 
 /// The paths and names of which only one resource may be the owner.

@@ -9,14 +9,14 @@ use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, is_normalized, split_path};
 
 /// Resolves paths with the symbolic links of this host and those that the graph creates.
-pub(crate) fn real_paths_of(relations: &[ResourceRelations]) -> RealPaths {
-    let links = relations.iter().filter_map(|found| Some((found.links_to.as_ref()?, found.owns.as_ref()?)));
+pub(crate) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> RealPaths {
+    let links = relations.into_iter().filter_map(|found| Some((found.links_to.as_ref()?, found.owns.as_ref()?)));
     RealPaths::with_planned_links(links.map(|(target, path)| (path.clone(), target.clone())).collect())
 }
 
 /// Adds a second key for each path that leads through a link.
 pub(crate) fn add_real_paths(relations: &mut [ResourceRelations]) {
-    let mut resolver = LinkResolver { real: real_paths_of(relations), directories: HashMap::new() };
+    let mut resolver = LinkResolver { real: real_paths_of(&*relations), directories: HashMap::new() };
     let mut additions = Vec::new();
     for (number, found) in relations.iter().enumerate() {
         let provides: Vec<_> = found.provides.iter().filter_map(|key| resolver.real_key(key, found)).collect();

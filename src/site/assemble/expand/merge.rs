@@ -53,8 +53,11 @@ pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
             && group.iter().all(|item| item.note.has_only_known_secrets || !item.has_flag("sensitive"));
         for number in numbers {
             let item = Arc::make_mut(&mut items[number]);
+            // One that gets nothing from the others stays local, and wins if they contradict it.
+            let gains = |field: &DataEntry| item.get(field.name()).is_none_or(|own| !own.has_same_text(&field.datum));
+            item.note.is_from_outside |= is_from_outside && fields.iter().any(gains);
+            item.note.has_only_known_secrets = has_only_known_secrets;
             fields.iter().for_each(|field| item.set(field.name(), field.datum.clone()));
-            (item.note.is_from_outside, item.note.has_only_known_secrets) = (is_from_outside, has_only_known_secrets);
         }
     }
 }

@@ -20,7 +20,7 @@ pub(in crate::assemble) fn check_edited_lines(
     problems: &mut GraphProblems,
 ) {
     let mut files: BTreeMap<&Path, Vec<(usize, &EditedLines)>> = BTreeMap::new();
-    for (number, relations) in vertices.relations.iter().enumerate() {
+    for (number, relations) in vertices.own_relations().iter().enumerate() {
         if let Some(edits) = &relations.edits {
             files.entry(&edits.path).or_default().push((number, edits));
         }

@@ -1,0 +1,198 @@
+//! What the resources of a graph have claimed of the host so far. A resource that comes from another host, or is made
+//! from its values, is added only if it contradicts none of them. So local resources win, and nothing fights.
+//!
+//! Paths are compared by where they lead on this host. Contradictions among local resources are errors, which `owners`
+//! reports.
+
+mod lines;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use foldhash::HashMap;
+use mgmt_engine::graph::id::Id;
+use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
+use mgmt_resources::system::paths::{RealPaths, is_within};
+
+use crate::assemble::automatic::linked_paths::real_paths_of;
+
+use lines::LineIndex;
+
+/// Each table leads to numbers in `owners`. Paths are sorted as bytes, because splitting them would dominate the cost.
+#[derive(Default)]
+pub(super) struct Claims {
+    real_paths: RealPaths,
+    owners: Vec<Id>,
+    /// With the relations that say what is wanted there.
+    paths: BTreeMap<OsString, (usize, ResourceRelations)>,
+    edited_files: HashMap<OsString, FileEditors>,
+    also_written: HashMap<OsString, usize>,
+    homes: BTreeMap<OsString, usize>,
+    exclusive_names: HashMap<String, usize>,
+    kept_states: HashMap<String, (&'static str, usize)>,
+}
+
+#[derive(Default)]
+struct FileEditors {
+    lines: LineIndex,
+    /// The parts that are in that index, and those of other kinds.
+    line_parts: Vec<(usize, EditedFile)>,
+    other_parts: Vec<(usize, EditedFile)>,
+}
+
+/// Whether a resource decides the whole contents of its path.
+fn decides_contents(relations: &ResourceRelations) -> bool {
+    relations.writes.is_some() || relations.removes_path()
+}
+
+/// The first entry below a directory.
+fn first_below<'a, T>(table: &'a BTreeMap<OsString, T>, directory: &Path) -> Option<(&'a OsString, &'a T)> {
+    table.range(directory.join("").into_os_string()..).next().filter(|(path, _)| is_within(Path::new(path), directory))
+}
+
+impl Claims {
+    /// No claims yet. Symbolic links that these resources create count as existing.
+    pub(super) fn with_links_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> Self {
+        Self { real_paths: real_paths_of(relations), ..Self::default() }
+    }
+
+    fn real_path_of(&mut self, relations: &ResourceRelations) -> Option<PathBuf> {
+        let path = relations.owns.as_ref()?;
+        Some(if relations.owns_directory() { self.real_paths.of_target(path) } else { self.real_paths.of_entry(path) })
+    }
+
+    pub(super) fn add(&mut self, id: &Id, relations: &ResourceRelations) {
+        let owner = self.owners.len();
+        self.owners.push(id.clone());
+        if let Some(path) = self.real_path_of(relations) {
+            self.paths.entry(path.into()).or_insert_with(|| (owner, relations.clone()));
+        }
+        if let Some(file) = &relations.edited_file {
+            let editors = self.edited_files.entry(self.real_paths.of_entry(&file.path).into()).or_default();
+            match &relations.edits {
+                Some(edits) => {
+                    editors.lines.add(edits, owner);
+                    editors.line_parts.push((owner, file.clone()));
+                }
+                None => editors.other_parts.push((owner, file.clone())),
+            }
+        }
+        for path in &relations.also_writes {
+            self.also_written.entry(self.real_paths.of_entry(path).into()).or_insert(owner);
+        }
+        self.homes.extend(relations.home.clone().map(|home| (home.into(), owner)));
+        if let Some(name) = &relations.exclusive_name {
+            self.exclusive_names.entry(name.clone()).or_insert(owner);
+        }
+        for KeptState { property, value } in &relations.keeps {
+            self.kept_states.entry(property.clone()).or_insert((*value, owner));
+        }
+    }
+
+    /// Why a resource cannot be beside the others, if it would be an error among local ones too.
+    pub(super) fn contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+        if let Some((name, owner)) =
+            relations.exclusive_name.as_ref().and_then(|it| self.exclusive_names.get_key_value(it))
+        {
+            return Some(format!("{name} already belongs to {}", self.owners[*owner]));
+        }
+        for KeptState { property, value } in &relations.keeps {
+            if let Some((other, owner)) = self.kept_states.get(property).filter(|(other, _)| other != value) {
+                return Some(format!("{property} would be '{value}', but {} wants '{other}'", self.owners[*owner]));
+            }
+        }
+        self.owner_contradiction(relations)
+            .or_else(|| self.editor_contradiction(relations))
+            .or_else(|| self.home_contradiction(relations))
+    }
+
+    /// The same for an export. Its author has not seen this graph, so it also yields where a local resource might mean it.
+    pub(super) fn export_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+        if let Some(why) = self.contradiction(relations) {
+            return Some(why);
+        }
+        let owned = self.real_path_of(relations);
+        if let Some(path) = &owned {
+            if let Some((_, (owner, _))) = first_below(&self.paths, path).filter(|_| !relations.owns_directory()) {
+                return Some(format!("its path {} has to be a directory for {}", path.display(), self.owners[*owner]));
+            }
+            if let Some(owner) = self.also_written.get(path.as_os_str()).filter(|_| decides_contents(relations)) {
+                return Some(format!("its path {} is written by {}", path.display(), self.owners[*owner]));
+            }
+        }
+        for path in &relations.also_writes {
+            let claim = self.paths.get(self.real_paths.of_entry(path).as_os_str());
+            if let Some((owner, _)) = claim.filter(|(_, other)| decides_contents(other)) {
+                return Some(format!("{} decides all of {}", self.owners[*owner], path.display()));
+            }
+        }
+        let edited = relations.edited_file.as_ref().map(|file| self.real_paths.of_entry(&file.path));
+        let path = owned.or(edited).filter(|_| !relations.removes_path())?;
+        path.ancestors().skip(1).find_map(|directory| {
+            let (owner, other) = self.paths.get(directory.as_os_str())?;
+            let leaves_no_room = decides_contents(other) || other.replaces_directory;
+            leaves_no_room.then(|| format!("{} decides all of {}", self.owners[*owner], directory.display()))
+        })
+    }
+
+    fn owner_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+        let (real, path) = (self.real_path_of(relations)?, relations.owns.as_ref()?);
+        if let Some((owner, other)) = self.paths.get(real.as_os_str())
+            && (other.owns == relations.owns || relations.contradicts_owner(other))
+        {
+            return Some(format!("its path {} already belongs to {}", path.display(), self.owners[*owner]));
+        }
+        let editors = self.edited_files.get(real.as_os_str())?;
+        let contents = self.written_contents(relations)?;
+        let mut parts = editors.line_parts.iter().chain(&editors.other_parts);
+        let (owner, _) = parts.find(|(_, file)| file.part.edit(&contents).is_some())?;
+        Some(format!("it would undo the change of {} in {}", self.owners[*owner], path.display()))
+    }
+
+    fn editor_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
+        let file = relations.edited_file.as_ref()?;
+        let (real, path) = (self.real_paths.of_entry(&file.path), file.path.display());
+        if let Some((owner, other)) = self.paths.get(real.as_os_str())
+            && self.written_contents(other).is_some_and(|contents| file.part.edit(&contents).is_some())
+        {
+            return Some(format!("{} decides all of {path}", self.owners[*owner]));
+        }
+        let editors = self.edited_files.get(real.as_os_str())?;
+        // Parts of different kinds have no common description, so they are tried on an empty file.
+        let undoes = |first: &EditedFile, second: &EditedFile| {
+            let both = first.part.edit(b"").and_then(|contents| second.part.edit(&contents));
+            both.is_some_and(|contents| first.part.edit(&contents).is_some())
+        };
+        let other_kinds = if relations.edits.is_some() { &editors.other_parts } else { &editors.line_parts };
+        let owner = relations.edits.as_ref().and_then(|edits| editors.lines.opponent(edits)).or_else(|| {
+            other_kinds.iter().find(|(_, other)| undoes(file, other) || undoes(other, file)).map(|(owner, _)| *owner)
+        })?;
+        Some(format!("it contradicts {}: each would undo the change of the other in {path}", self.owners[owner]))
+    }
+
+    fn home_contradiction(&self, relations: &ResourceRelations) -> Option<String> {
+        let empties = |relations: &ResourceRelations| relations.removes_path() || relations.replaces_directory;
+        if let Some(path) = relations.owns.as_ref().filter(|_| empties(relations))
+            && let Some((_, user)) = first_below(&self.homes, path)
+        {
+            return Some(format!("it would remove the home of {}", self.owners[*user]));
+        }
+        let mut above_home = relations.home.as_ref()?.ancestors().skip(1);
+        let (owner, _) = above_home.find_map(|path| self.paths.get(path.as_os_str()).filter(|(_, it)| empties(it)))?;
+        Some(format!("{} would remove its home", self.owners[*owner]))
+    }
+
+    /// The whole contents that a resource gives to its path; empty if it removes the path. `None` if they are not known,
+    /// or if another resource changes their source first.
+    fn written_contents(&self, relations: &ResourceRelations) -> Option<Vec<u8>> {
+        if relations.removes_path() {
+            return Some(Vec::new());
+        }
+        let is_changed = |key: &DependencyKey| {
+            matches!(key, DependencyKey::Path(path)
+                if self.paths.contains_key(path.as_os_str()) || self.edited_files.contains_key(path.as_os_str()))
+        };
+        relations.writes.as_ref().filter(|_| !relations.wants.iter().any(is_changed))?.0.read()
+    }
+}

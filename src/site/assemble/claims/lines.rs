@@ -1,0 +1,57 @@
+//! The lines that resources keep in one file and remove from it, indexed so that a thousand of them are compared quickly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use mgmt_resources::system::lines::pattern::{EditedLines, LinePattern};
+
+/// Each table leads to numbers in `edits`.
+#[derive(Default)]
+pub(super) struct LineIndex {
+    /// The edits with their owners.
+    edits: Vec<(EditedLines, usize)>,
+    wanted: BTreeMap<String, Vec<usize>>,
+    /// By the text with which each unwanted line starts. It is empty for an expression.
+    unwanted: BTreeMap<Vec<u8>, Vec<usize>>,
+    unwanted_lengths: BTreeSet<usize>,
+}
+
+/// The text with which all lines of a pattern start.
+fn start_of(pattern: &LinePattern) -> &str {
+    match pattern {
+        LinePattern::Equal(text) | LinePattern::Starts(text) => text,
+        LinePattern::Match(_) | LinePattern::ExactMatch(_) => "",
+    }
+}
+
+impl LineIndex {
+    pub(super) fn add(&mut self, edits: &EditedLines, owner: usize) {
+        let number = self.edits.len();
+        for line in &edits.wanted {
+            self.wanted.entry(line.clone()).or_default().push(number);
+        }
+        for start in edits.unwanted.iter().map(start_of) {
+            self.unwanted.entry(start.as_bytes().to_vec()).or_default().push(number);
+            self.unwanted_lengths.insert(start.len());
+        }
+        self.edits.push((edits.clone(), owner));
+    }
+
+    /// An owner that would undo these edits, or whose edits they would undo.
+    pub(super) fn opponent(&self, edits: &EditedLines) -> Option<usize> {
+        let removers = edits.wanted.iter().flat_map(|line| {
+            self.unwanted_lengths
+                .range(..=line.len())
+                .filter_map(|length| self.unwanted.get(&line.as_bytes()[..*length]))
+        });
+        // A block keeps its marker as a line.
+        let keepers = edits.unwanted.iter().map(start_of).chain(edits.block_marker.as_deref()).flat_map(|start| {
+            let from_start = self.wanted.range::<str, _>((Bound::Included(start), Bound::Unbounded));
+            from_start.take_while(move |(line, _)| line.starts_with(start)).map(|(_, numbers)| numbers)
+        });
+        removers.chain(keepers).flatten().find_map(|number| {
+            let (other, owner) = &self.edits[*number];
+            other.contradicted_line(edits).or_else(|| edits.contradicted_line(other)).map(|_| *owner)
+        })
+    }
+}

@@ -77,6 +77,8 @@ pub enum Mutant {
     ReadRoundShared,
     /// A feeder confirms a renewal without asking the leader.
     RenewedTooEarly,
+    /// The holder of a lock is told to stop only when its lease ends.
+    LockStopsLate,
     /// A relayed request counts as one of the feeder.
     RelayAsFeeder,
     /// An attached host avoids feeders that its own state does not have.

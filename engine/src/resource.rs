@@ -7,6 +7,7 @@
 //! system calls) may block there and finish in that first poll. Longer work must become `Pending`: await a child, a
 //! timer or `spawn_blocking`. It then continues as a tokio task.
 
+use crate::cluster_semaphores::LeaseWatch;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display};
@@ -351,6 +352,8 @@ pub struct ApplyContext {
     pub stop: StopSignal,
     /// Fencing token, if the vertex holds cluster semaphores: higher than that of every earlier holder on any host.
     pub fence: Option<u64>,
+    /// With cluster semaphores: when the processes of the action have to be gone, also if this process hangs or dies.
+    pub lease: Option<LeaseWatch>,
     /// When the action fails because of `meta.timeout`.
     pub deadline: Option<tokio::time::Instant>,
 }
@@ -358,7 +361,7 @@ pub struct ApplyContext {
 impl ApplyContext {
     /// A context that is never stopped, for tests and one-off uses.
     pub fn for_cause(cause: Cause) -> Self {
-        Self { cause, stop: StopSignal::never(), fence: None, deadline: None }
+        Self { cause, stop: StopSignal::never(), fence: None, lease: None, deadline: None }
     }
 }
 

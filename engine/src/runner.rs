@@ -264,6 +264,11 @@ impl Engine {
         }
     }
 
+    /// Whether a vertex cannot run because one that it depends on, directly or not, has failed or keeps failing.
+    pub fn is_behind_failure(&self, id: &Id) -> bool {
+        self.shared.lock().schedule.is_behind_failure(id)
+    }
+
     /// How long all vertices have been quiet (`None` while one is busy), and whether that is long enough. Cheaper than
     /// [`Engine::snapshot`].
     pub fn convergence(&self) -> (Option<Duration>, bool) {

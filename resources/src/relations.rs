@@ -60,6 +60,8 @@ pub struct ResourceRelations {
     pub needs_refresh: bool,
     /// Whether it works on data that hosts share. A graph with such a resource needs a mesh.
     pub needs_mesh: bool,
+    /// The map in which it keeps an entry that lives only while the host is healthy.
+    pub health_map: Option<Box<str>>,
 }
 
 /// The state that a resource gives to the path that it owns. Equal if the type is, because the rest repeats the resource.

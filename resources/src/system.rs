@@ -9,6 +9,7 @@ pub mod files;
 pub(crate) mod getent;
 pub mod hex;
 pub mod host_names;
+pub mod keeper;
 pub mod lines;
 pub mod machine;
 pub mod packages;

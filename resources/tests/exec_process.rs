@@ -27,7 +27,7 @@ use rustix::process::{Pid, Signal, Uid, geteuid, kill_process};
 fn main() {
     let args: Vec<_> = std::env::args_os().collect();
     if args.get(1).is_some_and(|verb| verb == identity::RUN_AS_VERB) {
-        eprintln!("{}", identity::become_and_exec(&args[2..]));
+        eprintln!("{}", identity::become_and_exec(&args[2..]).unwrap_err());
         std::process::exit(126);
     }
     reaper::become_subreaper().unwrap();

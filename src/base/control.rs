@@ -203,6 +203,11 @@ impl ControlConnection {
         self.reader.fill_buf().await.ok();
     }
 
+    /// Like [`ControlConnection::disconnected`]. Returns whether the client has announced its end, by sending anything.
+    pub async fn finished(&mut self) -> bool {
+        self.reader.fill_buf().await.is_ok_and(|sent| !sent.is_empty())
+    }
+
     /// Returns the underlying connection, for another runtime and another protocol, and the data already read after the
     /// request.
     ///

@@ -4,5 +4,7 @@ pub mod api;
 pub mod convergence;
 pub mod event_stream;
 pub mod handle;
+pub mod key_watch;
+pub mod lease;
 pub mod one_shot;
 pub mod pipe;

@@ -5,6 +5,7 @@
 
 pub mod bootstrap;
 pub mod ca;
+pub mod changes;
 pub mod join;
 pub mod leader;
 pub mod legacy;

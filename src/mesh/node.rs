@@ -85,7 +85,8 @@ pub struct NodeSetup {
     pub seeds: Vec<Seed>,
     /// The bootstrap configuration, if this host was given one.
     pub bootstrap_config: Option<BootstrapConfig>,
-    /// The run ends by itself: this host never becomes a master, and its member id is released at the end.
+    /// The run ends by itself: its member id is released at the end, and it becomes no master. But see
+    /// [`NodeSetup::is_batch_founder`].
     pub transient: bool,
     /// Shortens the waits of the leader.
     pub timer_divisor: TimerDivisor,
@@ -96,6 +97,12 @@ pub struct NodeSetup {
 }
 
 impl NodeSetup {
+    /// Whether this is a transient run of one of the hosts that bootstrap the mesh. These hosts stay members between
+    /// their runs, because the secret admits each of them only once.
+    pub(crate) fn is_batch_founder(&self) -> bool {
+        self.transient && self.bootstrap_config.is_some()
+    }
+
     fn masters_policy(&self) -> MastersPolicy {
         MastersPolicy::LAN.with_waits_divided_by(self.timer_divisor.get())
     }
@@ -219,8 +226,10 @@ impl Node {
         let (transfers, requested_transfers) = mpsc::channel(1);
         let (ca_keys, ca_key_tasks) = CaKeySender::new();
         let own_role = (host.peer, role);
-        let member_health =
-            Arc::new(MemberHealthTable::new(setup.store.clone(), own_role, setup.masters_policy(), transfers));
+        let member_health = Arc::new(
+            MemberHealthTable::new(setup.store.clone(), own_role, setup.masters_policy(), transfers)
+                .with_batch_founder(setup.is_batch_founder()),
+        );
         let removed = RemovedPeers::load(&setup.mesh_dir);
         let address_book = Arc::new(AddressBook::new(host.cluster, known_peers, removed, member_health.clone()));
         let router = setup.router(&member_health, &address_book, ca_keys);
@@ -370,9 +379,12 @@ impl Node {
     /// members.
     pub async fn stop(&self) {
         if self.setup.transient {
+            self.wait_for_first_masters().await;
             self.announce_end().await;
         }
-        if let Some((group, target)) = self.replica.group().zip(self.transfer_target()) {
+        // Batch runs end at about the same time, so a successor would mostly be gone already.
+        let successor = self.transfer_target().filter(|_| !self.setup.is_batch_founder());
+        if let Some((group, target)) = self.replica.group().zip(successor) {
             tracing::info!("mesh: transferring leadership");
             if let Err(error) = group.transfer_leadership(target).await {
                 tracing::warn!(%error, "mesh: leadership was not transferred");
@@ -386,7 +398,7 @@ impl Node {
                 tracing::warn!("mesh: no other master leads yet; stopping anyway");
             }
         }
-        if self.setup.transient {
+        if self.setup.transient && !self.setup.is_batch_founder() {
             self.release_membership().await;
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
@@ -442,7 +454,7 @@ async fn start_replica(
         StoreMachine::restart(setup.store.clone(), host.versions)
     };
     let options = AttachOptions {
-        is_candidate: role >= PeerRole::Master && !setup.transient,
+        is_candidate: role >= PeerRole::Master && (!setup.transient || setup.is_batch_founder()),
         calls_leader: role == PeerRole::Admin,
         is_transient: setup.transient,
     };

@@ -29,6 +29,8 @@ pub struct GraphExchange {
     pub announcements: Option<BTreeMap<String, Option<String>>>,
     /// The same for shared keys.
     pub written_keys: BTreeMap<String, Option<String>>,
+    /// The maps whose entry lives only while this host is healthy, each with its vertex.
+    pub health_entries: Vec<(Id, Box<str>)>,
     /// Whether waiting declarations may export or announce more. Nothing is withdrawn then.
     pub is_partial: bool,
 }

@@ -18,13 +18,15 @@ pub struct KnownExports {
     pub earlier: Arc<BTreeMap<Key, ValueBytes>>,
     /// No other host has exported anything in this mesh yet. It may be one that a host has founded after losing its state.
     pub unconfirmed: bool,
+    /// They are from an earlier batch run, and may be old. They are applied, but nothing is purged for lack of an export.
+    pub may_be_old: bool,
 }
 
 impl KnownExports {
     /// Whether all exports of this kind are known.
     #[must_use]
     pub fn covers(&self, kind: &str) -> bool {
-        !self.unconfirmed && self.view.kinds().contains(kind)
+        !self.unconfirmed && !self.may_be_old && self.view.kinds().contains(kind)
     }
 
     /// All exports. Those of one host are in the order of their kinds and names.

@@ -30,7 +30,7 @@ use crate::model::revision::Revision;
 use crate::state::keyspace::Keyspace;
 use crate::state::machine::StoreHandle;
 
-pub use lock::{HeldLock, LockError, LockLost};
+pub use lock::{HeldLock, LeaseState, LockError, LockLost};
 
 /// How recent a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

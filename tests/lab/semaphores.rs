@@ -126,7 +126,7 @@ fn a_host_that_missed_its_lease_stops_its_command() {
     let ends = turns.count("b", "end");
     let b = turns.field.peers.get("b");
     b.signal(Signal::CONT);
-    for message in ["cluster/turn may already be held by another host", "mgmt stopped the running action: cancelled"] {
+    for message in ["cluster/turn goes to another host", "mgmt stopped the running action: cancelled"] {
         assert!(
             wait_within(WAIT_MAX, || b.log().contains(message)).is_some(),
             "'{message}' was not logged:\n{}",

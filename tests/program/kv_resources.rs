@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+use mgmt_testkit::directory::ProgramDirectory;
 use mgmt_testkit::host_process::{HostProcess, HostProcesses, HostRecipe};
-use mgmt_testkit::wait::{WAIT_MAX, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 
 /// A host whose graph has these keys.
 fn peer(root: &Path, host: &str, keys: &str) -> HostRecipe {
@@ -90,4 +92,41 @@ fn kv_resources_fail_without_a_mesh() {
     let mut run = alone.with_args(&["--no-network", "--converged-timeout", "0"]).start();
     assert_eq!(run.wait_for_exit(), 1, "{}", run.log_tail());
     wait_for_log(&run, "this run has no mesh, but keys are stored in the mesh");
+}
+
+#[test]
+fn an_entry_follows_the_health_of_its_host() {
+    let bench = ProgramDirectory::new();
+    let root = bench.path("").display().to_string();
+    bench.write("service", "");
+    bench.write(
+        "a.yaml",
+        format!("collect: [{{map: backends}}]\nresources: {{file: [{{path: {root}list, content: '{{{{ backends | length }}}}'}}]}}"),
+    );
+    bench.write(
+        "b.yaml",
+        format!(
+            "resources:\n  exec: [{{name: service, cmd: test -e {root}service, watchfiles: [{root}service]}}]\n  \
+             kv: [{{name: backends, mapped: true, value: 80, while_healthy: true, after: ['exec[service]']}}]"
+        ),
+    );
+    let balancer = bench.agent(["run", "--hostname", "a", "a.yaml"]);
+    let has_backends = |count: &str| balancer.wait_until("the list follows", || bench.read("list") == count);
+    has_backends("0");
+    let token = bench.mgmt(["token", "create", "--hostname", "a"]).expect_code(0).out;
+    let web = bench.agent(["run", "--hostname", "b", "--token", token.trim(), "b.yaml"]);
+    has_backends("1");
+    fs::remove_file(bench.path("service")).unwrap();
+    has_backends("0");
+    web.wait_for_log("kv[backends]: withdrawn, because a resource before it fails", 1);
+    bench.write("service", "");
+    has_backends("1");
+
+    // Neither a restart nor the end of the first lease time withdraws it.
+    assert_eq!(web.stop(), 0);
+    let web = bench.agent(["run", "--hostname", "b", "b.yaml"]);
+    delay_for(Duration::from_secs(15));
+    assert_eq!((bench.read("list").as_str(), web.log_count("written")), ("1", 0), "{}", web.log());
+    web.kill();
+    has_backends("0");
 }

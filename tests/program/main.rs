@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes use the real clock")]
 
 mod authoring;
+mod batch_mesh;
 mod bench_verdicts;
 mod cli;
 mod deploys;
@@ -19,6 +20,7 @@ mod fuzz_corpora;
 mod interface;
 mod invalid_graphs;
 mod kv_resources;
+mod locks;
 mod manual;
 mod mesh_commands;
 mod mesh_forming;
@@ -32,6 +34,7 @@ mod service;
 mod site;
 mod stored_state;
 mod stories;
+mod watches;
 mod wording;
 
 use std::fs;

@@ -54,6 +54,7 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     masters_from_old_images_are_noticed: [PlaceByIndexOnly],
     a_read_ends_after_an_election: [BlankNotFed],
     a_short_lock_outlives_its_feeder: [RenewedTooEarly, RelayAsFeeder],
+    a_holder_has_time_to_stop_before_the_next_begins: [LockStopsLate],
     a_host_finds_masters_that_it_has_never_seen: [AbsentIsBanned],
     a_host_becomes_a_master_and_goes_back: [LockLostOnPromotion, ReplicaFromFedState],
     only_a_removal_is_a_removal: [BehindMeansRemoved],
@@ -160,6 +161,42 @@ async fn a_short_lock_outlives_its_feeder(seed: u64) -> RuleResult {
     mesh.cut(&minority, &others(3, &minority));
     let next = mesh[mesh.leader()].client.lock("a", 1, 5, PATIENCE).await;
     require("a lock has one holder", (next.is_ok(), lost.now_or_never().is_some()), (true, true))
+}
+
+async fn a_holder_has_time_to_stop_before_the_next_begins(seed: u64) -> RuleResult {
+    // A lease of 40 s leaves 10 s to stop.
+    const CLEAN_UP: Duration = Duration::from_secs(9);
+    let mesh = ScriptMesh::formed(seed, 3, 1).await?;
+    let (holder, leader) = (&mesh[AGENT], &mesh[mesh.leader()]);
+    for is_cut_off in [false, true] {
+        let lock = holder.client.lock("a", 1, 40, PATIENCE).await;
+        let mut lock = lock.or_else(|error| violated("a free lock is granted", error.to_string()))?;
+        let (ended, end) = tokio::sync::oneshot::channel();
+        let work = holder.life.run(async move {
+            let (sender, mut state) = tokio::sync::watch::channel(lock.state());
+            let work = async {
+                drop(state.wait_for(|state| state.lost.is_some()).await);
+                SimRuntime::sleep(CLEAN_UP).await;
+            };
+            lock.hold_during(work, |state| _ = sender.send_replace(state)).await;
+            ended.send(()).ok();
+            lock.release().await
+        });
+        pause(3).await;
+        if is_cut_off {
+            mesh.cut(&[AGENT], &others(3, &[]));
+        } else {
+            let record = leader.store.read(|keyspace| keyspace.lock(&mgmt_store::Key::lock("a").ok()?));
+            let claim = &record.expect("the lock is held").holders[0];
+            require("a holder is asked to stop", holder.client.ask_to_release(claim, PATIENCE).await.is_ok(), true)?;
+        }
+        let next = async {
+            let next = leader.client.lock("a", 1, 5, 2 * PATIENCE.max(5 * CLEAN_UP)).await;
+            require("a lock has one holder at work", (next.is_ok(), end.now_or_never()), (true, Some(Ok(()))))
+        };
+        futures_util::future::join(work, next).await.1?;
+    }
+    Ok(())
 }
 
 async fn a_host_finds_masters_that_it_has_never_seen(seed: u64) -> RuleResult {

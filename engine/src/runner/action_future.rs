@@ -10,12 +10,14 @@ use crate::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, Fault, PlannedEffects, Purpose, StopSignal, Urgency,
 };
 use crate::runner::job::{ActionJob, ActionResult};
-use crate::schedule::{ActionKind, ScheduledAction};
+use crate::schedule::ActionKind;
 
 /// Creates the future that runs a job.
 pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
-    let ActionJob { action, resource, repair, stop, timeout } = job;
-    let stop = || stop.unwrap_or_else(StopSignal::never);
+    let ActionJob { action, resource, repair, stop, lease, timeout } = job;
+    let (cause, fence) = (action.cause, action.fence);
+    let context =
+        move || ApplyContext { cause, stop: stop.unwrap_or_else(StopSignal::never), fence, lease, deadline: None };
     match action.kind {
         ActionKind::Check => {
             let context = CheckContext {
@@ -30,11 +32,11 @@ pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
         ActionKind::Apply => {
             let repair = repair.expect("only a check that found a drift leads to a repair");
             Box::pin(async move {
-                ActionResult::Applied(run_or_stop(|context| repair.apply(context), action, stop(), timeout).await)
+                ActionResult::Applied(run_or_stop(|context| repair.apply(context), context(), timeout).await)
             })
         }
         ActionKind::Refresh => Box::pin(async move {
-            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context), action, stop(), timeout).await)
+            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context), context(), timeout).await)
         }),
     }
 }
@@ -53,15 +55,14 @@ async fn run_or_drop<T>(check: BoxedFuture<Result<T, Fault>>, timeout: Option<Du
 /// awaited.
 async fn run_or_stop(
     apply: impl FnOnce(ApplyContext) -> BoxedFuture<Result<Applied, Fault>>,
-    action: ScheduledAction,
-    stop: StopSignal,
+    mut context: ApplyContext,
     timeout: Option<Duration>,
 ) -> Result<Applied, Fault> {
-    let ScheduledAction { cause, fence, .. } = action;
-    let Some(timeout) = timeout else { return apply(ApplyContext { cause, stop, fence, deadline: None }).await };
+    let Some(timeout) = timeout else { return apply(context).await };
     let (sender, own_stop) = StopSignal::new();
     let deadline = tokio::time::Instant::now() + timeout;
-    let mut apply = apply(ApplyContext { cause, stop: own_stop, fence, deadline: Some(deadline) });
+    let stop = std::mem::replace(&mut context.stop, own_stop);
+    let mut apply = apply(ApplyContext { deadline: Some(deadline), ..context });
     let forward_stop = async {
         for urgency in [Urgency::Cancel, Urgency::Kill] {
             stop.wait_for(urgency).await;

@@ -8,6 +8,7 @@ use tokio::sync::watch as latest;
 use tokio::task::AbortHandle;
 
 use crate::clock::Moment;
+use crate::cluster_semaphores::LeaseWatch;
 use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, VertexDiff};
@@ -81,6 +82,8 @@ pub(super) struct SlotData {
     pub(super) watch: Option<ActiveWatch>,
     /// Tells the running action to stop.
     pub(super) stop: Option<latest::Sender<Urgency>>,
+    /// The deadlines of the cluster semaphores that the vertex acquired last.
+    pub(super) lease: Option<LeaseWatch>,
     pub(super) timeout: Option<Duration>,
     sensitive: bool,
     hides_faults: bool,
@@ -151,7 +154,8 @@ impl EngineCore {
                 slot.stop = Some(sender);
                 stop
             });
-            jobs.push(ActionJob { action, resource, repair, stop, timeout: slot.timeout });
+            let lease = action.fence.and_then(|_| slot.lease.clone());
+            jobs.push(ActionJob { action, resource, repair, stop, lease, timeout: slot.timeout });
         }
     }
 

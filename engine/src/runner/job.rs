@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
+use crate::cluster_semaphores::LeaseWatch;
 use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::resource::{Applied, CheckResult, Fault, StopSignal};
 use crate::schedule::ScheduledAction;
@@ -34,6 +35,7 @@ pub(super) struct ActionJob {
     pub(super) resource: AnyResource,
     pub(super) repair: Option<Box<dyn PendingRepair>>,
     pub(super) stop: Option<StopSignal>,
+    pub(super) lease: Option<LeaseWatch>,
     pub(super) timeout: Option<Duration>,
 }
 

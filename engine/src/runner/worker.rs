@@ -341,7 +341,7 @@ impl EngineShared {
         }
     }
 
-    /// Acquires the semaphores and holds them until they are lost. Dropped when they are no longer needed.
+    /// Acquires the semaphores and holds them. Dropped when they are no longer needed.
     async fn hold_semaphores(
         &self,
         ticket: VertexTicket,
@@ -355,9 +355,16 @@ impl EngineShared {
         };
         match acquired {
             Ok(mut guard) => {
+                if let core = &mut *self.lock()
+                    && core.semaphore_tasks.contains_key(&request_id)
+                {
+                    core.slots[ticket.slot as usize].lease = guard.deadlines();
+                }
                 self.step_schedule(ScheduleEvent::SemaphoresAcquired(ticket, request_id, guard.fence()));
                 let fault = guard.lost().await;
                 self.step_schedule(ScheduleEvent::SemaphoresLost(ticket, request_id, fault));
+                // The next holder must not begin while the action is still stopping.
+                std::future::pending::<()>().await;
             }
             Err(fault) => self.step_schedule(ScheduleEvent::SemaphoresRefused(ticket, request_id, fault)),
         }

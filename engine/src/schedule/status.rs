@@ -1,7 +1,7 @@
 //! The state of each vertex as seen from outside, and what it waits for.
 
 use std::collections::BTreeMap;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::vertex::{ActionKind, CheckSummary};
 use crate::graph::id::Id;
@@ -27,6 +27,23 @@ impl Schedule {
         let blocked = self.blocked_slots();
         let waits_for = self.waits_for();
         self.slots.iter().map(|slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for)).collect()
+    }
+
+    /// Whether a vertex cannot run because one that it depends on, directly or not, has failed or keeps failing.
+    pub fn is_behind_failure(&self, id: &Id) -> bool {
+        let is_failing = |slot: &u32| {
+            let vertex = &self.vertices[*slot as usize];
+            let has_fault = vertex.fault.is_some() && vertex.last_check != LastCheck::Held;
+            !vertex.successors_may_run && (has_fault || matches!(vertex.phase, Phase::Delayed(_)))
+        };
+        let mut unvisited: Vec<u32> = self.slots.iter().copied().filter(is_failing).collect();
+        let mut visited = HashSet::new();
+        while let Some(slot) = unvisited.pop() {
+            let successors = self.successors.edges_of(slot).map(|edge| self.successors.edge(edge).0);
+            unvisited
+                .extend(successors.filter(|next| self.vertices[*next as usize].blockers > 0 && visited.insert(*next)));
+        }
+        visited.iter().any(|slot| self.vertices[*slot as usize].id == *id)
     }
 
     /// The vertices whose action runs or is queued, including removed ones.

@@ -353,6 +353,10 @@ struct TestSemaphoreGuard {
 }
 
 impl SemaphoreGuard for TestSemaphoreGuard {
+    fn deadlines(&self) -> Option<mgmt_engine::cluster_semaphores::LeaseWatch> {
+        None
+    }
+
     fn fence(&self) -> u64 {
         self.fence
     }

@@ -181,7 +181,7 @@ impl Exec {
     async fn run(&self, reason: &RunReason, context: &ApplyContext) -> Result<u8, Fault> {
         // Recorded before the run, so that a file that changes during the run counts as newer.
         let mtimes = FileMtimes::read(&self.mtimes)?;
-        let checked_settings = self.settings.check_settings().await?.with_fence(context.fence);
+        let checked_settings = self.settings.check_settings().await?.under_lock_of(context)?;
         let start = |command, returns| {
             run::run_command(&self.settings, &checked_settings, command, returns, self.timeout, &context.stop)
         };

@@ -138,6 +138,7 @@ impl CachedExports {
                 view: ExportView::from_entries(Revision(header.revision), kinds, entries),
                 earlier: Arc::new(earlier_entries),
                 unconfirmed: header.unconfirmed,
+                may_be_old: false,
             },
             written_at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(header.at_ms)),
         })
@@ -267,6 +268,7 @@ mod tests {
         let entries = [entry("x/a/file/one", b"{}"), entry("x/b/file/two \u{fc}", b"\xff\x00")];
         KnownExports {
             unconfirmed: false,
+            may_be_old: false,
             mesh: Some(MESH),
             view: ExportView::from_entries(Revision(7), BTreeSet::from(["file".to_owned()]), entries),
             earlier: Arc::new(BTreeMap::from([entry("x/c/file/three", b"{}")])),

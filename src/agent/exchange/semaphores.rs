@@ -6,7 +6,7 @@
 //! semaphore, and one for the release.
 //!
 //! A semaphore is released when its guard is dropped; the end of the program waits for that. A possible loss is
-//! reported before another host can acquire the semaphore, as long as the clocks of both hosts run at the same speed.
+//! reported while a quarter of the lease is left, as long as the clocks of all hosts run at the same speed.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,23 +14,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch as latest};
 
 use mgmt_base::wait_group::WaitGuard;
-use mgmt_engine::cluster_semaphores::{ClusterSemaphores, SemaphoreGuard};
+use mgmt_engine::cluster_semaphores::{ClusterSemaphores, LeaseWatch, SemaphoreGuard};
 use mgmt_engine::resource::{BoxedFuture, Fault};
 use mgmt_engine::runner::Engine;
 use mgmt_engine::{Id, Semaphore};
 use mgmt_mesh::control::api::errors::{self, RequestCaller};
 use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::control::lease::lease_deadlines;
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::StoreProposer;
-use mgmt_store::client::{HeldLock, LockError};
+use mgmt_store::client::{HeldLock, LeaseState, LockError};
 use mgmt_store::model::outcome::{Clash, CommandError};
 use mgmt_store::{Key, StoreCallError};
 
-/// Lifetime of a lease without renewal. A change of leaders takes at most three seconds, which leaves time for two more
-/// renewals.
+/// Lifetime of a lease without renewal. A change of leaders takes at most three seconds, which is half of the time
+/// until the work has to stop.
 const LEASE_TTL_S: u32 = 10;
 /// Longest wait in the queue. After that, the request is repeated.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -50,6 +51,7 @@ struct MeshSemaphores {
 /// Guards acquired semaphores.
 struct HeldSemaphores {
     fence: u64,
+    deadlines: LeaseWatch,
     loss_receiver: oneshot::Receiver<Fault>,
     /// Dropped with the guard, which tells the task to release the semaphores.
     _release: oneshot::Sender<()>,
@@ -58,6 +60,10 @@ struct HeldSemaphores {
 impl SemaphoreGuard for HeldSemaphores {
     fn fence(&self) -> u64 {
         self.fence
+    }
+
+    fn deadlines(&self) -> Option<LeaseWatch> {
+        Some(self.deadlines.clone())
     }
 
     fn lost(&mut self) -> Pin<Box<dyn Future<Output = Fault> + Send + '_>> {
@@ -137,20 +143,28 @@ impl MeshSemaphoreTask {
         }
     }
 
-    /// Holds the semaphores until they are released or lost.
+    /// Holds the semaphores until they are released.
     async fn hold(&self, mut lock: HeldLock<StoreProposer>, guard_sender: GuardSender) {
         let (loss_sender, loss_receiver) = oneshot::channel();
-        let (release_sender, mut released) = oneshot::channel();
+        let (release_sender, released) = oneshot::channel();
+        let (deadline_sender, deadlines) = latest::channel(lease_deadlines(lock.state()));
         let guard: Box<dyn SemaphoreGuard> =
-            Box::new(HeldSemaphores { fence: lock.fence().0, loss_receiver, _release: release_sender });
+            Box::new(HeldSemaphores { fence: lock.fence().0, deadlines, loss_receiver, _release: release_sender });
         // If the request was cancelled, the guard is dropped here, which is noticed below.
         drop(guard_sender.send(Ok(guard)));
-        if let Err(error) = lock.run_while_held(&mut released).await {
-            let why = format!("{} may already be held by another host: {error}", self.semaphore_names());
-            tracing::error!("{}: {why}", self.vertex);
-            // The guard may have been dropped meanwhile.
-            drop(loss_sender.send(Fault::new(why)));
-        }
+        let mut loss_sender = Some(loss_sender);
+        let notify = |state: LeaseState| {
+            deadline_sender.send_replace(lease_deadlines(state));
+            if let Some(error) = state.lost
+                && let Some(sender) = loss_sender.take()
+            {
+                let why = format!("{} goes to another host: {error}", self.semaphore_names());
+                tracing::error!("{}: {why}", self.vertex);
+                // The guard may have been dropped meanwhile.
+                drop(sender.send(Fault::new(why)));
+            }
+        };
+        let _guard_is_dropped = lock.hold_during(released, notify).await;
         if let Err(error) = lock.release().await {
             tracing::info!(
                 "{}: {} was not released and expires by itself: {error}",

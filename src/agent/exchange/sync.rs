@@ -116,6 +116,7 @@ impl<P: Proposer, C: ExportCache> ExchangeSync<P, C> {
             let mut known = KnownExports {
                 // Read before the view, which then has the exports that confirm it.
                 unconfirmed: (before.mesh != Some(self.mesh) || before.unconfirmed) && !self.knows_other_exports(),
+                may_be_old: false,
                 mesh: Some(self.mesh),
                 earlier: self.exports_before_this_mesh(),
                 view: ExportView::read(&self.store, requests.kinds),

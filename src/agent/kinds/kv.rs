@@ -20,9 +20,11 @@ use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Compare, Relation, Test, Txn, TxnOp};
+use mgmt_store::model::event::KeyEntry;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 use mgmt_store::{Key, Revision, Space, StoreCallError, ValueBytes};
 
+use crate::exchange::health_entries::HEALTH_TTL_S;
 use crate::kinds::kv::follow::KvTarget;
 
 use drift::{DesiredValue, KvDrift, parse_number};
@@ -48,6 +50,9 @@ With `skiplessthan`, the key is a whole number that is only ever raised, even if
 `mapped`, it is this host's entry in the map `key`; every host may write its own entry. Other keys can be written by \
 admins, and by hosts with a permission: `mgmt cluster allow HOSTS PREFIX`. A refused write is repeated when the \
 permissions change.\n\n\
+With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails. \
+It is gone within 15 seconds of either, and returns by itself. A restart of the agent, a new leader and a lost quorum \
+withdraw nothing.\n\n\
 A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without \
 a quorum, writes fail; they are repeated as soon as there is a quorum. A refresh does nothing.",
     example: "\
@@ -66,6 +71,12 @@ resources:
         field("value", ParamType::Text, "", "The value, at most 256 KiB. Without it, the key is deleted."),
         field("skiplessthan", ParamType::Bool, "false", "Only raise the number: an equal or higher value is kept."),
         field("mapped", ParamType::Bool, "false", "Write this host's entry in a map instead of a shared key."),
+        field(
+            "while_healthy",
+            ParamType::Bool,
+            "false",
+            "With `mapped`: withdraw the entry while this host is dead or a resource before it fails.",
+        ),
     ],
     build,
 };
@@ -74,6 +85,7 @@ resources:
 struct KvResource {
     target: KvTarget,
     desired: DesiredValue,
+    while_healthy: bool,
     store: StoreAccess,
 }
 
@@ -119,7 +131,10 @@ impl Resource for KvResource {
             }
         }
         let key = self.target.key(&node)?;
-        let stored = node.store.read(|keyspace| keyspace.get(key.as_str()).map(|entry| entry.value.clone()));
+        let entry = node.store.read(|keyspace| keyspace.get(key.as_str()).cloned());
+        let is_mapped = matches!(self.target, KvTarget::MapEntry(_));
+        // An entry with the wrong lifetime is written like a new one.
+        let stored = entry.filter(|entry| !is_mapped || self.lifetime_fits(entry)).map(|entry| entry.value);
         Ok(self.find_drift(stored)?.map_or(CheckResult::Converged, CheckResult::Drifted))
     }
 
@@ -192,9 +207,23 @@ impl KvResource {
         Ok((!is_converged).then(|| KvDrift { stored, desired: self.desired.clone() }))
     }
 
+    fn lifetime_fits(&self, entry: &KeyEntry) -> bool {
+        self.desired == DesiredValue::Absent || entry.lease.is_some() == self.while_healthy
+    }
+
     async fn write(&self, node: &Node, key: &Key) -> Result<Applied, WriteFailure> {
         let client = &node.client;
+        let is_leased = matches!(self.target, KvTarget::MapEntry(_))
+            && node.store.read(|keyspace| keyspace.get(key.as_str()).is_some_and(|entry| entry.lease.is_some()));
         match &self.desired {
+            DesiredValue::Value(value) if self.while_healthy || is_leased => {
+                let lease = match self.while_healthy {
+                    true => Some(client.grant(HEALTH_TTL_S, WRITE_TIMEOUT).await?.0),
+                    false => None,
+                };
+                client.put(key.clone(), value.clone(), lease, WRITE_TIMEOUT).await?;
+                Ok(Applied::changed(format!("written, {} bytes", value.len())))
+            }
             DesiredValue::Absent => {
                 let (_, existed) = client.delete(key.clone(), WRITE_TIMEOUT).await?;
                 Ok(if existed { Applied::changed("deleted") } else { Applied::Unchanged })
@@ -241,6 +270,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let name = params.non_empty_text("key").unwrap_or_else(|| context.original_name.to_owned());
     let value = params.bytes("value");
     let (only_raise, mapped) = (params.bool("skiplessthan").unwrap_or(false), params.bool("mapped").unwrap_or(false));
+    let while_healthy = params.bool("while_healthy").unwrap_or(false);
+    if while_healthy && (!mapped || only_raise || value.is_none()) {
+        let message = "needs `mapped: true` and a value, and cannot be combined with skiplessthan";
+        problems.push(ParamProblem::new("while_healthy", message));
+    }
     let field = "key";
     let target = if mapped {
         parse_map_name(&name).map_err(|why| problems.push(ParamProblem::new(field, why))).ok()
@@ -270,9 +304,14 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             let resource = Arc::new(KvResource {
                 target,
                 desired,
+                while_healthy,
                 store: StoreAccess::new(MeshHandle::from_host_extensions(context.host)),
             });
-            let relations = ResourceRelations { needs_mesh: true, ..ResourceRelations::default() };
+            let relations = ResourceRelations {
+                needs_mesh: true,
+                health_map: while_healthy.then(|| name.into()),
+                ..ResourceRelations::default()
+            };
             Ok(BuiltResource { resource, relations, warnings: Vec::new() })
         }
         _ => Err(problems),

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, StopSignal,
+    Urgency,
 };
 use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::control::lease::lease_deadlines;
 use mgmt_mesh::node::Node;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, Params};
 use mgmt_resources::kinds::exec::build::INFO;
@@ -157,12 +159,36 @@ impl Resource for OnceExec {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        let context = ApplyContext { fence: Some(lock.fence().0), ..context.clone() };
-        let result = lock.run_while_held(self.run_unless_done(&node, drift, context)).await;
+        let (sender, lease) = tokio::sync::watch::channel(lease_deadlines(lock.state()));
+        // Under a cluster semaphore too, the keeper follows that lease, which is the shorter one.
+        let lease = context.lease.clone().unwrap_or(lease);
+        let (cancel, stop) = StopSignal::new();
+        let forward_stop = async {
+            for urgency in [Urgency::Cancel, Urgency::Kill] {
+                context.stop.wait_for(urgency).await;
+                cancel.send_replace(urgency);
+            }
+            std::future::pending().await
+        };
+        let locked = ApplyContext { fence: Some(lock.fence().0), lease: Some(lease), stop, ..context.clone() };
+        let work = lock.hold_during(self.run_unless_done(&node, drift, locked), |state| {
+            sender.send_replace(lease_deadlines(state));
+            if state.lost.is_some() {
+                cancel.send_modify(|urgency| *urgency = Urgency::Cancel.max(*urgency));
+            }
+        });
+        let result = tokio::select! {
+            biased;
+            never = forward_stop => never,
+            result = work => result,
+        };
+        let lost = lock.state().lost;
         if let Err(error) = lock.release().await {
             tracing::info!("once: the lock was not released and expires by itself: {error}");
         }
-        result.map_err(|error| Fault::new(format!("stopped, because another host may run it now: {error}")))?
+        result.map_err(|fault| {
+            lost.map_or(fault, |error| Fault::new(format!("stopped, because another host may run it now: {error}")))
+        })
     }
 }
 

@@ -33,6 +33,8 @@ pub(super) struct AgentExchange {
     pub(super) collected_from: Option<(Arc<KnownExports>, CollectFilter)>,
     /// While everything is paused, the published exports stay as they are.
     pub(super) is_paused: bool,
+    /// Notified after each graph that has entries with `while_healthy`.
+    pub(super) has_health_entries: Arc<tokio::sync::Notify>,
     source_watch: FileSetWatch,
     /// Collected resources that the new graph lacks, with their hosts.
     withdrawn: Vec<(mgmt_engine::Id, String)>,
@@ -49,6 +51,7 @@ impl AgentExchange {
             handled_status: 0,
             collected_from: None,
             is_paused: false,
+            has_health_entries: Arc::default(),
             withdrawn: Vec::new(),
             source_watch: FileSetWatch::default(),
             log_limit: ExchangeLogLimit::default(),
@@ -86,7 +89,11 @@ impl AgentExchange {
                 tracing::info!("{}", Escaped(&format!("{id}: waits for {reason}")));
             }
         }
+        let has_health_entries = !graph_exchange.health_entries.is_empty();
         let changes = self.report.set_graph(graph_exchange);
+        if has_health_entries {
+            self.has_health_entries.notify_one();
+        }
         if cause == GraphCause::InputsChanged {
             self.withdrawn = changes.removed;
         }

@@ -10,8 +10,8 @@ use mgmt_mesh::settings::GraphMeshUse;
 use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_mesh::state::Mesh;
 
-use crate::exchange::Exchange;
 use crate::exchange::cache_file::ExportCacheFile;
+use crate::exchange::{Exchange, health_entries};
 use crate::run::Agent;
 use crate::settings::GraphSource;
 
@@ -94,6 +94,10 @@ impl Agent {
         mesh.query_server()
             .exchanged()
             .set_probe(Box::new(move || Some(probed_state.progress(&probed_mesh.node()?.store))));
+        if !self.settings.options.noop {
+            let (report, wake) = (Arc::clone(&self.exchange.report), Arc::clone(&self.exchange.has_health_entries));
+            self.upkeep.spawn(health_entries::keep_alive(mesh_handle.clone(), Arc::clone(&self.engine), report, wake));
+        }
         let cache_file = ExportCacheFile::in_directory(self.settings.state.directory());
         self.exchange.mesh_exchange = Some(Exchange::start(&mesh, mesh_handle, state, cache_file));
         self.mesh = Some(mesh);

@@ -254,7 +254,12 @@ impl Agent {
             }
             now + EXCHANGE_TIMEOUT
         });
-        self.exchange_problem = Some(incomplete.reason);
+        let status = self.exchange.state.status();
+        let remark = match status.exports.known.may_be_old && !status.live {
+            true => ". No majority of the masters ran: the last known exports are applied, and none was purged",
+            false => "",
+        };
+        self.exchange_problem = Some(incomplete.reason + remark);
         !incomplete.can_complete || now >= deadline
     }
 }

@@ -242,8 +242,8 @@ impl ControlStream {
         let stream = self.0.get_ref().try_clone();
         move || {
             // If this fails, the end of this process closes the connection.
-            if let Ok(stream) = stream {
-                stream.shutdown(std::net::Shutdown::Write).ok();
+            if let Ok(mut stream) = stream {
+                stream.write_all(b"\n").ok();
             }
         }
     }

@@ -86,6 +86,9 @@ pub enum WatchLine {
     /// All changes up to this revision have been sent.
     Mark {
         revision: u64,
+        /// The host has no contact with a majority, so later changes may exist. A mark without it ends that state.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        cut_off: bool,
     },
     Put {
         revision: u64,
@@ -101,23 +104,53 @@ pub enum WatchLine {
     Unknown,
 }
 
-/// The first line of the answer to a lock.
+/// A line of the answer to a lock. The first one grants it, and each later one renews it or ends it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LockGranted {
+pub struct LockLine {
     /// Greater for each later holder.
     pub fence: u64,
+    /// When the command has to get SIGTERM and SIGKILL, in milliseconds of `CLOCK_MONOTONIC`.
+    pub deadlines_ms: Option<(u64, u64)>,
+    /// Why the command has to stop now.
+    pub lost: Option<String>,
 }
 
-/// The second and last line.
+/// All locks that are held.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LockEnded {
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub released: bool,
-    /// Why the lock was lost.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost: Option<String>,
+pub struct LockList {
+    #[serde(flatten)]
+    pub position: ReadPosition,
+    pub locks: Vec<ListedLock>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedLock {
+    pub name: String,
+    /// How many may hold it at once.
+    pub count: u32,
+    pub holders: Vec<ListedClaim>,
+    /// In the order in which they get it.
+    pub waiters: Vec<ListedClaim>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedClaim {
+    pub host: String,
+    /// The time of its lease.
+    pub ttl_s: u32,
+    /// `None` for a waiter.
+    pub fence: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LockBroken {
+    /// The hosts that hold it no longer.
+    pub hosts: Vec<String>,
 }
 
 #[cfg(test)]

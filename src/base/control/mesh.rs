@@ -33,6 +33,10 @@ pub enum MeshControlRequest {
     PassPipes,
     /// Holds a lock until the client disconnects.
     Lock { name: String, count: u32, ttl_s: u32, wait_ms: u64 },
+    /// Lists the holders and waiters of all locks.
+    Locks,
+    /// Takes a lock from its holders, or from one host. With `force`, it does not wait until their work has stopped.
+    BreakLock { name: String, holder: Option<String>, force: bool },
     /// Makes this host leave the mesh. With `yes`, even as the last host, which ends the mesh.
     Leave { yes: bool },
     /// Makes this host join with a token.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args as ArgGroup, Subcommand};
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_mesh::control::key_watch::CUT_OFF_AFTER;
 use mgmt_mesh::control::pipe::line::ID_BYTES_MAX;
 use mgmt_mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
 
@@ -130,6 +131,9 @@ pub struct KvWatchArgs {
     /// Start with the changes of REVISION [default: only new changes]
     #[arg(long, value_name = "REVISION")]
     pub from: Option<u64>,
+    /// Exit with 75 when this host is cut off from the majority [default: say so, and wait]
+    #[arg(long)]
+    pub latest: bool,
     /// The agent to ask.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
@@ -161,8 +165,13 @@ Requests and their answers:
   ID LOCAL KEY                ID OK VALUE     from this host's copy, maybe older
   ID CAS KEY OLD NEW          ID OK REVISION  if the value was OLD (-: no key)
   ID DELETE KEY               ID OK REVISION
+  ID LIST PREFIX              ID OK REVISION  after an EV or ODD for each key;
+                                              linearizable; later requests wait
   ID WATCH PREFIX [REVISION]  ID OK REVISION  then all changes after REVISION
+  ID FOLLOW PREFIX [REVISION] ID OK REVISION  the same, with MARK and CUT
   ID UNWATCH ID2              ID OK           ends the watch ID2
+  ID AGE                      ID OK REVISION MS  this host's copy, and its age in
+                                              milliseconds; -1: not known
   ID LEADER                   ID OK N         the leader's position in the sorted
                                               list of members, from 0; -1: none
 
@@ -171,6 +180,11 @@ Changes that a watch reports:
   ID ODD KEY       the key was written, but the value does not fit in a line
   ID DEL KEY       the key was deleted
 
+Only FOLLOW reports these too. To resume, on any host, use the last REVISION:
+  ID MARK REVISION  all changes up to REVISION were reported
+  ID CUT REVISION   the same, but this host has had no majority for {cut_off} s, and
+                    may miss changes until the next MARK
+
 Errors are ID ERR WORD TEXT. WORD is for programs, TEXT for people:
   usage        the line is not a valid request (ID is ? if it has none)
   missing      there is no such key or watch
@@ -178,7 +192,7 @@ Errors are ID ERR WORD TEXT. WORD is for programs, TEXT for people:
   refused      not allowed, too large, or the store is full
   unavailable  not done: no leader within {timeout} s, or too many watches; try again
   unknown      the change may have been made, at most once
-  compacted    the watch ends: older changes are gone; read the keys, watch again
+  compacted    the watch ends: older changes are gone; LIST, then watch again
   odd          the value does not fit in a line: use `mgmt kv get`
 
 Keys and values have no spaces. Values are UTF-8 without control characters;
@@ -188,7 +202,8 @@ A connection runs {REQUESTS_MAX} requests at once; further ones wait. It can hav
 watches. While a client does not read its answers, no more of its requests are
 read. At the end of the input, all requests are answered before the command
 exits.",
-        timeout = PIPE_REQUEST_TIMEOUT.as_secs()
+        timeout = PIPE_REQUEST_TIMEOUT.as_secs(),
+        cut_off = CUT_OFF_AFTER.as_secs()
     )
 }
 
@@ -196,8 +211,8 @@ exits.",
 #[derive(Debug, ArgGroup)]
 #[command(
     after_help = "MGMT_FENCE in the command's environment is a fencing token: a number that is higher for each new \
-    holder. Storage that the command writes to can reject a lower number than it has seen. If the lock is lost, the \
-    command gets the signal TERM.\n\
+    holder. Storage that the command writes to can reject a lower number than it has seen. If the lock is lost, all \
+    processes of the command get the signal TERM, and KILL before the next holder can begin.\n\
     The exit code is that of the command, or 75 if the lock was not acquired or was lost.\n\n\
     Examples:\n  mgmt lock backup -- tar -cf /srv/backup.tar /srv/data\n  \
     mgmt lock --count 2 --wait 10m reboots -- reboot-in-order   # two at a time"
@@ -211,7 +226,7 @@ pub struct LockArgs {
     /// Wait up to SECONDS for the lock [default: do not wait]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub wait: Option<Duration>,
-    /// Release the lock SECONDS after the mesh last heard from this host
+    /// Release the lock SECONDS after the mesh last heard from this host; at least 5
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "15")]
     pub ttl: Duration,
     /// The agent to ask.
@@ -220,4 +235,29 @@ pub struct LockArgs {
     /// The command to run while the lock is held
     #[arg(last = true, required = true, num_args = 1.., value_name = "COMMAND")]
     pub command: Vec<OsString>,
+}
+
+/// `mgmt locks`
+#[derive(Debug, ArgGroup)]
+#[command(after_help = "The list includes `cluster/` semaphores, without that prefix.\n\
+    --break tells the holder to stop its command, and waits until it has. The next waiter then gets the lock. Only an \
+    admin may break the lock of another host.\n\n\
+    Examples:\n  mgmt locks\n  mgmt locks --break backup\n  \
+    mgmt locks --break reboots --holder web3 --force   # web3 is switched off")]
+pub struct LocksArgs {
+    /// Take the lock NAME from its holders
+    #[arg(long = "break", value_name = "NAME")]
+    pub break_lock: Option<String>,
+    /// With --break: only from HOST
+    #[arg(long, value_name = "HOST", requires = "break_lock")]
+    pub holder: Option<String>,
+    /// With --break: free the lock at once, although its command may still run
+    #[arg(long, requires = "break_lock")]
+    pub force: bool,
+    /// The agent to ask.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// The form of the output.
+    #[command(flatten)]
+    pub output: OutputArgs,
 }

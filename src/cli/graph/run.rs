@@ -53,7 +53,8 @@ pub fn run(
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
-    let known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
+    let mut known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
+    known_exports.may_be_old = transient && mesh.flags.expect.is_some();
     let place = (state.directory(), args.host_dir.hostname.as_deref());
     let compiler = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {

@@ -26,7 +26,7 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("Many hosts", &["deploy", "on", "obey"]),
-    ("The mesh", &["demo", "members", "join", "token", "cluster", "exports", "kv", "lock", "snapshot"]),
+    ("The mesh", &["demo", "members", "join", "token", "cluster", "exports", "kv", "lock", "locks", "snapshot"]),
     ("For the shell", &["completions", "man"]),
 ];
 

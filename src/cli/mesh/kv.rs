@@ -73,7 +73,7 @@ fn value_text(entry: &KeyRecord) -> String {
 }
 
 /// Reports on standard error that data read without a quorum may be old. Standard output stays pure data.
-fn print_age(position: &ReadPosition) {
+pub(super) fn print_age(position: &ReadPosition) {
     let revision = position.revision;
     match position.age_ms {
         Some(age) if age <= FRESH_AGE_MS_MAX => {}
@@ -172,13 +172,25 @@ fn watch(args: &keys::KvWatchArgs, out: &mut dyn Write) -> Result<Exit, Failure>
     let after = args.from.map(|from| from.saturating_sub(1));
     let mut stream = connect_to_agent(&args.host_dir)?
         .open_mesh_stream(MeshControlRequest::Watch { start: args.start.clone(), after })?;
+    let mut was_cut_off = false;
     while let Some(event) = stream.next::<Verbatim<WatchLine>>()? {
         if args.json {
-            let line = format!("{}\n", print::versioned(event));
-            print::text(&line, out)?;
-            continue;
+            print::text(&format!("{}\n", print::versioned(&event)), out)?;
         }
         match &*event {
+            WatchLine::Mark { revision, cut_off } if *cut_off != was_cut_off => {
+                was_cut_off = *cut_off;
+                let state = if was_cut_off { "is cut off from the majority" } else { "reaches the majority again" };
+                let message = format!("this host {state}; the watch has all changes up to revision {revision}");
+                if args.latest {
+                    return Err(Failure::new(
+                        Exit::TryAgain,
+                        format!("{message}. Resume with --from {}", revision + 1),
+                    ));
+                }
+                print_message(format_args!("mgmt: {message}\n"));
+            }
+            _ if args.json => {}
             WatchLine::Put { revision, record } => {
                 print::text(&format!("{revision} put {} {}\n", Escaped(&record.key), value_text(record)), out)?;
             }

@@ -1,127 +1,159 @@
 //! `mgmt lock`: runs a command while holding a lock of the mesh.
+//!
+//! It starts a copy of itself, which takes the lock and is the command's keeper. If either of the two is killed, the
+//! other one ends the command.
 
-use std::process::ExitCode;
-use std::time::Duration;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
 
-use mgmt_base::control::keys::{LockEnded, LockGranted};
+use mgmt_base::control::keys::LockLine;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
+use mgmt_engine::cluster_semaphores::LeaseDeadlines;
+use mgmt_resources::system::keeper::{self, LeaseNews, SignalListener, Terminator};
+use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::sync::mpsc;
 
-use crate::cli::args::keys;
+use crate::cli::args::keys::LockArgs;
 use crate::cli::mesh::kv::{millis, whole_seconds};
 
-/// Time between TERM and KILL for a command whose lock was lost. Another host may hold the lock by then.
-const KILL_DELAY: Duration = Duration::from_secs(10);
+/// Makes a copy the keeper. Its value is the process ID of the first copy.
+const PARENT_VARIABLE: &str = "MGMT_LOCK_PARENT";
 /// Longest wait for the agent to release the lock.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a waiter asks again, after it has lost its place in the queue.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// An agent that has not answered this long after the end of the wait hangs. Each of its three steps has 10 s.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Runs the command and returns its exit code.
 ///
 /// # Errors
 /// The lock was not acquired or was lost, or the command cannot be started.
-pub fn run(args: &keys::LockArgs) -> Result<ExitCode, Failure> {
-    let request = MeshControlRequest::Lock {
-        name: args.name.clone(),
-        count: args.count,
-        ttl_s: whole_seconds(args.ttl)?,
-        wait_ms: args.wait.map_or(0, millis),
+pub fn run(args: &LockArgs) -> Result<ExitCode, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(process_failure)?;
+    let Some(parent) = std::env::var_os(PARENT_VARIABLE) else {
+        return runtime.block_on(start_keeper()).map_err(process_failure);
     };
-    let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(request)?;
-    let LockGranted { fence } =
-        stream.next()?.ok_or_else(|| Failure::new(Exit::Unavailable, "the agent has stopped"))?;
-    let failure =
-        |operation: &str, e: std::io::Error| Failure::new(Exit::Unavailable, format!("cannot {operation}: {e}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| failure("wait for a command", e))?;
-    let (program, arguments) = args.command.split_first().expect("clap requires a command");
-    runtime.block_on(async {
-        let mut signals = StopSignals::listen().map_err(|e| failure("listen for signals", e))?;
-        let child = Command::new(program).args(arguments).env("MGMT_FENCE", fence.to_string()).spawn();
-        let program_name = program.to_string_lossy();
-        let child = child.map_err(|e| Failure::new(Exit::Failed, format!("cannot run '{program_name}': {e}")))?;
-        let finish = stream.finisher();
-        let mut loss_receiver = watch_for_loss(stream);
-        let code = supervise(child, &mut loss_receiver, &mut signals).await?;
-        // The agent confirms the release, so the lock is free for the next command when this one exits.
-        finish();
-        if tokio::time::timeout(RELEASE_TIMEOUT, loss_receiver.recv()).await.is_err() {
-            tracing::warn!("the lock was not released in time: it expires by itself");
-        }
-        Ok(code)
-    })
+    process::set_parent_process_death_signal(Some(keeper::PARENT_DEATH_SIGNAL))
+        .map_err(|e| process_failure(e.into()))?;
+    if parent != *Pid::as_raw(process::getppid()).to_string() {
+        return Err(Failure::new(Exit::TryAgain, "mgmt lock was killed"));
+    }
+    let (stream, granted) = acquire(args)?;
+    runtime.block_on(run_locked(args, stream, &granted))
 }
 
-/// Sends the reason once the lock is lost. The agent sends nothing while the lock is held.
-fn watch_for_loss(mut stream: ControlStream) -> mpsc::Receiver<String> {
-    let (sender, receiver) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        let why = match stream.next() {
-            Ok(Some(LockEnded { lost, .. })) => lost.unwrap_or_else(|| "the lock was lost".to_owned()),
-            Ok(None) => "the lock may be lost: the agent has stopped".to_owned(),
-            Err(failure) => format!("the lock may be lost: {}", failure.message),
+fn process_failure(error: std::io::Error) -> Failure {
+    Failure::new(Exit::Unavailable, format!("cannot supervise a command: {error}"))
+}
+
+/// Runs the second copy, and passes signals on to it.
+async fn start_keeper() -> std::io::Result<ExitCode> {
+    process::set_child_subreaper(Some(process::getpid()))?;
+    let (mut terminate, mut hang_up) = (SignalListener::new(Signal::TERM)?, SignalListener::new(Signal::HUP)?);
+    // A terminal sends these to the keeper and the command too.
+    let _left_to_the_command = (SignalListener::new(Signal::INT)?, SignalListener::new(Signal::QUIT)?);
+    let mut command = Command::new("/proc/self/exe");
+    // With another name, `pkill -9 mgmt` leaves the keeper alive to end the command.
+    command.arg0("keeper").args(std::env::args_os().skip(1)).env(PARENT_VARIABLE, std::process::id().to_string());
+    let mut child = tokio::process::Command::from(command).spawn()?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it was not waited for yet");
+    let status = loop {
+        let signal = tokio::select! {
+            biased;
+            status = child.wait() => break status?,
+            () = terminate.next() => Signal::TERM,
+            () = hang_up.next() => Signal::HUP,
         };
-        // If the command has exited, the receiver is gone and the reason no longer matters.
-        sender.blocking_send(why).ok();
-    });
-    receiver
-}
-
-struct StopSignals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-}
-
-impl StopSignals {
-    fn listen() -> std::io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+        process::kill_process(pid, signal)?;
+    };
+    let Some(signal) = status.signal() else {
+        return Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
+    };
+    loop {
+        keeper::signal_descendants(Signal::KILL, None);
+        if process::wait(WaitOptions::empty()).is_err() {
+            return Ok(ExitCode::from(u8::try_from(128 + signal).unwrap_or(1)));
+        }
     }
 }
 
-/// Waits for the command, and stops it if the lock is lost.
-async fn supervise(
-    mut child: Child,
-    loss_receiver: &mut mpsc::Receiver<String>,
-    signals: &mut StopSignals,
-) -> Result<ExitCode, Failure> {
-    let wait_failure = |e: std::io::Error| Failure::new(Exit::Failed, format!("cannot wait for the command: {e}"));
+/// Asks for the lock until the time to wait is over, also across a lost majority and a restart of the agent.
+fn acquire(args: &LockArgs) -> Result<(ControlStream, LockLine), Failure> {
+    let (ttl_s, start, mut has_lost_agent) = (whole_seconds(args.ttl)?, Instant::now(), false);
+    let time_left = || args.wait.unwrap_or_default().saturating_sub(start.elapsed());
     loop {
-        let why = tokio::select! {
-            biased;
-            status = child.wait() => return Ok(exit_code(status.map_err(wait_failure)?)),
-            // A terminal sends ^C to the command too.
-            _ = signals.interrupt.recv() => continue,
-            _ = signals.terminate.recv() => {
-                send_signal(&child, Signal::TERM);
-                continue;
-            }
-            why = loss_receiver.recv() => why.unwrap_or_else(|| "the lock may be lost".to_owned()),
+        let request = MeshControlRequest::Lock {
+            name: args.name.clone(),
+            count: args.count,
+            ttl_s,
+            wait_ms: millis(time_left()),
         };
-        send_signal(&child, Signal::TERM);
-        if tokio::time::timeout(KILL_DELAY, child.wait()).await.is_err() {
-            send_signal(&child, Signal::KILL);
-            child.wait().await.map_err(wait_failure)?;
+        let answer = connect_to_agent(&args.host_dir).and_then(|agent| {
+            let mut stream = agent.open_mesh_stream(request)?;
+            stream.socket().set_read_timeout(time_left().checked_add(ANSWER_TIMEOUT)).map_err(process_failure)?;
+            let granted = stream.next::<LockLine>()?;
+            stream.socket().set_read_timeout(None).map_err(process_failure)?;
+            Ok(granted.map(|granted| (stream, granted)))
+        });
+        let failure = match answer {
+            Ok(Some(acquired)) => return Ok(acquired),
+            Ok(None) => {
+                has_lost_agent = true;
+                Failure::new(Exit::Unavailable, "the agent has stopped")
+            }
+            Err(failure) => failure,
+        };
+        let may_pass = failure.exit == Exit::TryAgain || (has_lost_agent && failure.exit == Exit::Unavailable);
+        if !may_pass || time_left().is_zero() {
+            return Err(failure);
         }
+        std::thread::sleep(RETRY_DELAY.min(time_left()));
+    }
+}
+
+async fn run_locked(args: &LockArgs, stream: ControlStream, granted: &LockLine) -> Result<ExitCode, Failure> {
+    let (program, arguments) = args.command.split_first().expect("clap requires a command");
+    let mut command = Command::new(program);
+    command.args(arguments).env("MGMT_FENCE", granted.fence.to_string()).env_remove(PARENT_VARIABLE);
+    let finish = stream.finisher();
+    let mut news = read_news(stream);
+    let exit = keeper::run(&mut command, deadlines(granted), &mut news, Terminator::Person).await;
+    // The agent ends the connection after the release, so the lock is free for the next command when this one exits.
+    finish();
+    let is_released = tokio::time::timeout(RELEASE_TIMEOUT, async { while news.recv().await.is_some() {} }).await;
+    let exit = exit.map_err(|e| Failure::new(Exit::Failed, format!("cannot run '{}': {e}", program.display())))?;
+    if let Some(why) = exit.lost {
         return Err(Failure::new(Exit::TryAgain, format!("{why}; the command was stopped")));
     }
-}
-
-/// Signals the command. It has not been waited for yet, so its process number cannot belong to another process.
-fn send_signal(child: &Child, signal: Signal) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    let Some(Ok(handle)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { return };
-    if let Err(error) = pidfd_send_signal(handle, signal) {
-        tracing::debug!("cannot signal the command: {error}");
+    if is_released.is_err() {
+        tracing::warn!("the lock was not released in time: it expires by itself");
     }
+    Ok(ExitCode::from(exit.code))
 }
 
-/// The exit code, as a shell reports it: 128 plus the signal number if a signal ended the command.
-fn exit_code(status: std::process::ExitStatus) -> ExitCode {
-    use std::os::unix::process::ExitStatusExt as _;
-    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
-    ExitCode::from(u8::try_from(code).unwrap_or(1))
+fn deadlines(line: &LockLine) -> Option<LeaseDeadlines> {
+    line.deadlines_ms.map(|(stop_ms, kill_ms)| LeaseDeadlines { stop_ms, kill_ms })
+}
+
+/// Passes on what the agent sends, until the connection ends.
+fn read_news(mut stream: ControlStream) -> mpsc::UnboundedReceiver<LeaseNews> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    std::thread::spawn(move || {
+        let why = loop {
+            match stream.next::<LockLine>() {
+                Ok(Some(line)) => {
+                    let moved = deadlines(&line).map(LeaseNews::Deadlines);
+                    line.lost.map(LeaseNews::Lost).into_iter().chain(moved).try_for_each(|news| sender.send(news))?;
+                }
+                Ok(None) => break "the agent has stopped".to_owned(),
+                Err(failure) => break failure.message,
+            }
+        };
+        sender.send(LeaseNews::Lost(format!("the lock may be lost: {why}")))
+    });
+    receiver
 }

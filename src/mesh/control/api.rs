@@ -8,6 +8,7 @@ mod cluster;
 pub mod errors;
 mod exports;
 mod keys;
+mod locks;
 mod members;
 mod peers;
 mod status;
@@ -35,6 +36,7 @@ use mgmt_store::StoreHandle;
 
 use crate::control::event_stream::stream_all_events;
 use crate::control::handle::MeshHandle;
+use crate::control::key_watch::{KeyWatches, fetch_changes};
 use crate::control::pipe;
 use crate::join::fresh_token::JoinInstruction;
 use crate::members::member_health::QUORUM_LOSS_MS;
@@ -115,7 +117,10 @@ impl MeshControl {
     pub async fn answer(&self, request: MeshControlRequest, mut connection: ControlConnection) -> io::Result<()> {
         let answer = match request {
             MeshControlRequest::Watch { start, after } => {
-                return keys::watch(self.store(), self.node(), &start, after, connection).await;
+                return match self.pipe_store() {
+                    Ok(store) => keys::watch(&store.watches, &start, after, connection).await,
+                    Err(failure) => connection.reply(Err(failure)).await,
+                };
             }
             MeshControlRequest::List { start, latest_ms, values } => {
                 return keys::list(self.mesh(), self.node().ok(), &start, latest_ms, values, connection).await;
@@ -123,7 +128,7 @@ impl MeshControl {
             MeshControlRequest::Lock { name, count, ttl_s, wait_ms } => {
                 return match self.node() {
                     Ok(node) => {
-                        keys::lock(&node, &name, count, ttl_s, Duration::from_millis(wait_ms), connection).await
+                        locks::hold(&node, (&name, count), ttl_s, Duration::from_millis(wait_ms), connection).await
                     }
                     Err(failure) => connection.reply(Err(failure)).await,
                 };
@@ -147,6 +152,10 @@ impl MeshControl {
             }
             MeshControlRequest::Delete { key, all, limit_ms } => {
                 keys::delete(&*self.node()?, &key, all, Duration::from_millis(limit_ms)).await.map(to_json)
+            }
+            MeshControlRequest::Locks => Ok(to_json(locks::list(&self.mesh()?))),
+            MeshControlRequest::BreakLock { name, holder, force } => {
+                locks::break_lock(&*self.node()?, &name, holder.as_deref(), force).await.map(to_json)
             }
             MeshControlRequest::Leave { yes } => cluster::leave(&*self.node()?, yes).await.map(to_json),
             MeshControlRequest::Join { seeds, token, limit_ms } => {
@@ -227,8 +236,8 @@ impl MeshControl {
     }
 
     async fn serve_pipe(&self, mut connection: ControlConnection, passes_pipes: bool) -> io::Result<()> {
-        let store = match self.node() {
-            Ok(node) => self.pipe_store(&node),
+        let store = match self.pipe_store() {
+            Ok(store) => store,
             Err(failure) => return connection.reply(Err(failure)).await,
         };
         connection.reply(Ok(Value::Null)).await?;
@@ -253,23 +262,32 @@ impl MeshControl {
         result.map_err(io::Error::other)?
     }
 
-    /// The shared state of the pipes of this node.
-    fn pipe_store(&self, node: &Arc<Node>) -> Arc<pipe::PipeStore<StoreProposer>> {
+    /// What the pipes and watches of this node share.
+    fn pipe_store(&self) -> Result<Arc<pipe::PipeStore<StoreProposer>>, Failure> {
+        let (mesh, node) = (self.mesh()?, &self.node()?);
         let mut pipes = self.pipes.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((owner, store)) = &*pipes
             && std::ptr::eq(owner.as_ptr(), Arc::as_ptr(node))
         {
-            return store.clone();
+            return Ok(store.clone());
         }
         let (replica, state) = (node.replica.clone(), node.store.clone());
         let leader = Box::new(move || members::leader_index(&replica, &state));
+        let history_mesh = mesh.clone();
+        let watches = KeyWatches::new(
+            node.client.clone(),
+            node.store.clone(),
+            Box::new(move || members::state_age_ms(&*mesh.node()?)),
+            Box::new(move |prefix, position| Box::pin(fetch_changes(history_mesh.node(), prefix, position))),
+        );
         let store = Arc::new(pipe::PipeStore {
+            watches,
             client: node.client.with_more_sessions(),
             local_state: node.store.clone(),
             leader,
         });
         *pipes = Some((Arc::downgrade(node), store.clone()));
-        store
+        Ok(store)
     }
 }
 

@@ -7,9 +7,9 @@ pub mod connection;
 pub mod line;
 #[cfg(test)]
 mod tests;
+mod watches;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +17,17 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use mgmt_store::client::ReadConsistency;
-use mgmt_store::client::watch::{Filter, WatchBatch, WatchError};
+use mgmt_store::client::{ReadConsistency, ReadResult};
 use mgmt_store::command::{Compare, Test, Txn, TxnOp};
-use mgmt_store::model::event::KeyChange;
 use mgmt_store::{
     CommandBody, CommandEffect, CommandError, Key, Proposer, ReplicatedStoreClient, Revision, Space, StoreCallError,
-    StoreHandle, StoreWatch, ValueBytes,
+    StoreHandle, ValueBytes,
 };
 
+use crate::control::key_watch::KeyWatches;
+
 use line::{InputLine, LineSplitter, PipeAnswer, PipeErrorCode, PipeRequest};
+use watches::{PipeWatches, user_key};
 
 /// Limit for concurrent requests of one pipe.
 pub const REQUESTS_MAX: usize = 256;
@@ -48,6 +49,8 @@ pub struct PipeStore<P> {
     pub client: ReplicatedStoreClient<P>,
     /// The local state of the store.
     pub local_state: Arc<StoreHandle>,
+    /// Opens watches.
+    pub watches: KeyWatches<P>,
     /// The index of the leader in the sorted names of all members; -1 without a leader.
     pub leader: Box<dyn Fn() -> i64 + Send + Sync>,
 }
@@ -62,6 +65,16 @@ impl<P> std::fmt::Debug for PipeStore<P> {
 enum PipeOperation {
     Change(CommandBody),
     Read(Key, ReadConsistency),
+    /// Lists the keys with a prefix. Later requests wait, so that one list at a time is in memory.
+    List(String),
+    /// The first watch for new changes since the start. Later requests wait, so that it misses none of their changes.
+    ConfirmAndWatch(WatchRequest),
+}
+
+struct WatchRequest {
+    prefix: String,
+    after: Option<Revision>,
+    has_marks: bool,
 }
 
 /// The result of such a request.
@@ -69,12 +82,15 @@ enum OperationResult {
     At(Revision),
     Value(ValueBytes),
     Failed(PipeErrorCode, Cow<'static, str>),
+    Listed(Result<ReadResult<Vec<(Key, ValueBytes)>>, StoreCallError>),
+    Confirmed(Result<WatchRequest, StoreCallError>),
 }
 
-/// A watch with the id of its request.
-struct PipeWatch {
+/// A list that is being written.
+struct Listing {
     id: Box<str>,
-    watch: StoreWatch,
+    entries: std::vec::IntoIter<(Key, ValueBytes)>,
+    revision: Revision,
 }
 
 /// Serves a connection until the client has disconnected and all requests are answered.
@@ -86,16 +102,21 @@ pub async fn serve_pipe<P: Proposer>(
     mut read: impl AsyncRead + Unpin,
     mut write: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let (mut operations, mut watches) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let mut pipe =
-        PipeConnection { store, lines: LineSplitter::default(), output: Vec::new(), watches: BTreeSet::new() };
+    let mut operations = FuturesUnordered::new();
+    let mut pipe = PipeConnection {
+        store,
+        lines: LineSplitter::default(),
+        output: Vec::new(),
+        watches: PipeWatches::default(),
+        listing: None,
+        is_blocked: false,
+    };
     let mut is_open = true;
     loop {
         let mut needs_input = false;
-        while operations.len() < REQUESTS_MAX && pipe.output.len() < ANSWER_BUFFER_BYTES {
+        while !pipe.is_blocked && operations.len() < REQUESTS_MAX && pipe.output.len() < ANSWER_BUFFER_BYTES {
             match pipe.next() {
                 Some(NextStep::Call(id, operation)) => operations.push(run_operation(store, id, operation)),
-                Some(NextStep::Watch(watch)) => watches.push(next_watch_batch(watch)),
                 Some(NextStep::Done) => {}
                 None => {
                     needs_input = true;
@@ -108,11 +129,9 @@ pub async fn serve_pipe<P: Proposer>(
         }
         tokio::select! {
             biased;
-            Some((id, result)) = operations.next() => pipe.write_result(&id, &result),
-            Some((watch, batch)) = watches.next(), if pipe.output.len() < ANSWER_BUFFER_BYTES => {
-                if let Some(watch) = pipe.write_changes(watch, batch) {
-                    watches.push(next_watch_batch(watch));
-                }
+            Some((id, result)) = operations.next() => pipe.write_result(id, result),
+            item = pipe.watches.next(), if pipe.output.len() < ANSWER_BUFFER_BYTES => {
+                pipe.watches.print(item, &mut pipe.output);
             }
             written = write.write(&pipe.output), if !pipe.output.is_empty() => {
                 pipe.remove_written(written?)?;
@@ -149,6 +168,15 @@ async fn run_operation<P: Proposer>(
             Ok(None) => OperationResult::Failed(PipeErrorCode::Missing, "there is no such key".into()),
             Err(error) => failed_result(error),
         },
+        PipeOperation::List(prefix) => {
+            let list = store.client.read(ReadConsistency::Linearizable(PIPE_REQUEST_TIMEOUT), |keyspace| {
+                keyspace.prefix(&prefix).map(|(key, entry)| (key.clone(), entry.value.clone())).collect()
+            });
+            OperationResult::Listed(list.await)
+        }
+        PipeOperation::ConfirmAndWatch(request) => {
+            OperationResult::Confirmed(store.watches.confirm(PIPE_REQUEST_TIMEOUT).await.map(|()| request))
+        }
     };
     (id, result)
 }
@@ -164,15 +192,9 @@ fn failed_result(error: StoreCallError) -> OperationResult {
     OperationResult::Failed(code, error.to_string().into())
 }
 
-async fn next_watch_batch(mut watch: PipeWatch) -> (PipeWatch, Result<WatchBatch, WatchError>) {
-    let batch = watch.watch.next().await;
-    (watch, batch)
-}
-
 /// The next step for a line.
 enum NextStep {
     Call(Box<str>, PipeOperation),
-    Watch(PipeWatch),
     Done,
 }
 
@@ -181,88 +203,88 @@ struct PipeConnection<'a, P> {
     lines: LineSplitter,
     /// Answers that are not written yet.
     output: Vec<u8>,
-    /// The ids of open watches.
-    watches: BTreeSet<Box<str>>,
+    watches: PipeWatches<'a>,
+    listing: Option<Listing>,
+    /// A request runs that later ones wait for.
+    is_blocked: bool,
 }
 
 impl<P: Proposer> PipeConnection<'_, P> {
-    /// Processes the next complete line.
+    /// Writes the next line of a list, or processes the next complete line of the input.
     fn next(&mut self) -> Option<NextStep> {
-        let Self { store, lines, output, watches } = self;
+        let Self { store, lines, output, watches, listing, is_blocked } = self;
+        if let Some(Listing { id, entries, revision }) = listing {
+            if let Some((key, value)) = entries.next() {
+                line::print_answer(output, id, PipeAnswer::Put { key: user_key(&key), value: &value });
+            } else {
+                line::print_answer(output, id, PipeAnswer::At(revision.0));
+                *listing = None;
+            }
+            return Some(NextStep::Done);
+        }
         let (id, request) = match lines.next_line()? {
             InputLine::Line(line) => line::parse_line(line),
             InputLine::TooLong(line) => (line::parse_line(line).0, Err("the line is too long")),
         };
-        let mut answer = |answer| {
-            line::print_answer(output, id, answer);
-            NextStep::Done
-        };
-        let step = match request.and_then(|request| check_request(&request)) {
-            Ok(PipeCommand::Work(operation)) => NextStep::Call(id.into(), operation),
-            Ok(PipeCommand::Leader) => answer(PipeAnswer::LeaderIndex((store.leader)())),
-            Ok(PipeCommand::Unwatch(watch_id)) => match watches.remove(watch_id) {
-                true => answer(PipeAnswer::Done),
-                false => answer(PipeAnswer::Failed(PipeErrorCode::Missing, "there is no such watch")),
-            },
-            Ok(PipeCommand::Watch(prefix, after)) => {
-                let after = after.map_or_else(|| store.local_state.revision(), Revision);
-                match store.client.watch(Filter::Prefix(prefix), after) {
-                    _ if watches.contains(id) => {
-                        answer(PipeAnswer::Failed(PipeErrorCode::Usage, "this id has a watch already"))
-                    }
-                    _ if watches.len() >= WATCHES_MAX => {
-                        let message = format!("this connection already has {WATCHES_MAX} watches");
-                        answer(PipeAnswer::Failed(PipeErrorCode::Unavailable, &message))
-                    }
-                    Ok(watch) => {
-                        watches.insert(id.into());
-                        answer(PipeAnswer::At(after.0));
-                        NextStep::Watch(PipeWatch { id: id.into(), watch })
-                    }
-                    Err(error) => answer(PipeAnswer::Failed(PipeErrorCode::Unavailable, &error.to_string())),
-                }
+        let answer = match request.and_then(|request| check_request(&request)) {
+            Ok(PipeCommand::Work(operation)) => {
+                *is_blocked = matches!(operation, PipeOperation::List(_));
+                return Some(NextStep::Call(id.into(), operation));
             }
-            Err(why) => answer(PipeAnswer::Failed(PipeErrorCode::Usage, why)),
+            Ok(PipeCommand::Watch(request)) if request.after.is_none() && !store.watches.is_confirmed() => {
+                *is_blocked = true;
+                return Some(NextStep::Call(id.into(), PipeOperation::ConfirmAndWatch(request)));
+            }
+            Ok(PipeCommand::Watch(request)) => {
+                let id = id.to_owned();
+                self.open_watch(&id, request);
+                return Some(NextStep::Done);
+            }
+            Ok(PipeCommand::Leader) => PipeAnswer::LeaderIndex((store.leader)()),
+            Ok(PipeCommand::Age) => {
+                PipeAnswer::Age { age_ms: store.watches.age_ms(), revision: store.local_state.revision().0 }
+            }
+            Ok(PipeCommand::Unwatch(watch_id)) if watches.remove(watch_id) => PipeAnswer::Done,
+            Ok(PipeCommand::Unwatch(_)) => PipeAnswer::Failed(PipeErrorCode::Missing, "there is no such watch"),
+            Err(why) => PipeAnswer::Failed(PipeErrorCode::Usage, why),
         };
-        Some(step)
+        line::print_answer(output, id, answer);
+        Some(NextStep::Done)
     }
 
-    fn write_result(&mut self, id: &str, result: &OperationResult) {
-        let answer = match result {
-            OperationResult::At(revision) => PipeAnswer::At(revision.0),
-            OperationResult::Value(value) => PipeAnswer::Value(value),
-            OperationResult::Failed(code, text) => PipeAnswer::Failed(*code, text),
-        };
-        line::print_answer(&mut self.output, id, answer);
+    fn open_watch(&mut self, id: &str, WatchRequest { prefix, after, has_marks }: WatchRequest) {
+        let mut answer = |answer: PipeAnswer<'_>| line::print_answer(&mut self.output, id, answer);
+        if self.watches.contains(id) {
+            return answer(PipeAnswer::Failed(PipeErrorCode::Usage, "this id has a watch already"));
+        }
+        if self.watches.len() >= WATCHES_MAX {
+            let message = format!("this connection already has {WATCHES_MAX} watches");
+            return answer(PipeAnswer::Failed(PipeErrorCode::Unavailable, &message));
+        }
+        match self.store.watches.open(prefix, after) {
+            Ok(watch) => {
+                answer(PipeAnswer::At(watch.revision().0));
+                self.watches.insert(id, watch, has_marks);
+            }
+            Err(error) => answer(PipeAnswer::Failed(PipeErrorCode::Unavailable, &error.to_string())),
+        }
     }
 
-    /// Writes the changes that a watch has seen. Returns the watch if it continues.
-    fn write_changes(&mut self, watch: PipeWatch, batch: Result<WatchBatch, WatchError>) -> Option<PipeWatch> {
-        // The client has closed it meanwhile.
-        if !self.watches.contains(&watch.id) {
-            return None;
-        }
-        let batch = match batch {
-            Ok(batch) => batch,
-            Err(error) => {
-                self.watches.remove(&watch.id);
-                line::print_answer(
-                    &mut self.output,
-                    &watch.id,
-                    PipeAnswer::Failed(PipeErrorCode::Compacted, &error.to_string()),
-                );
-                return None;
+    fn write_result(&mut self, id: Box<str>, result: OperationResult) {
+        self.is_blocked &= !matches!(result, OperationResult::Listed(_) | OperationResult::Confirmed(_));
+        let mut answer = |answer: PipeAnswer<'_>| line::print_answer(&mut self.output, &id, answer);
+        match result {
+            OperationResult::At(revision) => answer(PipeAnswer::At(revision.0)),
+            OperationResult::Value(value) => answer(PipeAnswer::Value(&value)),
+            OperationResult::Failed(code, text) => answer(PipeAnswer::Failed(code, &text)),
+            OperationResult::Listed(Ok(ReadResult { revision, value })) => {
+                self.listing = Some(Listing { id, entries: value.into_iter(), revision });
             }
-        };
-        for event in &batch.events {
-            let key = event.key.as_str().strip_prefix(USER_KEY_PREFIX).unwrap_or_default();
-            let answer = match &event.change {
-                KeyChange::Put(entry) => PipeAnswer::Put { key, value: &entry.value },
-                KeyChange::Delete => PipeAnswer::Deleted { key },
-            };
-            line::print_answer(&mut self.output, &watch.id, answer);
+            OperationResult::Confirmed(Ok(request)) => self.open_watch(&id, request),
+            OperationResult::Listed(Err(error)) | OperationResult::Confirmed(Err(error)) => {
+                self.write_result(id, failed_result(error));
+            }
         }
-        Some(watch)
     }
 
     fn remove_written(&mut self, count: usize) -> io::Result<()> {
@@ -291,7 +313,8 @@ enum PipeCommand<'a> {
     Work(PipeOperation),
     Leader,
     Unwatch(&'a str),
-    Watch(String, Option<u64>),
+    Age,
+    Watch(WatchRequest),
 }
 
 fn check_request<'a>(request: &PipeRequest<'a>) -> Result<PipeCommand<'a>, &'static str> {
@@ -317,8 +340,11 @@ fn check_request<'a>(request: &PipeRequest<'a>) -> Result<PipeCommand<'a>, &'sta
         }
         PipeRequest::Leader => return Ok(PipeCommand::Leader),
         PipeRequest::Unwatch { id } => return Ok(PipeCommand::Unwatch(id)),
-        PipeRequest::Watch { prefix, after } => {
-            return Ok(PipeCommand::Watch(format!("{USER_KEY_PREFIX}{prefix}"), after));
+        PipeRequest::Age => return Ok(PipeCommand::Age),
+        PipeRequest::List { prefix } => PipeOperation::List(format!("{USER_KEY_PREFIX}{prefix}")),
+        PipeRequest::Watch { prefix, after, has_marks } => {
+            let (prefix, after) = (format!("{USER_KEY_PREFIX}{prefix}"), after.map(Revision));
+            return Ok(PipeCommand::Watch(WatchRequest { prefix, after, has_marks }));
         }
     };
     Ok(PipeCommand::Work(operation))

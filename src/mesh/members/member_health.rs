@@ -53,6 +53,8 @@ pub struct MembershipChangeRecord {
 pub struct MemberHealthTable {
     store: Arc<StoreHandle>,
     own_peer: PeerId,
+    /// See [`HealthReport::batch_founder`].
+    is_batch_founder: bool,
     policy: MastersPolicy,
     state: Mutex<MemberHealthState>,
     transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
@@ -83,7 +85,13 @@ impl MemberHealthTable {
         transfers: tokio::sync::mpsc::Sender<LeaderTransferRequest>,
     ) -> Self {
         let state = MemberHealthState { roles: BTreeMap::from([(own_peer, role)]), ..MemberHealthState::default() };
-        Self { store, own_peer, policy, state: Mutex::new(state), transfers }
+        Self { store, own_peer, is_batch_founder: false, policy, state: Mutex::new(state), transfers }
+    }
+
+    /// Says whether this host is a [batch founder](HealthReport::batch_founder).
+    #[must_use]
+    pub fn with_batch_founder(self, is_batch_founder: bool) -> Self {
+        Self { is_batch_founder, ..self }
     }
 
     fn state(&self) -> MutexGuard<'_, MemberHealthState> {
@@ -270,9 +278,14 @@ impl MemberHealthTable {
                 });
             };
             let may_be_master = registered.role >= PeerRole::Master;
-            let HealthReport { disk_low, sync_p99_ms, uptime_ms, transient, draining, gone, prefer, .. } =
-                report.cloned().unwrap_or_default();
-            let eligible = if may_be_master { report.map(|_| !transient) } else { Some(false) };
+            let HealthReport {
+                disk_low, sync_p99_ms, uptime_ms, transient, batch_founder, draining, gone, prefer, ..
+            } = report.cloned().unwrap_or_default();
+            let eligible = if may_be_master {
+                report.map(|_| !transient || (batch_founder && self.is_batch_founder))
+            } else {
+                Some(false)
+            };
             let zone = registered.zone.iter().map(|part| part.to_string()).collect();
             let profile =
                 MasterProfile { eligible, prefer, zone, draining, disk_low, lost_data: gone, sync_p99_ms, uptime_ms };

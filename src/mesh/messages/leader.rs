@@ -43,8 +43,12 @@ pub struct HealthReport {
     pub sync_p99_ms: u64,
     /// How long it has been running.
     pub uptime_ms: u64,
-    /// A transient run: it never becomes a master.
+    /// A transient run: its vote would be missing when it ends.
     pub transient: bool,
+    /// A transient run of one of the hosts that bootstrap the mesh. It may be a master while such a run leads, because
+    /// then the mesh exists only during the runs anyway.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub batch_founder: bool,
     /// It is about to leave for good.
     pub draining: bool,
     /// It stops now and releases its member id.

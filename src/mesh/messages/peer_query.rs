@@ -7,6 +7,7 @@ use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::event_log::{EventPage, EventPosition};
 use serde::{Deserialize, Serialize};
 
+use crate::messages::changes::ChangePage;
 use crate::messages::join::RejectionKind;
 
 /// The convergence report of a host. Fields that its version does not send have defaults that mean "not converged".
@@ -51,6 +52,15 @@ pub enum PeerQuery {
         /// The request, which the mesh does not read.
         text: String,
     },
+    /// The changes of keys after the position of a watch → [`PeerQueryAnswer::Changes`]
+    Changes {
+        /// Selects the keys.
+        prefix: String,
+        /// The last revision that the watch has read completely.
+        revision: u64,
+        /// The number of changes that it has read of the next one.
+        part: u32,
+    },
 }
 
 /// Selects events.
@@ -86,6 +96,8 @@ pub enum PeerQueryAnswer {
         /// The answer, which the mesh does not read.
         text: String,
     },
+    /// The next changes; `None` if the history does not have them.
+    Changes(Option<ChangePage>),
     /// The information was recorded.
     Noted {},
     /// The query is rejected.

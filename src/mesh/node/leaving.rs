@@ -19,6 +19,9 @@ use crate::state_dir::StateFile;
 /// Time limit for telling other members that this run ends: one round trip and some reserve.
 const ANNOUNCE_END_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// Time limit for the promotion of the hosts that have bootstrapped a mesh in batch runs. It takes about 3 s.
+const FIRST_MASTERS_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// Why a host has not left the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveError {
@@ -132,6 +135,27 @@ impl Node {
         })
     }
 
+    /// Keeps the first run of a batch founder alive until the mesh has three masters. With one, later runs would depend
+    /// on that host.
+    pub(super) async fn wait_for_first_masters(&self) {
+        let is_first =
+            [&self.founded_by_this_run, &self.joined_by_this_run].iter().any(|it| it.load(Ordering::Relaxed));
+        if !is_first || self.setup.bootstrap_config.as_ref().is_none_or(|config| config.expect < 3) {
+            return;
+        }
+        let promoted = async {
+            while !matches!(&self.replica.status().committed_membership.membership().get_joint_config()[..], [voters] if voters.len() >= 3)
+            {
+                tokio::time::sleep(TRANSFER_POLL).await;
+            }
+            // The other hosts learn of the commit with the next heartbeat.
+            tokio::time::sleep(ANNOUNCE_END_TIMEOUT).await;
+        };
+        if tokio::time::timeout(FIRST_MASTERS_TIMEOUT, promoted).await.is_err() {
+            tracing::info!("mesh: it has fewer than three masters until three of its hosts run at the same time");
+        }
+    }
+
     /// Tells all members that this transient run ends. They stop waiting for its convergence, even if no member is left
     /// that could report it as down.
     pub(super) async fn announce_end(&self) {
@@ -171,7 +195,7 @@ impl Node {
     /// Whether this transient run founded a mesh that is useless without it: it has no other members, no tokens except
     /// the local one, and no keys of users.
     fn is_disposable_mesh(&self) -> bool {
-        if !self.founded_by_this_run.load(Ordering::Relaxed) || self.setup.bootstrap_config.is_some() {
+        if !self.founded_by_this_run.load(Ordering::Relaxed) {
             return false;
         }
         let local_token = self.setup.mesh_dir.load(StateFile::LocalToken).ok().flatten();

@@ -221,14 +221,14 @@ mod tests {
             {"v":2,"response":{"leader":{"no":"the members are not checked yet"}}}
             {"v":2,"response":{"refused":{"why":"this leader does not know the leases yet","kind":"try-again"}}}
             {"v":2,"response":{"query":{"noted":{}}}}
-            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet` at line 1 column 38","kind":"malformed"}}}
+            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 38","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query` at line 1 column 29","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: its version is 3, not 2 at line 1 column 6","kind":"malformed"}}}
             {"no":"the members are not checked yet"}
             {"no":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `health`, `may-leave`, `transfer`, `look` at line 1 column 12"}
 
             {"v":1,"answer":{"noted":{}}}
-            {"v":1,"answer":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet` at line 1 column 29","kind":"malformed"}}}
+            {"v":1,"answer":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 29","kind":"malformed"}}}
             {"v":1,"handed":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `authority`, `renew`, `fetch`, `authorities`, `rotate`, `refresh`, `grant-admin` at line 1 column 25","kind":"malformed"}}}
             {"no":"a message that this version of mgmt does not support: EOF while parsing a value at line 1 column 0"}"#]].assert_eq(&answers.join("\n"));
     }

@@ -20,8 +20,10 @@ use tokio::time::Instant;
 use mgmt_base::event_log::EventHistory;
 use mgmt_consensus::PeerId;
 use mgmt_consensus::types::RaftMember;
-use mgmt_store::{PeerRole, StoreHandle};
+use mgmt_store::client::watch::{Filter, WatchPosition};
+use mgmt_store::{PeerRole, Revision, StoreHandle, StoreWatches};
 
+use crate::messages::changes::PAGE_BYTES;
 use crate::messages::join::RejectionKind;
 use crate::messages::peer_query::{
     CollectedExports, ConvergenceReport, EventSelection, HostStatus, PeerQuery, PeerQueryAnswer,
@@ -217,6 +219,12 @@ impl PeerQueryServer {
                 Err(refusal) => refusal,
             },
             PeerQuery::Digests {} => PeerQueryAnswer::Digests(self.store.digests()),
+            PeerQuery::Changes { prefix, revision, part } => {
+                let position = WatchPosition { revision: Revision(revision), part };
+                let batch =
+                    StoreWatches::read_for_other(self.store.clone(), Filter::Prefix(prefix), position, PAGE_BYTES);
+                PeerQueryAnswer::Changes(batch.ok().map(Into::into))
+            }
             PeerQuery::Fleet { text } => {
                 let answer = match self.fleet_responder.get() {
                     Some(respond) => respond(from.clone(), text).await,

@@ -1,10 +1,14 @@
 //! Locks and semaphores. They are released when their holder has not renewed its lease in time.
 //!
-//! A holder that was suspended may continue for a moment although another client has the lock already. Its work in that
-//! moment can be rejected by its fencing token, because every later holder has a higher one.
+//! A holder is told to stop while a quarter of its lease is left, so that its work has ended before the next holder
+//! begins. A holder that was suspended may continue for a moment although another client has the lock already. Its work
+//! in that moment can be rejected by its fencing token, because every later holder has a higher one.
 
 use std::fmt;
+use std::pin::pin;
 use std::time::Duration;
+
+use mgmt_consensus::mutant::{self, Mutant};
 
 use crate::client::ReplicatedStoreClient;
 use crate::client::session::{AttemptError, CallDeadline, Proposer, RetryDelays, StoreCallError};
@@ -12,11 +16,20 @@ use crate::command::CommandBody;
 use crate::model::event::LeaseId;
 use crate::model::key::{InvalidKey, Key};
 use crate::model::outcome::{Clash, CommandEffect, CommandError, Missing};
-use crate::model::record::LockRecord;
+use crate::model::record::{LockClaim, LockRecord};
 use crate::model::revision::Revision;
+use crate::state::keyspace::Keyspace;
 
-/// A lease is renewed after this fraction of its time, which leaves two more attempts before it ends.
-const RENEW_PARTS: u64 = 3;
+/// A waiter renews its lease after this fraction of its time. One attempt takes no longer than that either.
+const WAITER_RENEW_PARTS: u64 = 3;
+/// A holder renews more often, so that its work outlasts a missing leader for two thirds of the lease.
+const HOLDER_RENEW_PARTS: u64 = 12;
+/// The fraction of the lease that is left when its work is told to stop, and the most time that this gives it.
+const STOP_PARTS: u64 = 4;
+const STOP_MS_MAX: u64 = 11_000;
+/// The same for the moment at which the work has to be killed.
+const KILL_PARTS: u64 = 20;
+const KILL_MS_MAX: u64 = 1_000;
 
 /// Why a lock was not acquired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +51,7 @@ pub enum LockError {
     Call(#[from] StoreCallError),
 }
 
-/// Why a lock is no longer held, or may not be.
+/// Why the work under a lock has to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LockLost {
     /// Its lease has ended.
@@ -47,6 +60,20 @@ pub enum LockLost {
     /// The lease could not be renewed in time, because the leader could not be reached.
     #[error("the lock may be lost: it could not be renewed in time")]
     NotRenewed,
+    /// Someone has asked the holder to give it up.
+    #[error("the lock was broken with `mgmt locks --break`")]
+    Broken,
+}
+
+/// How long the work under a lock may go on, unless the lease is renewed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseState {
+    /// After this time, the work has to be told to stop.
+    pub until_stop: Duration,
+    /// After this time, it has to be killed: another holder may begin a moment later.
+    pub until_kill: Duration,
+    /// Why the work has to stop now. Once set, it stays.
+    pub lost: Option<LockLost>,
 }
 
 /// A lock that is held. Release it with [`HeldLock::release`]. If it is only dropped, the next waiter gets the lock
@@ -55,6 +82,7 @@ pub struct HeldLock<P> {
     client: ReplicatedStoreClient<P>,
     keep_alive: LeaseKeepAlive,
     fence: Revision,
+    lost: Option<LockLost>,
 }
 
 impl<P> fmt::Debug for HeldLock<P> {
@@ -73,6 +101,17 @@ struct LeaseKeepAlive {
     ttl_ms: u64,
     /// When the last successful renewal was sent.
     renewed_ms: u64,
+}
+
+impl LeaseKeepAlive {
+    /// The moment at which this fraction of the lease is left, or `ms_max` if that is less.
+    fn before_end(&self, parts: u64, ms_max: u64) -> CallDeadline {
+        CallDeadline::at(self.renewed_ms + self.ttl_ms - (self.ttl_ms / parts).min(ms_max))
+    }
+
+    fn stop_at(&self) -> CallDeadline {
+        self.before_end(STOP_PARTS, if mutant::is(Mutant::LockStopsLate) { 0 } else { STOP_MS_MAX })
+    }
 }
 
 impl<P: Proposer> ReplicatedStoreClient<P> {
@@ -126,12 +165,10 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         let fence = tokio::select! {
             biased;
             () = &mut cancelled => Err(LockError::Withdrawn),
-            // Renewals run beside the requests, so that a busy store does not cut them short.
-            _ = self.keep_alive(&mut keep_alive) => Err(LockError::LeaseEnded),
-            fence = all_acquired => fence,
+            fence = self.renew_during(&mut keep_alive, all_acquired) => fence,
         };
         match fence {
-            Ok(fence) => Ok(HeldLock { client: self.clone(), keep_alive, fence }),
+            Ok(fence) => Ok(HeldLock { client: self.clone(), keep_alive, fence, lost: None }),
             Err(error) => {
                 if let Err(revoke_error) = self.revoke(lease, self.inner.publish_timeout).await {
                     tracing::debug!(lease = lease.0, error = %revoke_error, "cannot end a lease, it will expire");
@@ -189,32 +226,72 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         }
     }
 
-    /// Renews a lease until that fails. Cancel safe.
-    async fn keep_alive(&self, keep_alive: &mut LeaseKeepAlive) -> LockLost {
+    /// Renews the lease of a waiter beside its requests, so that a busy store does not cut them short. It keeps its
+    /// place while there is no leader, because a new leader extends all leases.
+    async fn renew_during(
+        &self,
+        keep_alive: &mut LeaseKeepAlive,
+        acquired: impl Future<Output = Result<Revision, LockError>>,
+    ) -> Result<Revision, LockError> {
+        let renewals = async { while self.renew_when_due(keep_alive, WAITER_RENEW_PARTS).await {} };
         let proposer = &self.inner.proposer;
+        let fence = tokio::select! {
+            biased;
+            () = renewals => return Err(LockError::LeaseEnded),
+            fence = acquired => fence?,
+        };
+        if proposer.now_ms() < keep_alive.renewed_ms + keep_alive.ttl_ms / HOLDER_RENEW_PARTS {
+            return Ok(fence);
+        }
+        // The work starts with a whole lease.
+        let ttl = Duration::from_millis(keep_alive.ttl_ms);
+        tokio::select! {
+            biased;
+            true = self.renew_when_due(keep_alive, HOLDER_RENEW_PARTS) => Ok(fence),
+            () = proposer.sleep(ttl) => Err(LockError::LeaseEnded),
+        }
+    }
+
+    /// Renews a lease once, when this fraction of its time has passed, however long that takes. Returns `false` if the
+    /// lease has ended. Cancel safe.
+    async fn renew_when_due(&self, keep_alive: &mut LeaseKeepAlive, parts: u64) -> bool {
+        let proposer = &self.inner.proposer;
+        if let Some(remaining) = CallDeadline::at(keep_alive.renewed_ms + keep_alive.ttl_ms / parts).left(proposer) {
+            proposer.sleep(remaining).await;
+        }
+        let mut delays = RetryDelays::new();
         loop {
-            let renew_at = CallDeadline::at(keep_alive.renewed_ms + keep_alive.ttl_ms / RENEW_PARTS);
-            if let Some(remaining) = renew_at.left(proposer) {
-                proposer.sleep(remaining).await;
-            }
-            let expires_at = CallDeadline::at(keep_alive.renewed_ms + keep_alive.ttl_ms);
-            let mut delays = RetryDelays::new();
-            loop {
-                let Some(remaining) = expires_at.left(proposer) else { return LockLost::NotRenewed };
-                let sent_ms = proposer.now_ms();
-                match proposer
-                    .renew(keep_alive.lease, remaining.min(Duration::from_millis(keep_alive.ttl_ms / RENEW_PARTS)))
-                    .await
-                {
-                    Ok(true) => {
-                        keep_alive.renewed_ms = sent_ms;
-                        break;
-                    }
-                    Ok(false) | Err(AttemptError::Stopped) => return LockLost::LeaseEnded,
-                    Err(AttemptError::NoLeader | AttemptError::Unknown) => delays.wait_next(proposer, expires_at).await,
+            let sent_ms = proposer.now_ms();
+            match proposer.renew(keep_alive.lease, Duration::from_millis(keep_alive.ttl_ms / WAITER_RENEW_PARTS)).await
+            {
+                Ok(true) => {
+                    keep_alive.renewed_ms = sent_ms;
+                    return true;
+                }
+                Ok(false) | Err(AttemptError::Stopped) => return false,
+                Err(AttemptError::NoLeader | AttemptError::Unknown) => {
+                    delays.wait_next(proposer, CallDeadline::at(u64::MAX)).await;
                 }
             }
         }
+    }
+
+    /// Waits until the local state has this property.
+    async fn wait_for_state(&self, has_property: impl Fn(&Keyspace) -> bool) {
+        let shared = &self.inner.shared;
+        let mut revision = shared.revision();
+        while !shared.read(&has_property) {
+            revision = shared.changed_since(revision).await;
+        }
+    }
+
+    /// Asks a holder to stop its work and release its lock. Only an admin may ask another host.
+    ///
+    /// # Errors
+    /// As [`ReplicatedStoreClient::call`].
+    pub async fn ask_to_release(&self, holder: &LockClaim, limit: Duration) -> Result<Revision, StoreCallError> {
+        // The request is a key on the holder's lease, so it ends with the lock.
+        self.put(Key::break_request(holder.lease, &holder.host), *b"", Some(holder.lease), limit).await
     }
 }
 
@@ -232,16 +309,71 @@ impl<P: Proposer> HeldLock<P> {
         self.keep_alive.lease
     }
 
-    /// Runs `work` while it keeps the lock. The work is dropped if the lock is lost.
+    /// How long the work may go on from now.
+    #[must_use]
+    pub fn state(&self) -> LeaseState {
+        let left = |deadline: CallDeadline| deadline.left(&self.client.inner.proposer).unwrap_or_default();
+        let (until_stop, until_kill) =
+            (left(self.keep_alive.stop_at()), left(self.keep_alive.before_end(KILL_PARTS, KILL_MS_MAX)));
+        match self.lost {
+            None => LeaseState { until_stop, until_kill, lost: None },
+            lost @ Some(LockLost::LeaseEnded) => {
+                LeaseState { until_stop: Duration::ZERO, until_kill: Duration::ZERO, lost }
+            }
+            lost => LeaseState { until_stop: Duration::ZERO, until_kill, lost },
+        }
+    }
+
+    /// Runs `work` to its end, and keeps the lock meanwhile as long as it can. `notify` gets each new state, and has to
+    /// end the work in the time that this gives.
+    pub async fn hold_during<T>(&mut self, work: impl Future<Output = T>, mut notify: impl FnMut(LeaseState)) -> T {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.next_state() => notify(self.state()),
+                result = &mut work => return result,
+            }
+        }
+    }
+
+    /// Runs `work` while it keeps the lock. The work is dropped when it has to stop.
     ///
     /// # Errors
     /// If the lock was lost before the work was done.
     pub async fn run_while_held<T>(&mut self, work: impl Future<Output = T>) -> Result<T, LockLost> {
-        tokio::select! {
-            biased;
-            lost = self.client.keep_alive(&mut self.keep_alive) => Err(lost),
-            result = work => Ok(result),
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.next_state() => self.lost.map_or(Ok(()), Err)?,
+                result = &mut work => return Ok(result),
+            }
         }
+    }
+
+    /// Waits until the lease is renewed or the lock is lost. Cancel safe.
+    async fn next_state(&mut self) {
+        let Self { client, keep_alive, fence, lost } = self;
+        if *lost == Some(LockLost::LeaseEnded) {
+            return std::future::pending().await;
+        }
+        let (lease, proposer) = (keep_alive.lease, &client.inner.proposer);
+        let until_stop = keep_alive.stop_at().left(proposer).unwrap_or_default();
+        let request = Key::break_request(lease, &client.inner.host);
+        *lost = tokio::select! {
+            biased;
+            () = client.wait_for_state(|state| state.revision() >= *fence && state.lease(lease).is_none()) => {
+                Some(LockLost::LeaseEnded)
+            }
+            () = proposer.sleep(until_stop), if lost.is_none() => Some(LockLost::NotRenewed),
+            () = client.wait_for_state(|state| state.get(request.as_str()).is_some()), if lost.is_none() => {
+                Some(LockLost::Broken)
+            }
+            is_renewed = client.renew_when_due(keep_alive, HOLDER_RENEW_PARTS) => {
+                if is_renewed { *lost } else { Some(LockLost::LeaseEnded) }
+            }
+        };
     }
 
     /// Releases the lock.

@@ -142,6 +142,21 @@ impl StoreWatches {
         Ok(StoreWatch { position, defect_drops_one: mutant::is(Mutant::WatchDropsOnReconnect), ..watch })
     }
 
+    /// Reads changes of about `batch_bytes` for a watch on another member, whose history does not reach as far back.
+    ///
+    /// # Errors
+    /// [`WatchError::Compacted`].
+    pub fn read_for_other(
+        shared: Arc<StoreHandle>,
+        filter: Filter,
+        position: WatchPosition,
+        batch_bytes: usize,
+    ) -> Result<WatchBatch, WatchError> {
+        let mut watch = Self::new(shared).open(filter, position.revision)?;
+        (watch.position, watch.sizes.batch_bytes) = (position, batch_bytes);
+        Ok(watch.try_next()?.unwrap_or(WatchBatch { events: Vec::new(), position: watch.position }))
+    }
+
     /// Number of open watches.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -187,7 +202,7 @@ impl StoreWatch {
     /// Nothing is lost if the future is dropped: the events that it has skipped did not pass the filter.
     ///
     /// # Errors
-    /// [`WatchError::Compacted`], which is final.
+    /// [`WatchError::Compacted`], until [`StoreWatch::skip_to`] has closed the gap.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             if let Some(batch) = self.try_next()? {
@@ -222,6 +237,11 @@ impl StoreWatch {
     #[must_use]
     pub fn position(&self) -> WatchPosition {
         self.position
+    }
+
+    /// Continues at a later position. The changes before it came from another member.
+    pub fn skip_to(&mut self, position: WatchPosition) {
+        (self.position, self.reported_revision) = (position, position.revision);
     }
 
     /// Reads a part of the history, starting at the present position.

@@ -14,6 +14,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::model::event::LeaseId;
 use crate::model::host::HostName;
 use crate::model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, TOKEN_ID_BYTES_MAX};
 
@@ -181,7 +182,16 @@ impl Key {
     #[must_use]
     pub fn user_map(&self) -> Option<&str> {
         let (map, _) = self.0.strip_prefix(Space::Maps.prefix())?.split_once('/')?;
-        (!["mgmt-announced", "mgmt-exports-complete"].contains(&map) && !self.0.starts_with(Self::ONCE)).then_some(map)
+        let is_internal = ["mgmt-announced", "mgmt-exports-complete"].contains(&map)
+            || [Self::ONCE, Self::BREAK_REQUESTS].iter().any(|prefix| self.0.starts_with(prefix));
+        (!is_internal).then_some(map)
+    }
+
+    const BREAK_REQUESTS: &'static str = "m/mgmt-break-";
+
+    /// The key that asks a host to give up the locks of one of its leases.
+    pub(crate) fn break_request(lease: LeaseId, host: &HostName) -> Self {
+        Self(format!("{}{}/{host}", Self::BREAK_REQUESTS, lease.0).into())
     }
 
     /// Prefix of the maps in which hosts record that a command has run for all of them.

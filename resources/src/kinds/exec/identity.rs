@@ -1,6 +1,7 @@
 //! The user and group that a command runs as, its priority, umask and scope. If any of these differ from those of
 //! mgmt, the command is started through a second copy of mgmt. That copy changes its own identity while it has a single
-//! thread, and then replaces itself with the command. No code runs between fork and exec.
+//! thread, and then replaces itself with the command. No code runs between fork and exec. Under a lock, one more copy
+//! stays as the command's keeper.
 
 use std::ffi::OsString;
 use std::io::{self, Read as _};
@@ -21,6 +22,7 @@ use crate::host::HostRef;
 use crate::kinds::exec::start_errors::explain_start_error;
 use crate::system::accounts::Accounts;
 use crate::system::accounts::database::AccountUser;
+use crate::system::keeper::feed::run_fed_keeper;
 
 /// The hidden first argument that selects [`become_and_exec`].
 pub const RUN_AS_VERB: &str = "__as";
@@ -65,6 +67,8 @@ impl CommandIdentity {
 pub(super) struct PreExecSetup {
     /// Wait for a byte on standard input, which is empty afterwards. If the input ends first, exit.
     pub(super) wait_for_input: bool,
+    /// The name of the feed of its lease, if the command runs under a lock.
+    pub(super) lease_feed: Option<String>,
     pub(super) nice: Option<i32>,
     pub(super) oom_score: Option<i32>,
     pub(super) umask: Option<u32>,
@@ -83,6 +87,9 @@ impl PreExecSetup {
         let mut option = |name: &str, value: String| args.extend([name.to_owned(), value]);
         if self.wait_for_input {
             option("--hold", "0".to_owned());
+        }
+        if let Some(name) = &self.lease_feed {
+            option("--lease", name.clone());
         }
         if let Some(nice) = self.nice {
             option("--nice", nice.to_string());
@@ -121,6 +128,7 @@ impl PreExecSetup {
             let value = value.to_str()?;
             match name.to_str()? {
                 "--hold" => setup.wait_for_input = true,
+                "--lease" => setup.lease_feed = Some(value.to_owned()),
                 "--nice" => setup.nice = Some(value.parse().ok()?),
                 "--oom-score" => setup.oom_score = Some(value.parse().ok()?),
                 "--umask" => setup.umask = Some(u32::from_str_radix(value, 8).ok()?),
@@ -139,9 +147,6 @@ impl PreExecSetup {
     /// Applies the settings to this process.
     fn apply(&self) -> Result<(), Fault> {
         let fault = |action: &str, error: &dyn std::fmt::Display| Fault::new(format!("cannot {action}: {error}"));
-        if self.wait_for_input {
-            wait_for_input().map_err(|error| fault("wait for the scope", &error))?;
-        }
         if let Some(score) = self.oom_score {
             std::fs::write("/proc/self/oom_score_adj", score.to_string())
                 .map_err(|error| fault("set OOMScoreAdjust", &error))?;
@@ -216,31 +221,32 @@ fn current_user(accounts: &Accounts) -> &'static (String, String) {
 }
 
 /// Changes the identity of this process and replaces it with a program. `args` follow [`RUN_AS_VERB`] on the command
-/// line. Returns only if that failed.
+/// line. Under a lock, it runs the program as its keeper instead, and returns its exit code.
 ///
 /// Has to be called before anything else, while the process has a single thread.
-pub fn become_and_exec(args: &[OsString]) -> Fault {
-    match prepare(args) {
-        Ok(mut command) => {
-            let error = command.exec();
-            let program = Path::new(command.get_program());
-            Fault::path("run", program, explain_start_error(program, &error))
-        }
-        Err(fault) => fault,
-    }
-}
-
-fn prepare(args: &[OsString]) -> Result<Command, Fault> {
+///
+/// # Errors
+/// The program cannot be started, or has lost its lock.
+pub fn become_and_exec(args: &[OsString]) -> Result<u8, Fault> {
     let usage = || {
-        let syntax = "[--hold 0] [--nice N] [--oom-score N] [--umask N] [--uid N --gid N --groups N,…] -- PROGRAM …";
-        Fault::new(format!("{RUN_AS_VERB} is for internal use only: {syntax}"))
+        let options = "[--hold 0] [--lease NAME] [--nice N] [--oom-score N] [--umask N] [--uid N --gid N --groups N,…]";
+        Fault::new(format!("{RUN_AS_VERB} is for internal use only: {options} -- PROGRAM …"))
     };
-    let (setup, rest) = PreExecSetup::parse(args).ok_or_else(usage)?;
-    let (program, rest) = rest.split_first().ok_or_else(usage)?;
+    let (mut setup, line) = PreExecSetup::parse(args).ok_or_else(usage)?;
+    let (program, arguments) = line.split_first().ok_or_else(usage)?;
+    let program = Path::new(program);
+    if std::mem::take(&mut setup.wait_for_input) {
+        wait_for_input().map_err(|error| Fault::new(format!("cannot wait for the scope: {error}")))?;
+    }
+    if let Some(feed) = setup.lease_feed.take() {
+        // The keeper stays what mgmt is, so that the command can neither signal it nor get rights beyond its reach.
+        let exit = run_fed_keeper(&feed, Command::new("/proc/self/exe").args(setup.arguments()).args(line));
+        let exit = exit.map_err(|error| Fault::path("run", program, error))?;
+        return exit.lost.map_or(Ok(exit.code), |why| Err(Fault::new(format!("{why}; the command was stopped"))));
+    }
     setup.apply()?;
-    let mut command = Command::new(program);
-    command.args(rest);
-    Ok(command)
+    let error = Command::new(program).args(arguments).exec();
+    Err(Fault::path("run", program, explain_start_error(program, &error)))
 }
 
 #[cfg(test)]
@@ -259,7 +265,7 @@ mod tests {
             "--what 1 -- true",
         ] {
             let args: Vec<OsString> = args.split_whitespace().map(OsString::from).collect();
-            assert!(become_and_exec(&args).to_string().starts_with("__as is for internal use only"));
+            assert!(become_and_exec(&args).unwrap_err().to_string().starts_with("__as is for internal use only"));
         }
     }
 
@@ -269,6 +275,7 @@ mod tests {
         let setup = PreExecSetup { change_to, ..PreExecSetup::default() };
         assert_eq!(setup.arguments().join(" "), "__as --uid 1 --gid 2 --groups 2,3 --");
         let other = PreExecSetup {
+            lease_feed: Some("feed".to_owned()),
             wait_for_input: true,
             nice: Some(-3),
             oom_score: Some(7),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::process::Command;
 
-use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
 
 use crate::host::HostRef;
 use crate::kinds::exec::child::{ChildProcess, STOP_GRACE};
@@ -20,6 +20,7 @@ use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
 use crate::kinds::exec::output::OutputLevel;
 use crate::kinds::exec::scope::{Isolation, SystemdScope};
 use crate::kinds::exec::start_errors::explain_start_error;
+use crate::system::keeper::feed::LeaseFeed;
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The environment variable for the fencing token; `mgmt lock` uses the same name.
@@ -74,6 +75,7 @@ pub(super) struct CheckedSettings<'a> {
     settings: &'a CommandSettings,
     change_to: Option<ProcessIds>,
     env: BTreeMap<&'a str, String>,
+    lease_feed: Option<LeaseFeed>,
 }
 
 impl CommandSettings {
@@ -112,18 +114,22 @@ impl CommandSettings {
         env.insert("USER", name);
         env.insert("LANG", "C.UTF-8".to_owned());
         env.extend(self.env.iter().map(|(key, value)| (key.as_str(), value.clone())));
-        Ok(CheckedSettings { settings: self, change_to, env })
+        Ok(CheckedSettings { settings: self, change_to, env, lease_feed: None })
     }
 }
 
 impl CheckedSettings<'_> {
-    /// Adds the fencing token, which distinguishes this run from those of earlier holders of the same cluster
-    /// semaphores.
-    pub(super) fn with_fence(mut self, fence: Option<u64>) -> Self {
-        if let Some(fence) = fence {
+    /// If the action holds a lock: adds its fencing token, and gives each command a keeper.
+    ///
+    /// # Errors
+    /// The socket for the keepers cannot be opened.
+    pub(super) fn under_lock_of(mut self, context: &ApplyContext) -> Result<Self, Fault> {
+        if let Some(fence) = context.fence {
             self.env.insert(FENCE_VARIABLE, fence.to_string());
         }
-        self
+        let feed = context.lease.clone().map(LeaseFeed::start).transpose();
+        self.lease_feed = feed.map_err(|error| Fault::new(format!("cannot bind the command to its lock: {error}")))?;
+        Ok(self)
     }
 
     /// The path of the program that `line` would run.
@@ -146,7 +152,13 @@ impl CheckedSettings<'_> {
 
     /// The part of the setup that all commands of the resource share.
     fn setup(&self) -> PreExecSetup {
-        PreExecSetup { change_to: self.change_to.clone(), umask: self.settings.umask, ..PreExecSetup::default() }
+        let lease_feed = self.lease_feed.as_ref().map(|feed| feed.name().to_owned());
+        PreExecSetup {
+            change_to: self.change_to.clone(),
+            lease_feed,
+            umask: self.settings.umask,
+            ..PreExecSetup::default()
+        }
     }
 
     /// Starts `line`, in its own scope if the resource is isolated.

@@ -18,7 +18,12 @@ fn value(text: &str) -> ValueBytes {
 fn drift_is_described_in_a_sentence() {
     let describe = |desired, stored: Option<&str>| {
         let key = Key::parse("k/x").expect("it is a key");
-        let kv = KvResource { target: KvTarget::Key(key), desired, store: StoreAccess::new(MeshHandle::new()) };
+        let kv = KvResource {
+            while_healthy: false,
+            target: KvTarget::Key(key),
+            desired,
+            store: StoreAccess::new(MeshHandle::new()),
+        };
         match kv.find_drift(stored.map(value)) {
             Ok(None) => "converged".to_owned(),
             Ok(Some(drift)) => drift.to_string(),
@@ -103,6 +108,7 @@ fn parameters_are_checked() {
 #[test]
 fn the_store_connection_does_not_affect_equality() {
     let kv = |desired| KvResource {
+        while_healthy: false,
         target: KvTarget::MapEntry("m".to_owned()),
         desired,
         store: StoreAccess::new(MeshHandle::new()),
@@ -115,6 +121,7 @@ fn the_store_connection_does_not_affect_equality() {
 async fn a_check_waits_while_joining_and_fails_without_a_mesh() {
     let mesh_handle = MeshHandle::new();
     let kv = KvResource {
+        while_healthy: false,
         target: KvTarget::MapEntry("m".to_owned()),
         desired: DesiredValue::Absent,
         store: StoreAccess::new(mesh_handle.clone()),

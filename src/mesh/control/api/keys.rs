@@ -1,4 +1,4 @@
-//! Requests for keys and locks.
+//! Requests for keys.
 
 use std::io;
 use std::sync::Arc;
@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use mgmt_base::control::ControlConnection;
 use mgmt_base::control::keys::{
-    KeyHistory, KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, LockEnded, LockGranted, ReadPosition,
-    WatchLine,
+    KeyHistory, KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, ReadPosition, WatchLine,
 };
 use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::hex::hex;
 use mgmt_base::json::to_json;
-use mgmt_store::client::watch::{Filter, WatchError};
-use mgmt_store::client::{LockError, ReadConsistency};
+use mgmt_store::client::ReadConsistency;
+use mgmt_store::client::watch::WatchError;
 use mgmt_store::command::Prefix;
-use mgmt_store::model::event::{KeyChange, KeyEntry};
-use mgmt_store::{Key, Revision, StoreCallError, StoreHandle};
+use mgmt_store::model::event::{KeyChange, KeyEntry, KeyEvent};
+use mgmt_store::{Key, Revision, StoreCallError};
 
 use crate::control::api::errors::{self, RequestCaller};
 use crate::control::api::members::state_age_ms;
-use crate::control::pipe::USER_KEY_PREFIX;
+use crate::control::key_watch::{KeyWatches, WatchItem};
+use crate::control::pipe::{PIPE_REQUEST_TIMEOUT, USER_KEY_PREFIX};
 use crate::node::Node;
+use crate::replica::StoreProposer;
 use crate::state::Mesh;
 
 /// Keys in one line of a list: with their values, a few megabytes at most.
@@ -175,86 +176,56 @@ pub(super) async fn delete(node: &Node, name: &str, all: bool, limit: Duration) 
 }
 
 pub(super) async fn watch(
-    store: Result<Arc<StoreHandle>, Failure>,
-    node: Result<Arc<Node>, Failure>,
+    watches: &KeyWatches<StoreProposer>,
     start: &str,
     after: Option<u64>,
     mut connection: ControlConnection,
 ) -> io::Result<()> {
-    let (store, node) = match (store, node) {
-        (Ok(store), Ok(node)) => (store, node),
-        (Err(failure), _) | (_, Err(failure)) => return connection.reply(Err(failure)).await,
-    };
-    let after = after.map_or_else(|| store.revision(), Revision);
-    let mut watch = match node.watches.open(Filter::Prefix(format!("{USER_KEY_PREFIX}{start}")), after) {
+    if after.is_none() {
+        let confirmed = tokio::select! {
+            biased;
+            () = connection.disconnected() => return Ok(()),
+            confirmed = watches.confirm(PIPE_REQUEST_TIMEOUT) => confirmed,
+        };
+        if confirmed.is_err() {
+            let why = "cannot tell new changes from old ones: this host has reached no majority since its start. Try \
+                again later, or name a revision with --from";
+            return connection.reply(Err(Failure::new(Exit::TryAgain, why))).await;
+        }
+    }
+    let mut watch = match watches.open(format!("{USER_KEY_PREFIX}{start}"), after.map(Revision)) {
         Ok(watch) => watch,
         Err(error) => return connection.reply(Err(Failure::new(Exit::TryAgain, error))).await,
     };
     // The first line has the start revision, so that a client that also reads the keys knows that it misses nothing.
-    connection.reply(Ok(to_json(WatchLine::Mark { revision: after.0 }))).await?;
+    let mut item = Ok(WatchItem::Contact { revision: watch.revision(), is_cut_off: false });
     loop {
-        let batch = tokio::select! {
-            biased;
-            () = connection.disconnected() => return Ok(()),
-            batch = watch.next() => batch,
-        };
-        let batch = match batch {
-            Ok(batch) => batch,
+        let mark = |revision: Revision, cut_off| vec![WatchLine::Mark { revision: revision.0, cut_off }];
+        let lines = match item {
+            Ok(WatchItem::Contact { revision, is_cut_off }) => mark(revision, is_cut_off),
+            Ok(WatchItem::Changes(batch)) if batch.events.is_empty() => mark(watch.revision(), watch.is_cut_off()),
+            Ok(WatchItem::Changes(batch)) => batch.events.iter().map(change_line).collect(),
             Err(error @ WatchError::Compacted { .. }) => {
                 let why = format!("{error}: list the keys, then watch from the revision of that list");
                 return connection.reply(Err(Failure::new(Exit::TryAgain, why))).await;
             }
             Err(error) => return connection.reply(Err(Failure::new(Exit::TryAgain, error))).await,
         };
-        if batch.events.is_empty() {
-            connection.reply(Ok(to_json(WatchLine::Mark { revision: batch.position.revision.0 }))).await?;
-        }
-        for event in &batch.events {
-            let revision = event.revision.0;
-            let line = match &event.change {
-                KeyChange::Put(entry) => WatchLine::Put { revision, record: entry_record(&event.key, Some(entry)) },
-                KeyChange::Delete => WatchLine::Delete { revision, key: user_key_name(&event.key).to_owned() },
-            };
+        for line in lines {
             connection.reply(Ok(to_json(line))).await?;
         }
+        item = tokio::select! {
+            biased;
+            () = connection.disconnected() => return Ok(()),
+            item = watch.next() => item,
+        };
     }
 }
 
-pub(super) async fn lock(
-    node: &Node,
-    name: &str,
-    count: u32,
-    ttl_s: u32,
-    wait: Duration,
-    mut connection: ControlConnection,
-) -> io::Result<()> {
-    let lock = tokio::select! {
-        biased;
-        // If the client disconnects, the request ends with its lease.
-        () = connection.disconnected() => return Ok(()),
-        lock = node.client.lock(name, count, ttl_s, wait) => lock,
-    };
-    let mut lock = match lock {
-        Ok(lock) => lock,
-        Err(error) => {
-            let failure = match error {
-                LockError::Name(error) => Failure::new(Exit::Usage, error),
-                LockError::Held => Failure::new(Exit::TryAgain, format!("the lock '{name}' is in use")),
-                LockError::LeaseEnded | LockError::Withdrawn => Failure::new(Exit::TryAgain, error),
-                LockError::Call(error) => errors::store_failure(error, request_caller(node, None)),
-            };
-            return connection.reply(Err(failure)).await;
-        }
-    };
-    connection.reply(Ok(to_json(LockGranted { fence: lock.fence().0 }))).await?;
-    match lock.run_while_held(connection.disconnected()).await {
-        Ok(()) => {
-            if let Err(error) = lock.release().await {
-                tracing::info!("cannot release the lock {name}; its lease will expire: {error}");
-            }
-            // The client may be gone.
-            connection.reply(Ok(to_json(LockEnded { released: true, lost: None }))).await.or(Ok(()))
-        }
-        Err(lost) => connection.reply(Ok(to_json(LockEnded { released: false, lost: Some(lost.to_string()) }))).await,
+fn change_line(event: &KeyEvent) -> WatchLine {
+    let revision = event.revision.0;
+    match &event.change {
+        KeyChange::Put(entry) => WatchLine::Put { revision, record: entry_record(&event.key, Some(entry)) },
+        KeyChange::Delete => WatchLine::Delete { revision, key: user_key_name(&event.key).to_owned() },
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! ID PUT KEY VALUE | ID GET KEY | ID LOCAL KEY | ID CAS KEY OLD NEW | ID DELETE KEY
-//! ID WATCH PREFIX [REVISION] | ID UNWATCH ID2 | ID LEADER
-//! ID OK [VALUE] | ID ERR WORD TEXT | ID EV KEY VALUE | ID ODD KEY | ID DEL KEY
+//! ID LIST PREFIX | ID WATCH PREFIX [REVISION] | ID FOLLOW PREFIX [REVISION] | ID UNWATCH ID2 | ID LEADER | ID AGE
+//! ID OK [VALUE] | ID ERR WORD TEXT | ID EV KEY VALUE | ID ODD KEY | ID DEL KEY | ID MARK REVISION | ID CUT REVISION
 //! ```
 
 use mgmt_store::model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -64,8 +64,12 @@ pub enum PipeRequest<'a> {
     Swap { key: &'a str, old: Option<&'a [u8]>, new: &'a [u8] },
     /// Deletes a key.
     Delete { key: &'a str },
-    /// Watches changes after a revision, or from now on.
-    Watch { prefix: &'a str, after: Option<u64> },
+    /// Linearizable read of all keys with a prefix.
+    List { prefix: &'a str },
+    /// Watches changes after a revision, or from now on. With marks, it also reports revisions and a lost majority.
+    Watch { prefix: &'a str, after: Option<u64>, has_marks: bool },
+    /// Asks for the revision and the age of the local state.
+    Age,
     /// Ends a watch.
     Unwatch { id: &'a str },
     /// Asks for the index of the leader.
@@ -104,16 +108,18 @@ fn parse_request<'a>(words: &mut dyn Iterator<Item = &'a [u8]>) -> Result<PipeRe
             PipeRequest::Swap { key, old: (old != b"-").then_some(old), new }
         }
         b"DELETE" => PipeRequest::Delete { key: parse_key(next_word("use DELETE KEY")?)? },
-        b"WATCH" => {
+        b"LIST" => PipeRequest::List { prefix: parse_key(words.next().unwrap_or_default())? },
+        b"WATCH" | b"FOLLOW" => {
             // An empty prefix selects all keys, so this word may be empty or missing.
             let prefix = parse_key(words.next().unwrap_or_default())?;
             let revision = |word: &[u8]| std::str::from_utf8(word).ok()?.parse().ok();
-            let after = words.next().map(|word| revision(word).ok_or("use WATCH PREFIX REVISION, with a number"));
-            PipeRequest::Watch { prefix, after: after.transpose()? }
+            let after = words.next().map(|word| revision(word).ok_or("the revision must be a number"));
+            PipeRequest::Watch { prefix, after: after.transpose()?, has_marks: verb == b"FOLLOW" }
         }
         b"UNWATCH" => PipeRequest::Unwatch { id: parse_key(next_word("use UNWATCH ID")?)? },
         b"LEADER" => PipeRequest::Leader,
-        _ => return Err("use PUT, GET, LOCAL, CAS, DELETE, WATCH, UNWATCH or LEADER, in capitals"),
+        b"AGE" => PipeRequest::Age,
+        _ => return Err("use PUT, GET, LOCAL, CAS, DELETE, LIST, WATCH, FOLLOW, UNWATCH, LEADER or AGE, in capitals"),
     };
     match words.next() {
         None => Ok(request),
@@ -157,6 +163,12 @@ pub enum PipeAnswer<'a> {
     Put { key: &'a str, value: &'a [u8] },
     /// A key was deleted.
     Deleted { key: &'a str },
+    /// All changes up to this revision were reported.
+    Mark(u64),
+    /// The same, and this host has lost the majority.
+    CutOff(u64),
+    /// The revision of the local state, and how old it may be.
+    Age { revision: u64, age_ms: Option<u64> },
 }
 
 /// Appends an answer as a line.
@@ -181,6 +193,12 @@ pub fn print_answer(output: &mut Vec<u8>, id: &str, answer: PipeAnswer<'_>) {
             b"the value cannot be written in a line: use kv get",
         ]),
         PipeAnswer::Failed(code, text) => write_line(&[b"ERR", code.text().as_bytes(), text.as_bytes()]),
+        PipeAnswer::Mark(revision) => write_line(&[b"MARK", revision.to_string().as_bytes()]),
+        PipeAnswer::CutOff(revision) => write_line(&[b"CUT", revision.to_string().as_bytes()]),
+        PipeAnswer::Age { revision, age_ms } => {
+            let age = age_ms.map_or_else(|| "-1".to_owned(), |age_ms| age_ms.to_string());
+            write_line(&[b"OK", revision.to_string().as_bytes(), age.as_bytes()]);
+        }
         PipeAnswer::Put { key, value } if is_printable(value) => write_line(&[b"EV", key.as_bytes(), value]),
         PipeAnswer::Put { key, .. } => write_line(&[b"ODD", key.as_bytes()]),
         PipeAnswer::Deleted { key } => write_line(&[b"DEL", key.as_bytes()]),
@@ -313,15 +331,15 @@ mod tests {
             1: Swap { key: "a", old: Some(v), new: v }
             1: use CAS KEY OLD NEW; - as OLD means that the key must not exist
             1: Delete { key: "a" }
-            1: Watch { prefix: "a", after: Some(7) }
-            1: Watch { prefix: "", after: None }
-            1: Watch { prefix: "", after: None }
-            1: use WATCH PREFIX REVISION, with a number
+            1: Watch { prefix: "a", after: Some(7), has_marks: false }
+            1: Watch { prefix: "", after: None, has_marks: false }
+            1: Watch { prefix: "", after: None, has_marks: false }
+            1: the revision must be a number
             1: Unwatch { id: "9" }
             1: Leader
             1: the line has too many words; keys and values have no spaces
-            1: use PUT, GET, LOCAL, CAS, DELETE, WATCH, UNWATCH or LEADER, in capitals
-            1: use PUT, GET, LOCAL, CAS, DELETE, WATCH, UNWATCH or LEADER, in capitals
+            1: use PUT, GET, LOCAL, CAS, DELETE, LIST, WATCH, FOLLOW, UNWATCH, LEADER or AGE, in capitals
+            1: use PUT, GET, LOCAL, CAS, DELETE, LIST, WATCH, FOLLOW, UNWATCH, LEADER or AGE, in capitals
             ?: a line begins with an id of 1 to 32 characters
             ?: a line begins with an id of 1 to 32 characters
             1: a value is UTF-8 without control characters; use `mgmt kv put` for others

@@ -1,10 +1,13 @@
 //! A pipe with a store of one host, in this process.
 
+use std::collections::BTreeSet;
+
 use tokio::io::{AsyncBufReadExt as _, BufReader, DuplexStream, ReadHalf, WriteHalf};
 
 use mgmt_consensus::PeerId;
 
 use super::*;
+use crate::control::key_watch::OlderChanges;
 use crate::control::pipe::line;
 use crate::replica::single_host::SingleHostLog;
 
@@ -19,7 +22,10 @@ fn store(has_leader: bool) -> Arc<PipeStore<SingleHostLog>> {
     let log = SingleHostLog::new("a", PeerId(1), 1_000);
     log.set_leader(has_leader);
     let client = log.client(PIPE_REQUEST_TIMEOUT).with_more_sessions();
-    Arc::new(PipeStore { client, local_state: log.state().clone(), leader: Box::new(|| 0) })
+    let age_ms = Box::new(move || has_leader.then_some(7));
+    let no_history = Box::new(|_, _| Box::pin(async { OlderChanges::Compacted }) as _);
+    let watches = KeyWatches::new(client.clone(), log.state().clone(), age_ms, no_history);
+    Arc::new(PipeStore { client, watches, local_state: log.state().clone(), leader: Box::new(|| 0) })
 }
 
 impl PipeClient {
@@ -186,4 +192,47 @@ async fn requests_are_answered_after_the_end_of_input() {
     answers.sort();
     assert_eq!(answers.len(), 2, "{answers:?}");
     assert!(answers[0].starts_with("1 OK ") && answers[1].starts_with("2 ERR missing"), "{answers:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ended_watch_reports_nothing_and_frees_its_place() {
+    let mut client = PipeClient::new(&store(true));
+    for round in 0..=mgmt_store::model::limits::WATCHES_MAX {
+        assert!(client.request(&format!("w WATCH t/{}", "k".repeat(round % 2))).await.starts_with("w OK "));
+        assert_eq!(client.request("u UNWATCH w").await, "u OK");
+    }
+    client.send("w WATCH t/\np PUT t/k v\n").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    client.end_input().await;
+    assert_eq!(client.remaining_answers().await.iter().filter(|line| *line == "w EV t/k v").count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_and_a_watch_with_marks_give_every_change_once() {
+    let store = store(true);
+    let (mut writer, mut reader) = (PipeClient::new(&store), PipeClient::new(&store));
+    let mut write = async |line: &str| writer.request(line).await.replace("1 OK ", "");
+    let (_, _, listed) = (write("1 PUT t/b 2").await, write("1 PUT u 3").await, write("1 PUT t/a 1").await);
+    reader.send("l LIST t/\na AGE\n").await;
+    for line in ["l EV t/a 1", "l EV t/b 2", &format!("l OK {listed}"), &format!("a OK {listed} 7")] {
+        assert_eq!(reader.next_line().await, line);
+    }
+    let (put, deleted) = (write("1 PUT t/c 4").await, write("1 DELETE t/a").await);
+    assert_eq!(reader.request(&format!("f FOLLOW t/ {listed}")).await, format!("f OK {listed}"));
+    for line in ["f EV t/c 4", &format!("f MARK {put}"), "f DEL t/a", &format!("f MARK {deleted}")] {
+        assert_eq!(reader.next_line().await, line);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_majority_only_a_watch_with_a_revision_starts_and_says_that_it_is_cut_off() {
+    let mut client = PipeClient::new(&store(false));
+    assert!(client.request("a AGE").await.ends_with(" -1"));
+    assert!(client.request("n WATCH t/").await.starts_with("n ERR unavailable "));
+    assert!(client.request("l LIST t/").await.starts_with("l ERR unavailable "));
+    assert_eq!(client.request("w WATCH t/ 99").await, "w OK 99");
+    assert_eq!(client.request("f FOLLOW t/ 99").await, "f OK 99");
+    assert_eq!(client.next_line().await, "f CUT 99");
+    client.end_input().await;
+    assert_eq!(client.remaining_answers().await, [""; 0]);
 }

@@ -1,0 +1,53 @@
+//! `mgmt locks`: lists who holds and who waits for each lock, and breaks a lock.
+
+use std::io::Write;
+
+use mgmt_base::control::connect_to_agent;
+use mgmt_base::control::keys::{LockBroken, LockList};
+use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+
+use crate::cli::args::keys::LocksArgs;
+use crate::cli::mesh::kv::print_age;
+use crate::cli::print;
+
+/// Runs `mgmt locks`.
+///
+/// # Errors
+/// There is no agent or mesh, the request was refused, or output cannot be written.
+pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let agent = connect_to_agent(&args.host_dir)?;
+    let (data, text) = if let Some(name) = &args.break_lock {
+        let request =
+            MeshControlRequest::BreakLock { name: name.clone(), holder: args.holder.clone(), force: args.force };
+        let broken: LockBroken = agent.request_mesh(request)?;
+        let text = format!("the lock '{}' was taken from {}\n", Escaped(name), broken.hosts.join(", "));
+        (print::versioned(broken), text)
+    } else {
+        let list: LockList = agent.request_mesh(MeshControlRequest::Locks)?;
+        print_age(&list.position);
+        (print::versioned(&list), table(&list))
+    };
+    if args.output.is_data() { args.output.print(&data, out) } else { print::text(&text, out) }.map(|()| Exit::Done)
+}
+
+fn table(list: &LockList) -> String {
+    if list.locks.is_empty() {
+        return "no lock is held\n".to_owned();
+    }
+    let mut rows = vec![["lock", "count", "host", "state", "ttl", "fence"].map(str::to_owned).to_vec()];
+    for lock in &list.locks {
+        rows.extend(lock.holders.iter().chain(&lock.waiters).map(|claim| {
+            vec![
+                Escaped(&lock.name).to_string(),
+                lock.count.to_string(),
+                claim.host.clone(),
+                (if claim.fence.is_some() { "holds" } else { "waits" }).to_owned(),
+                format!("{} s", claim.ttl_s),
+                print::cell(claim.fence),
+            ]
+        }));
+    }
+    print::table(&rows)
+}

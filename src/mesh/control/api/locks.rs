@@ -1,0 +1,163 @@
+//! Requests that hold, list and break locks.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::watch as latest;
+
+use mgmt_base::control::ControlConnection;
+use mgmt_base::control::keys::{ListedClaim, ListedLock, LockBroken, LockLine, LockList, ReadPosition};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::json::to_json;
+use mgmt_store::client::{LeaseState, LockError, ReadConsistency};
+use mgmt_store::model::outcome::{Clash, Missing};
+use mgmt_store::model::record::{LockClaim, LockRecord};
+use mgmt_store::{CommandError, Key, Keyspace, Space, StoreCallError};
+
+use crate::control::api::errors::{self, ADMIN_TIMEOUT, shell_quoted};
+use crate::control::api::keys::request_caller;
+use crate::control::api::members::state_age_ms;
+use crate::control::lease::lease_deadlines;
+use crate::node::Node;
+use crate::state::Mesh;
+
+/// How long a lock is kept after its keeper has died. In this time, `mgmt lock` kills what is left of the command.
+const ORPHAN_DELAY: Duration = Duration::from_secs(1);
+/// How long a holder gets to stop its work when its lock is broken: the grace period, and some time to report.
+const BREAK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Holds a lock until the client has finished, and sends it each new state of the lease.
+pub(super) async fn hold(
+    node: &Node,
+    (name, count): (&str, u32),
+    ttl_s: u32,
+    wait: Duration,
+    mut connection: ControlConnection,
+) -> io::Result<()> {
+    let mut lock = match node.client.lock_all(&[(name, count)], ttl_s, wait, connection.disconnected()).await {
+        Ok(lock) => lock,
+        Err(LockError::Withdrawn) => return Ok(()),
+        Err(error) => return connection.reply(Err(lock_failure(node, name, error))).await,
+    };
+    let fence = lock.fence().0;
+    let line = |state: LeaseState| {
+        let deadlines = lease_deadlines(state);
+        let lost = state.lost.map(|lost| lost.to_string());
+        LockLine { fence, deadlines_ms: Some((deadlines.stop_ms, deadlines.kill_ms)), lost }
+    };
+    // A client that is suspended reads nothing. That must not delay the renewals.
+    let (sender, mut lines) = latest::channel(line(lock.state()));
+    lines.mark_changed();
+    let serve = async {
+        let has_finished = loop {
+            tokio::select! {
+                biased;
+                has_finished = connection.finished() => break has_finished,
+                Ok(()) = lines.changed() => {}
+            }
+            let line = to_json(&*lines.borrow_and_update());
+            if connection.reply(Ok(line)).await.is_err() {
+                break false;
+            }
+        };
+        if !has_finished {
+            tokio::time::sleep(ORPHAN_DELAY).await;
+        }
+    };
+    lock.hold_during(serve, |state| _ = sender.send_replace(line(state))).await;
+    if let Err(error) = lock.release().await {
+        tracing::info!("cannot release the lock {}; its lease will expire: {error}", Escaped(name));
+    }
+    // The end of the connection tells the client that the lock is free.
+    Ok(())
+}
+
+fn lock_failure(node: &Node, name: &str, error: LockError) -> Failure {
+    let record = Key::lock(name).ok().and_then(|key| node.store.read(|keyspace| keyspace.lock(&key)));
+    let name = Escaped(name);
+    match (error, record) {
+        (LockError::Name(error), _) => Failure::new(Exit::Usage, error),
+        (LockError::Held, record) => {
+            let holders = record.map(|record| format!(" on {}", hosts(&record.holders).join(", "))).unwrap_or_default();
+            Failure::new(Exit::TryAgain, format!("the lock '{name}' is in use{holders}: see `mgmt locks`"))
+        }
+        (LockError::Call(StoreCallError::Refused(CommandError::Conflict(Clash::LockCount))), Some(record)) => {
+            let count = record.count;
+            Failure::new(Exit::Failed, format!("the lock '{name}' is held with --count {count}: use the same count"))
+        }
+        (LockError::LeaseEnded | LockError::Withdrawn | LockError::Call(StoreCallError::Stopped), _) => {
+            Failure::new(Exit::TryAgain, error)
+        }
+        (LockError::Call(error), _) => errors::store_failure(error, request_caller(node, None)),
+    }
+}
+
+fn hosts(claims: &[LockClaim]) -> Vec<String> {
+    claims.iter().map(|claim| claim.host.to_string()).collect()
+}
+
+/// The locks in the local state.
+pub(super) fn list(mesh: &Mesh) -> LockList {
+    let age_ms = mesh.node().as_deref().and_then(state_age_ms);
+    mesh.store().read(|keyspace| {
+        let listed = |claim: LockClaim| ListedClaim {
+            host: claim.host.to_string(),
+            ttl_s: keyspace.lease(claim.lease).map_or(0, |lease| lease.ttl_s),
+            fence: Some(claim.fence.0).filter(|fence| *fence > 0),
+        };
+        let locks = keyspace.prefix(Space::Locks.prefix()).filter_map(|(key, _)| {
+            let LockRecord { count, holders, waiters } = keyspace.lock(key)?;
+            let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(listed).collect());
+            Some(ListedLock { name: key.as_str()[Space::Locks.prefix().len()..].to_owned(), count, holders, waiters })
+        });
+        LockList { position: ReadPosition { revision: keyspace.revision().0, age_ms }, locks: locks.collect() }
+    })
+}
+
+/// Asks the holders of a lock to stop, and waits until they have released it. With `force`, ends their leases instead.
+pub(super) async fn break_lock(
+    node: &Node,
+    name: &str,
+    holder: Option<&str>,
+    force: bool,
+) -> Result<LockBroken, Failure> {
+    let failure = |error| errors::store_failure(error, request_caller(node, None));
+    let key = Key::lock(name).map_err(|error| Failure::new(Exit::Usage, LockError::Name(error)))?;
+    let record = node.client.read(ReadConsistency::Linearizable(ADMIN_TIMEOUT), |keyspace| keyspace.lock(&key)).await;
+    let mut claims = record.map_err(failure)?.value.map(|record| record.holders).unwrap_or_default();
+    claims.retain(|claim| holder.is_none_or(|holder| claim.host.as_str().eq_ignore_ascii_case(holder)));
+    if claims.is_empty() {
+        let by = holder.map(|holder| format!(" by {}", Escaped(holder))).unwrap_or_default();
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("the lock '{}' is not held{by}: see `mgmt locks`", Escaped(name)),
+        ));
+    }
+    for claim in &claims {
+        let result = match force {
+            true => node.client.revoke(claim.lease, ADMIN_TIMEOUT).await,
+            false => node.client.ask_to_release(claim, ADMIN_TIMEOUT).await,
+        };
+        match result {
+            Ok(_) | Err(StoreCallError::Refused(CommandError::NotFound(Missing::Lease))) => {}
+            Err(error) => return Err(failure(error)),
+        }
+    }
+    let remaining = |keyspace: &Keyspace| -> Vec<LockClaim> {
+        claims.iter().filter(|claim| keyspace.lease(claim.lease).is_some()).cloned().collect()
+    };
+    let released = async {
+        let mut revision = node.store.revision();
+        while !node.store.read(remaining).is_empty() {
+            revision = node.store.changed_since(revision).await;
+        }
+    };
+    if tokio::time::timeout(BREAK_TIMEOUT, released).await.is_err() {
+        let (silent, name) = (hosts(&node.store.read(remaining)).join(", "), shell_quoted(name));
+        let remedy = format!("If its command cannot be running, use `mgmt locks --break {name} --force`");
+        let message = format!("{silent} has not released the lock; it is free when its lease ends. {remedy}");
+        return Err(Failure::new(Exit::TryAgain, message));
+    }
+    Ok(LockBroken { hosts: hosts(&claims) })
+}

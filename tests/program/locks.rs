@@ -1,0 +1,163 @@
+//! No process of a command outlives its lock, whoever dies or hangs. A single host runs on loopback.
+
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::proc_folder::{any_process_with, processes_with};
+use mgmt_testkit::process::TestProcess;
+use mgmt_testkit::wait::wait_until;
+use rustix::process::{Signal, kill_process};
+
+/// The agent of a host that is a mesh alone. Its script `job` starts a daemon in another session, and waits.
+struct LockHost {
+    bench: ProgramDirectory,
+    agent: TestProcess,
+}
+
+impl LockHost {
+    /// `trap` is the first line of the daemon.
+    fn new(trap: &str, graph: &str) -> Self {
+        let bench = ProgramDirectory::new();
+        let root = bench.path("").display().to_string();
+        bench.write_script(
+            "daemon",
+            &format!("#!/bin/sh\n{trap}\n: >{root}held\nwhile [ -d {root} ]; do sleep 0.1; done\n"),
+        );
+        bench.write_script(
+            "job",
+            &format!("#!/bin/sh\n(setsid {root}daemon >/dev/null 2>&1 &)\n{root}daemon\n: >{root}went-on\n"),
+        );
+        bench.write("g.yaml", graph.replace("ROOT/", &root));
+        let agent = bench.agent(["run", "--hostname", "a", "--new-cluster", "g.yaml"]);
+        wait_until("the mesh has a leader", || bench.mgmt(["kv", "put", "ready", "1"]).code == 0);
+        Self { bench, agent }
+    }
+
+    fn idle(trap: &str) -> Self {
+        Self::new(trap, "resources: {}")
+    }
+
+    fn daemon(&self) -> String {
+        self.bench.path("daemon").display().to_string()
+    }
+
+    fn wait_for_daemons(&self) {
+        wait_until("both daemons run", || {
+            self.bench.path("held").exists() && processes_with(&self.daemon()).len() >= 2
+        });
+    }
+
+    fn hold(&self, ttl: &str) -> TestProcess {
+        let holder = TestProcess::spawn_logged(&mut self.bench.command(["lock", "--ttl", ttl, "x", "--", "./job"]));
+        self.wait_for_daemons();
+        holder
+    }
+
+    /// Takes the lock, and checks while it is held that nothing of the job is left.
+    #[track_caller]
+    fn expect_next_holder_alone(&self) {
+        let script = "touch next; until [ -e checked ]; do sleep 0.02; done";
+        let mut next = TestProcess::spawn_logged(
+            &mut self.bench.command(["lock", "--wait", "100", "x", "--", "sh", "-c", script]),
+        );
+        next.wait_until("the next holder begins", || self.bench.path("next").exists());
+        assert!(!any_process_with(&self.daemon()) && !self.bench.path("went-on").exists());
+        self.bench.write("checked", "");
+        assert_eq!(next.wait_for_exit(), 0);
+    }
+}
+
+const IGNORES_TERM: &str = "trap '' TERM";
+
+#[test]
+fn a_command_that_ignores_term_is_killed_while_its_agent_hangs() {
+    let host = LockHost::idle(IGNORES_TERM);
+    let mut holder = host.hold("10");
+    host.agent.pause();
+    assert_eq!(holder.wait_for_exit(), 75);
+    assert!(holder.log().contains("it was not renewed in time; the command was stopped"), "{}", holder.log());
+    assert!(!any_process_with(&host.daemon()));
+    host.agent.signal(Signal::CONT);
+}
+
+#[test]
+fn a_command_is_gone_before_the_next_begins_however_mgmt_lock_ends() {
+    for (signal, code) in [(Signal::TERM, 143), (Signal::KILL, 137)] {
+        let host = LockHost::idle("trap 'sleep 1; exit' TERM");
+        let mut holder = host.hold("1h");
+        holder.signal(signal);
+        host.expect_next_holder_alone();
+        assert_eq!(holder.wait_for_exit(), code);
+    }
+}
+
+#[test]
+fn a_command_does_not_outlive_its_keeper() {
+    let host = LockHost::idle(IGNORES_TERM);
+    let mut holder = host.hold("1h");
+    let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", holder.pid()));
+    let keeper = rustix::process::Pid::from_raw(children.unwrap().trim().parse().unwrap()).unwrap();
+    kill_process(keeper, Signal::KILL).unwrap();
+    assert_eq!(holder.wait_for_exit(), 137);
+    host.expect_next_holder_alone();
+}
+
+#[test]
+fn a_command_that_ends_by_itself_leaves_its_daemons() {
+    let host = LockHost::idle("");
+    let script = format!("{} >/dev/null 2>&1 & exit 3", host.daemon());
+    host.bench.mgmt(["lock", "x", "--", "sh", "-c", &script]).expect_code(3);
+    wait_until("the daemon runs", || host.bench.path("held").exists());
+    host.bench.mgmt(["lock", "x", "--", "true"]).expect_code(0);
+    assert!(any_process_with(&host.daemon()));
+}
+
+#[test]
+fn locks_are_listed_and_a_broken_one_is_free_when_its_command_has_stopped() {
+    let host = LockHost::idle("trap 'sleep 1; exit' TERM");
+    let mut holder = host.hold("1h");
+    let mut waiter = TestProcess::spawn_logged(&mut host.bench.command(["lock", "--wait", "1h", "x", "--", "true"]));
+    let states = || {
+        let list = host.bench.mgmt(["locks"]).out;
+        Vec::from_iter(list.lines().skip(1).map(|row| Vec::from_iter(row.split_whitespace().take(5)).join(" ")))
+    };
+    wait_until("one holds it and one waits", || states() == ["x 1 a holds 3600", "x 1 a waits 15"]);
+    waiter.signal(Signal::TERM);
+    waiter.wait_for_exit();
+    wait_until("the waiter has left the queue", || states().len() == 1);
+    host.bench.mgmt(["lock", "x", "--", "true"]).shows(75, &["the lock 'x' is in use on a"]);
+    host.bench.mgmt(["locks", "--break", "x", "--holder", "b"]).shows(1, &["is not held by b"]);
+    host.bench.mgmt(["locks", "--break", "x"]).shows(0, &["was taken from a"]);
+    assert!(!any_process_with(&host.daemon()));
+    assert_eq!(holder.wait_for_exit(), 75);
+    assert!(holder.log().contains("the lock was broken"), "{}", holder.log());
+    host.bench.mgmt(["locks"]).shows(0, &["no lock is held"]);
+}
+
+#[test]
+fn a_waiter_outlasts_a_restart_of_the_agent() {
+    let mut host = LockHost::idle("");
+    let mut holder = host.hold("10");
+    let mut waiter = TestProcess::spawn_logged(&mut host.bench.command(["lock", "--wait", "1h", "x", "--", "true"]));
+    wait_until("it waits", || host.bench.mgmt(["locks"]).out.contains("waits"));
+    host.agent.signal(Signal::KILL);
+    host.agent.wait_for_exit();
+    assert_eq!(holder.wait_for_exit(), 75);
+    host.agent = host.bench.agent(["run", "--hostname", "a", "empty"]);
+    assert_eq!(waiter.wait_for_exit(), 0, "{}", waiter.log());
+}
+
+#[test]
+fn a_command_under_a_semaphore_ends_when_its_agent_dies_or_hangs_or_the_lock_is_broken() {
+    let graph = "resources: {exec: [{name: job, cmd: ROOT/job, meta: {sema: ['cluster/x:1']}}]}";
+    for signal in [Some(Signal::KILL), Some(Signal::STOP), None] {
+        let host = LockHost::new("trap 'sleep 1; exit' TERM", graph);
+        host.wait_for_daemons();
+        match signal {
+            Some(signal) => {
+                host.agent.signal(signal);
+                wait_until("the command is gone", || !any_process_with(&host.daemon()));
+            }
+            None => _ = host.bench.mgmt(["locks", "--break", "x"]).expect_code(0),
+        }
+        assert!(!any_process_with(&host.daemon()) && !host.bench.path("went-on").exists(), "{signal:?}");
+    }
+}

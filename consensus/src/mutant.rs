@@ -77,7 +77,7 @@ pub enum Mutant {
     ReadRoundShared,
     /// A feeder confirms a renewal without asking the leader.
     RenewedTooEarly,
-    /// The holder of a lock is told to stop only when its lease ends.
+    /// The holder of a lock stops its work only when its lease ends.
     LockStopsLate,
     /// A relayed request counts as one of the feeder.
     RelayAsFeeder,

@@ -10,11 +10,9 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use tokio::sync::watch as latest;
-
 use crate::graph::id::Id;
 use crate::graph::meta::Semaphore;
-use crate::resource::{BoxedFuture, Fault};
+use crate::resource::{BoxedFuture, Fault, LeaseWatch};
 
 /// Hands out cluster semaphores.
 pub trait ClusterSemaphores: Send + Sync {
@@ -27,22 +25,9 @@ pub trait ClusterSemaphores: Send + Sync {
 pub trait SemaphoreGuard: Send {
     /// Fencing token: higher than that of every earlier holder of any of these semaphores, on all hosts.
     fn fence(&self) -> u64;
-    /// The deadlines of the processes that run under the semaphores; `None` if these are held for ever.
+    /// The deadlines of the processes that run under the semaphores; `None` if these are held forever.
     fn deadlines(&self) -> Option<LeaseWatch>;
     /// Completes when the work has to stop because another host may soon hold the semaphores, with the reason. Cancel
     /// safe.
     fn lost(&mut self) -> Pin<Box<dyn Future<Output = Fault> + Send + '_>>;
 }
-
-/// When the processes under a lock have to end, unless its lease is renewed. In milliseconds of `CLOCK_MONOTONIC`, so
-/// that other processes of this machine can keep them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaseDeadlines {
-    /// The time for SIGTERM.
-    pub stop_ms: u64,
-    /// The time for SIGKILL.
-    pub kill_ms: u64,
-}
-
-/// The deadlines of a lease, which each renewal moves.
-pub type LeaseWatch = latest::Receiver<LeaseDeadlines>;

@@ -7,7 +7,6 @@
 //! system calls) may block there and finish in that first poll. Longer work must become `Pending`: await a child, a
 //! timer or `spawn_blocking`. It then continues as a tokio task.
 
-use crate::cluster_semaphores::LeaseWatch;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Display};
@@ -364,6 +363,19 @@ impl ApplyContext {
         Self { cause, stop: StopSignal::never(), fence: None, lease: None, deadline: None }
     }
 }
+
+/// When the processes under a lock have to end, unless its lease is renewed. In milliseconds of `CLOCK_MONOTONIC`, so
+/// that other processes of this machine can keep them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseDeadlines {
+    /// The time for SIGTERM.
+    pub stop_ms: u64,
+    /// The time for SIGKILL.
+    pub kill_ms: u64,
+}
+
+/// The deadlines of a lease, which each renewal moves.
+pub type LeaseWatch = tokio::sync::watch::Receiver<LeaseDeadlines>;
 
 /// How urgently a running action must end. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

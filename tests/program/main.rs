@@ -13,6 +13,7 @@ mod authoring;
 mod batch_mesh;
 mod bench_verdicts;
 mod cli;
+mod crowded_files;
 mod deploys;
 mod examples;
 mod exchange;

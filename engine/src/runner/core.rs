@@ -8,13 +8,12 @@ use tokio::sync::watch as latest;
 use tokio::task::AbortHandle;
 
 use crate::clock::Moment;
-use crate::cluster_semaphores::LeaseWatch;
 use crate::dyn_resource::{AnyResource, PendingRepair};
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, VertexDiff};
 use crate::redaction::blank_secrets;
 use crate::report::Report;
-use crate::resource::{Applied, CheckResult, Fault, StopSignal, Urgency, VertexTicket};
+use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal, Urgency, VertexTicket};
 use crate::runner::job::{ActionJob, ActionResult, SemaphoreTask};
 use crate::schedule::vertex::SemaphoreRequestId;
 use crate::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent};

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use crate::cluster_semaphores::LeaseWatch;
 use crate::dyn_resource::{AnyResource, PendingRepair};
-use crate::resource::{Applied, CheckResult, Fault, StopSignal};
+use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal};
 use crate::schedule::ScheduledAction;
 use crate::schedule::vertex::ActionKind;
 

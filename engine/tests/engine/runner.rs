@@ -353,7 +353,7 @@ struct TestSemaphoreGuard {
 }
 
 impl SemaphoreGuard for TestSemaphoreGuard {
-    fn deadlines(&self) -> Option<mgmt_engine::cluster_semaphores::LeaseWatch> {
+    fn deadlines(&self) -> Option<mgmt_engine::resource::LeaseWatch> {
         None
     }
 

@@ -21,7 +21,7 @@ use crate::kind::{
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::hostname::names::{HostnameDifference, HostnameFile, HostnameKind, STATIC};
 use crate::system::bus::{Bus, error_text};
-use crate::system::procfs;
+use crate::system::watches::procfs;
 
 /// The kernel reports a change of its host name through this file.
 const KERNEL_HOSTNAME: &str = "/proc/sys/kernel/hostname";

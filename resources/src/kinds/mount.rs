@@ -25,8 +25,8 @@ use crate::kinds::mount::fstab::MountSpec;
 use crate::kinds::mount::table::MOUNT_TABLE;
 use crate::safety::restore_point::EarlierState;
 use crate::system::blocking::run_blocking;
-use crate::system::procfs;
 use crate::system::tools::Tool;
+use crate::system::watches::procfs;
 
 use fstab::FstabEntry;
 use options::{MountFacts, OptionDifference};

@@ -18,7 +18,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
-use mgmt_engine::cluster_semaphores::LeaseDeadlines;
+use mgmt_engine::resource::LeaseDeadlines;
 
 pub use descendants::signal_descendants;
 

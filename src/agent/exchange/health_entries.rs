@@ -16,8 +16,6 @@ use mgmt_mesh::node::Node;
 
 use crate::exchange::ExchangeReport;
 
-/// The lifetime of an entry without renewal. It outlasts a restart of the agent, and a dead host is gone within 15 s.
-pub const HEALTH_TTL_S: u32 = 12;
 /// The time between two renewals, and the limit of each. A failure counts when two rounds in a row see it.
 const ROUND: Duration = Duration::from_millis(1500);
 

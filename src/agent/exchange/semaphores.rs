@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch as latest};
 
 use mgmt_base::wait_group::WaitGuard;
-use mgmt_engine::cluster_semaphores::{ClusterSemaphores, LeaseWatch, SemaphoreGuard};
-use mgmt_engine::resource::{BoxedFuture, Fault};
+use mgmt_engine::cluster_semaphores::{ClusterSemaphores, SemaphoreGuard};
+use mgmt_engine::resource::{BoxedFuture, Fault, LeaseWatch};
 use mgmt_engine::runner::Engine;
 use mgmt_engine::{Id, Semaphore};
 use mgmt_mesh::control::api::errors::{self, RequestCaller};

@@ -24,7 +24,6 @@ use mgmt_store::model::event::KeyEntry;
 use mgmt_store::model::limits::VALUE_BYTES_MAX;
 use mgmt_store::{Key, Revision, Space, StoreCallError, ValueBytes};
 
-use crate::exchange::health_entries::HEALTH_TTL_S;
 use crate::kinds::kv::follow::KvTarget;
 
 use drift::{DesiredValue, KvDrift, parse_number};
@@ -35,6 +34,9 @@ use follow::{ObstacleKind, WriteObstacle};
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest time for a write: a change of leaders and some more.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The lifetime of an entry with `while_healthy`, which the agent renews. It outlasts a restart of the agent, and a dead
+/// host is gone within 15 s.
+const HEALTH_TTL_S: u32 = 12;
 /// Number of attempts to raise a number that other hosts raise too. In each round, at least one host succeeds.
 const RAISE_ATTEMPTS_MAX: usize = 64;
 

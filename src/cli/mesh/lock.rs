@@ -11,7 +11,7 @@ use mgmt_base::control::keys::LockLine;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_engine::cluster_semaphores::LeaseDeadlines;
+use mgmt_engine::resource::LeaseDeadlines;
 use mgmt_resources::system::keeper::{self, LeaseNews, SignalListener, Terminator};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::sync::mpsc;

@@ -1,4 +1,4 @@
-//! `mgmt locks`: lists who holds and who waits for each lock, and breaks a lock.
+//! `mgmt locks`: lists the holders and waiters of each lock, and breaks a lock.
 
 use std::io::Write;
 

@@ -122,7 +122,7 @@ impl<P: Proposer> KeyWatch<'_, P> {
         self.watch.position().revision
     }
 
-    /// What the last [`WatchItem::Contact`] has said.
+    /// The state in the last [`WatchItem::Contact`].
     pub fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mgmt_engine::cluster_semaphores::LeaseDeadlines;
+use mgmt_engine::resource::LeaseDeadlines;
 use mgmt_resources::system::keeper::monotonic_ms;
 use mgmt_store::client::LeaseState;
 

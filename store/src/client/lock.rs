@@ -1,6 +1,6 @@
 //! Locks and semaphores. They are released when their holder has not renewed its lease in time.
 //!
-//! A holder is told to stop while a quarter of its lease is left, so that its work has ended before the next holder
+//! A holder stops while a quarter of its lease is left, so that its work has ended before the next holder
 //! begins. A holder that was suspended may continue for a moment although another client has the lock already. Its work
 //! in that moment can be rejected by its fencing token, because every later holder has a higher one.
 
@@ -24,7 +24,7 @@ use crate::state::keyspace::Keyspace;
 const WAITER_RENEW_PARTS: u64 = 3;
 /// A holder renews more often, so that its work outlasts a missing leader for two thirds of the lease.
 const HOLDER_RENEW_PARTS: u64 = 12;
-/// The fraction of the lease that is left when its work is told to stop, and the most time that this gives it.
+/// The fraction of the lease that is left when its work has to stop, and the most time that this gives it.
 const STOP_PARTS: u64 = 4;
 const STOP_MS_MAX: u64 = 11_000;
 /// The same for the moment at which the work has to be killed.
@@ -65,10 +65,10 @@ pub enum LockLost {
     Broken,
 }
 
-/// How long the work under a lock may go on, unless the lease is renewed.
+/// How long the work under a lock may continue, unless the lease is renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseState {
-    /// After this time, the work has to be told to stop.
+    /// After this time, the work has to begin to stop.
     pub until_stop: Duration,
     /// After this time, it has to be killed: another holder may begin a moment later.
     pub until_kill: Duration,
@@ -291,7 +291,7 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
     /// As [`ReplicatedStoreClient::call`].
     pub async fn ask_to_release(&self, holder: &LockClaim, limit: Duration) -> Result<Revision, StoreCallError> {
         // The request is a key on the holder's lease, so it ends with the lock.
-        self.put(Key::break_request(holder.lease, &holder.host), *b"", Some(holder.lease), limit).await
+        self.put(Key::break_request(holder.lease.0, &holder.host), *b"", Some(holder.lease), limit).await
     }
 }
 
@@ -309,7 +309,7 @@ impl<P: Proposer> HeldLock<P> {
         self.keep_alive.lease
     }
 
-    /// How long the work may go on from now.
+    /// How long the work may continue from now.
     #[must_use]
     pub fn state(&self) -> LeaseState {
         let left = |deadline: CallDeadline| deadline.left(&self.client.inner.proposer).unwrap_or_default();
@@ -360,7 +360,7 @@ impl<P: Proposer> HeldLock<P> {
         }
         let (lease, proposer) = (keep_alive.lease, &client.inner.proposer);
         let until_stop = keep_alive.stop_at().left(proposer).unwrap_or_default();
-        let request = Key::break_request(lease, &client.inner.host);
+        let request = Key::break_request(lease.0, &client.inner.host);
         *lost = tokio::select! {
             biased;
             () = client.wait_for_state(|state| state.revision() >= *fence && state.lease(lease).is_none()) => {

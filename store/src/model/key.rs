@@ -14,7 +14,6 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::model::event::LeaseId;
 use crate::model::host::HostName;
 use crate::model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, TOKEN_ID_BYTES_MAX};
 
@@ -190,8 +189,8 @@ impl Key {
     const BREAK_REQUESTS: &'static str = "m/mgmt-break-";
 
     /// The key that asks a host to give up the locks of one of its leases.
-    pub(crate) fn break_request(lease: LeaseId, host: &HostName) -> Self {
-        Self(format!("{}{}/{host}", Self::BREAK_REQUESTS, lease.0).into())
+    pub(crate) fn break_request(lease: u64, host: &HostName) -> Self {
+        Self(format!("{}{}/{host}", Self::BREAK_REQUESTS, lease).into())
     }
 
     /// Prefix of the maps in which hosts record that a command has run for all of them.

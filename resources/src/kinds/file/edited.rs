@@ -4,6 +4,8 @@
 //! If another program changes the file before the new version is in place, the edit starts again from that change. Two
 //! parts of one file are never changed at the same time by this process. This module must not know what the part is.
 
+mod crowded;
+
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
 use std::fs::File as Open;
@@ -38,6 +40,8 @@ use crate::system::blocking::run_blocking;
 use crate::system::paths::normalize_path;
 use crate::system::paths::remote_mounts;
 
+use crowded::FileShare;
+
 /// The largest file to edit. Larger files are not edited by lines.
 const EDITED_BYTES_MAX: u64 = 16 << 20;
 /// How often one repair starts again because another program has changed the file.
@@ -56,6 +60,11 @@ pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The place of the part cannot be determined.
     fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault>;
+
+    /// Whether a part that is right may become wrong when this line, without its ending, is added, moved or removed.
+    fn is_concerned_by(&self, _line: &[u8]) -> bool {
+        true
+    }
 }
 
 /// A new version of a file.
@@ -73,6 +82,7 @@ pub(crate) struct EditedVersion {
 pub(crate) struct PartlyManagedFile<E> {
     file: FileResource,
     edit: Arc<E>,
+    share: Arc<FileShare>,
 }
 
 /// The managed part, as other modules see it.
@@ -116,7 +126,6 @@ impl resource::Drift for PartDrift {
 }
 
 /// The present contents of the file, as far as a plan knows them.
-#[derive(PartialEq)]
 enum PresentText {
     Unknown(String),
     Known(Option<Vec<u8>>),
@@ -125,6 +134,7 @@ enum PresentText {
 impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) fn new(path: &Path, edit: E, context: &BuildContext<'_>) -> Self {
         let path = normalize_path(path);
+        let share = Arc::new(FileShare::new(&path));
         let desired = FileSpec {
             slow: remote_mounts::any_remote(std::iter::once(path.as_path())),
             path,
@@ -146,7 +156,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             graph_paths: Arc::default(),
         };
         let file = FileResource::new(desired, context);
-        Self { file, edit: Arc::new(edit) }
+        Self { file, edit: Arc::new(edit), share }
     }
 
     /// Lets a command accept or refuse each new version.
@@ -169,11 +179,24 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     }
 
     pub(crate) async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
-        let before = match self.read_present(context).await? {
-            PresentText::Unknown(why) => return Ok(CheckResult::Unknown(why)),
-            PresentText::Known(before) => before,
+        let is_shared = self.share.is_crowded() && context.purpose == Purpose::Converge && !self.file.desired.slow;
+        let (file_exists, version) = if is_shared {
+            let present = self.share.present_version(self.read_file()).await?;
+            let version = match self.share.is_still_right(&present, |line| self.edit.is_concerned_by(line)) {
+                true => None,
+                false => self.edit.new_version(present.contents.as_deref())?,
+            };
+            if version.is_none() {
+                self.share.set_right_in(&present);
+            }
+            (present.contents.is_some(), version)
+        } else {
+            match self.read_present(context).await? {
+                PresentText::Unknown(why) => return Ok(CheckResult::Unknown(why)),
+                PresentText::Known(before) => (before.is_some(), self.edit.new_version(before.as_deref())?),
+            }
         };
-        let Some(version) = self.edit.new_version(before.as_deref())? else {
+        let Some(version) = version else {
             let unsynced =
                 context.purpose == Purpose::Converge && self.file.flags.0.sync_pending.load(Ordering::Relaxed);
             let sync_drift = || PartDrift {
@@ -188,10 +211,10 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             CheckResult::Drifted(file_drift) => CheckResult::Drifted(PartDrift {
                 file_drift,
                 difference: Some(version.difference),
-                overlap: match before {
-                    None => PackageOverlap::Creates,
-                    Some(_) if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
-                    Some(_) => PackageOverlap::ChangesRequired,
+                overlap: match file_exists {
+                    false => PackageOverlap::Creates,
+                    true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
+                    true => PackageOverlap::ChangesRequired,
                 },
             }),
             CheckResult::Unknown(why) => CheckResult::Unknown(why),
@@ -200,34 +223,79 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     }
 
     pub(crate) async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let edit = Arc::clone(&self.edit);
+        let new_version = move |before: Option<&[u8]>| Ok(edit.new_version(before)?.map(|it| (it.after, it.change)));
+        // A `check` judges the change of its own resource, and a secret must not enter the undo store with another's.
+        let desired = &self.file.desired;
+        let may_share = self.share.is_crowded() && desired.check.is_none() && !desired.sensitive;
+        let mut queued =
+            (may_share && drift.difference.is_some()).then(|| self.share.queue(Box::new(new_version.clone())));
         let _lock = self.edit_lock().lock().await;
         if drift.difference.is_none() {
             return self.file.apply(drift.file_drift, context).await;
         }
+        if let Some(result) = &mut queued {
+            if result.is_empty() {
+                self.write_queued(context).await;
+            }
+            if let Ok(result) = result.try_recv() {
+                return result;
+            }
+        }
+        self.edit_file(context, new_version).await
+    }
+
+    /// Makes all queued edits in one write. One that fails by itself gets no result, and reports its own fault later.
+    async fn write_queued(&self, context: &ApplyContext) {
+        let queued = self.share.gather().await;
+        let mut results = Vec::new();
+        let new_version = |before: Option<&[u8]>| {
+            let mut after: Option<Vec<u8>> = None;
+            results.clear();
+            for (new_version, _) in &queued {
+                results.push(new_version(after.as_deref().or(before)).ok().map(|version| match version {
+                    Some((contents, change)) => {
+                        after = Some(contents);
+                        Applied::changed(change)
+                    }
+                    None => Applied::Unchanged,
+                }));
+            }
+            // Edits that undo each other would never end.
+            Ok(after.filter(|after| Some(&after[..]) != before).map(|after| (after, "")))
+        };
+        let written = self.edit_file(context, new_version).await;
+        for ((_, sender), applied) in queued.into_iter().zip(results) {
+            let result = match (&written, applied) {
+                (_, None) | (Ok(Applied::Unchanged), Some(Applied::Changed { .. })) => continue,
+                (Ok(_), Some(applied)) => Ok(applied),
+                (Err(fault), Some(_)) => Err(fault.clone()),
+            };
+            // Each repair is awaited to its end, so the receiver exists.
+            drop(sender.send(result));
+        }
+    }
+
+    /// Reads, edits and replaces the file. Starts again if another program has changed it meanwhile.
+    async fn edit_file(
+        &self,
+        context: &ApplyContext,
+        mut new_version: impl FnMut(Option<&[u8]>) -> Result<Option<(Vec<u8>, &'static str)>, Fault>,
+    ) -> Result<Applied, Fault> {
+        let check_context = CheckContext::for_cause(context.cause);
         for _ in 0..EDIT_ATTEMPTS_MAX {
-            if let Some(applied) = self.try_edit(context).await? {
-                return Ok(applied);
+            let before = self.read_file().await?;
+            let Some((after, change)) = new_version(before.as_deref())? else { return Ok(Applied::Unchanged) };
+            let file = self.with_contents(after);
+            // The repair notices changes since this check, but not those before it.
+            if let CheckResult::Drifted(drift) = file.check(&check_context).await?
+                && self.read_file().await? == before
+                && let Applied::Changed { .. } = file.apply(drift, context).await?
+            {
+                return Ok(Applied::changed(change));
             }
         }
         Err(Fault::path("edit", &self.file.desired.path, "another program keeps writing it"))
-    }
-
-    /// Reads, edits and replaces the file. Returns `None`, and leaves the file alone, if it has changed meanwhile.
-    async fn try_edit(&self, context: &ApplyContext) -> Result<Option<Applied>, Fault> {
-        let check_context = CheckContext::for_cause(context.cause);
-        let present = self.read_present(&check_context).await?;
-        let PresentText::Known(before) = &present else { return Ok(Some(Applied::Unchanged)) };
-        let Some(version) = self.edit.new_version(before.as_deref())? else { return Ok(Some(Applied::Unchanged)) };
-        let file = self.with_contents(version.after);
-        let CheckResult::Drifted(drift) = file.check(&check_context).await? else { return Ok(None) };
-        // The repair notices changes since this check, but not those before it.
-        if self.read_present(&check_context).await? != present {
-            return Ok(None);
-        }
-        Ok(match file.apply(drift, context).await? {
-            Applied::Unchanged => None,
-            Applied::Changed { .. } => Some(Applied::changed(version.change)),
-        })
     }
 
     /// The same file with `contents` as its desired contents.
@@ -246,18 +314,21 @@ impl<E: FileEdit> PartlyManagedFile<E> {
 
     async fn read_present(&self, context: &CheckContext) -> Result<PresentText, Fault> {
         match self.file.path_forecast(&context.planned_effects) {
-            Err(why) => return Ok(PresentText::Unknown(why)),
-            Ok(PathForecast::Present) => {}
-            Ok(PathForecast::NewParent | PathForecast::NewAncestor) => return Ok(PresentText::Known(None)),
+            Err(why) => Ok(PresentText::Unknown(why)),
+            Ok(PathForecast::Present) => self.read_file().await.map(PresentText::Known),
+            Ok(PathForecast::NewParent | PathForecast::NewAncestor) => Ok(PresentText::Known(None)),
         }
+    }
+
+    async fn read_file(&self) -> Result<Option<Vec<u8>>, Fault> {
         let path = self.file.desired.path.clone();
         if !self.file.desired.slow
             && let Some(contents) = read_bounded(&path, INLINE_BYTES_MAX)?
         {
-            return Ok(PresentText::Known(contents));
+            return Ok(contents);
         }
         match run_blocking(move || read_bounded(&path, EDITED_BYTES_MAX).map(|contents| (contents, path))).await?? {
-            (Some(contents), _) => Ok(PresentText::Known(contents)),
+            (Some(contents), _) => Ok(contents),
             (None, path) => {
                 Err(Fault::path("edit", &path, format!("it is larger than {} MiB", EDITED_BYTES_MAX >> 20)))
             }

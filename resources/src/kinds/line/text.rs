@@ -91,6 +91,14 @@ impl FileEdit for PartEdit {
             ManagedPart::Block { lines: wanted, begin, end } => self.edit_block(lines, wanted, begin, end),
         })
     }
+
+    fn is_concerned_by(&self, changed: &[u8]) -> bool {
+        let (ManagedPart::Line { line, versions }, InsertPosition::End) = (&self.part, &self.position) else {
+            return true;
+        };
+        line.as_ref().is_some_and(|line| changed == line.as_bytes())
+            || versions.as_ref().is_some_and(|it| it.matches(changed))
+    }
 }
 
 impl PartEdit {

@@ -20,7 +20,7 @@ fn parse_stat(stat: &str) -> Option<Process> {
     Some(Process { pid: Pid::from_raw(pid.parse().ok()?)?, parent: fields.next()?.ok()?, group: fields.next()?.ok()? })
 }
 
-/// Signals all descendants outside of `spared_group`, parents first, so that a script does not go on with its next line.
+/// Signals all descendants outside of `spared_group`, parents first, so that a script does not continue with its next line.
 pub fn signal_descendants(signal: Signal, spared_group: Option<Pid>) {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use mgmt_engine::cluster_semaphores::{LeaseDeadlines, LeaseWatch};
+use mgmt_engine::resource::{LeaseDeadlines, LeaseWatch};
 
 use crate::system::keeper::{self, KeptExit, LeaseNews, Terminator};
 

@@ -8,10 +8,9 @@ use futures_util::stream::{BoxStream, StreamExt as _, unfold};
 
 use mgmt_store::client::watch::{WatchBatch, WatchError};
 use mgmt_store::model::event::KeyChange;
-use mgmt_store::{Key, Proposer};
+use mgmt_store::{Key, Proposer, Space};
 
 use crate::control::key_watch::{KeyWatch, WatchItem};
-use crate::control::pipe::USER_KEY_PREFIX;
 use crate::control::pipe::line::{PipeAnswer, PipeErrorCode, print_answer};
 
 struct PipeWatch<'a> {
@@ -108,5 +107,5 @@ impl PipeWatch<'_> {
 
 /// The name that people use for a key.
 pub(super) fn user_key(key: &Key) -> &str {
-    key.as_str().strip_prefix(USER_KEY_PREFIX).unwrap_or_default()
+    key.as_str().strip_prefix(Space::Keys.prefix()).unwrap_or_default()
 }

@@ -79,7 +79,8 @@ fn an_export_that_contradicts_an_earlier_resource_is_skipped() {
         h: it would undo the change of line[port] in /p/edited
         i: file[gone] decides all of /p/gone
         j: it would remove the home of user[a]
-    "#]].assert_eq(&skipped);
+    "#]]
+    .assert_eq(&skipped);
     assert_eq!(Vec::from_iter(assembled.exchange.collected.iter().map(|it| &it.host)), ["b", "d"]);
 }
 

@@ -264,7 +264,7 @@ impl Engine {
         }
     }
 
-    /// Whether a vertex cannot run because one that it depends on, directly or not, has failed or keeps failing.
+    /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         self.shared.lock().schedule.is_behind_failure(id)
     }

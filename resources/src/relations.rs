@@ -29,6 +29,8 @@ pub struct ResourceRelations {
     pub edits: Option<EditedLines>,
     /// Something other than a path that only one resource may own, such as `the unit nginx.service`.
     pub exclusive_name: Option<String>,
+    /// Like `exclusive_name`, but only against exports: old graphs may have two resources for it.
+    pub closed_to_exports: Option<Box<str>>,
     /// The states in which it keeps things that other resources may manage as well.
     pub keeps: Vec<KeptState>,
     /// The directory from which it removes entries that no resource manages.

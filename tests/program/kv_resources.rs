@@ -107,7 +107,8 @@ fn an_entry_follows_the_health_of_its_host() {
         "b.yaml",
         format!(
             "resources:\n  exec: [{{name: service, cmd: test -e {root}service, watchfiles: [{root}service]}}]\n  \
-             kv: [{{name: backends, mapped: true, value: 80, while_healthy: true, after: ['exec[service]']}}]"
+             noop: [{{name: between, after: ['exec[service]']}}]\n  \
+             kv: [{{name: backends, mapped: true, value: 80, while_healthy: true, after: ['noop[between]']}}]"
         ),
     );
     let balancer = bench.agent(["run", "--hostname", "a", "a.yaml"]);
@@ -129,4 +130,13 @@ fn an_entry_follows_the_health_of_its_host() {
     assert_eq!((bench.read("list").as_str(), web.log_count("written")), ("1", 0), "{}", web.log());
     web.kill();
     has_backends("0");
+}
+
+#[test]
+fn a_collected_key_yields_to_a_local_one() {
+    let bench = ProgramDirectory::new();
+    let graph =
+        "collect: [{kind: kv}]\nresources: {kv: [{name: x, value: local}, {name: '@@other', key: x, value: b}]}";
+    bench.write("g.yaml", graph);
+    bench.agent(["run", "g.yaml"]).wait_for_log("the key x already belongs to kv[x]", 1);
 }

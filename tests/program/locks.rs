@@ -1,10 +1,12 @@
 //! No process of a command outlives its lock, whoever dies or hangs. A single host runs on loopback.
 
+use std::os::unix::process::CommandExt as _;
+
 use mgmt_testkit::directory::ProgramDirectory;
 use mgmt_testkit::proc_folder::{any_process_with, processes_with};
-use mgmt_testkit::process::TestProcess;
+use mgmt_testkit::process::{MGMT, TestProcess};
 use mgmt_testkit::wait::wait_until;
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 /// The agent of a host that is a mesh alone. Its script `job` starts a daemon in another session, and waits.
 struct LockHost {
@@ -90,11 +92,25 @@ fn a_command_is_gone_before_the_next_begins_however_mgmt_lock_ends() {
 }
 
 #[test]
+fn a_signal_to_the_whole_process_group_leaves_nothing_either() {
+    for signal in [Signal::KILL, Signal::INT] {
+        let host = LockHost::idle("");
+        // The test program may have been started with SIGINT ignored.
+        let mut command = host.bench.command_of(&["env", "--default-signal=INT", &MGMT], ["lock", "x", "--", "./job"]);
+        let mut holder = TestProcess::spawn_logged(command.process_group(0));
+        host.wait_for_daemons();
+        kill_process_group(Pid::from_raw(holder.pid().cast_signed()).unwrap(), signal).unwrap();
+        host.expect_next_holder_alone();
+        assert_eq!(holder.wait_for_exit(), 128 + signal.as_raw());
+    }
+}
+
+#[test]
 fn a_command_does_not_outlive_its_keeper() {
     let host = LockHost::idle(IGNORES_TERM);
     let mut holder = host.hold("1h");
     let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", holder.pid()));
-    let keeper = rustix::process::Pid::from_raw(children.unwrap().trim().parse().unwrap()).unwrap();
+    let keeper = Pid::from_raw(children.unwrap().trim().parse().unwrap()).unwrap();
     kill_process(keeper, Signal::KILL).unwrap();
     assert_eq!(holder.wait_for_exit(), 137);
     host.expect_next_holder_alone();

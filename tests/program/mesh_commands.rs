@@ -261,6 +261,23 @@ fn a_lock_is_held_by_one_command_at_a_time() {
 }
 
 #[test]
+fn the_pipe_fails_when_its_agent_dies() {
+    let founder = FoundedMesh::new();
+    let mut pipe = KvPipeProcess::start(&founder);
+    assert!(pipe.request("1 FOLLOW a").starts_with("1 OK "));
+    founder.bench.mgmt(["kv", "put", "a b", "c"]).expect_code(0);
+    assert_eq!(pipe.read_line(), "1 ODD a b");
+    // Its output is a file, so it copies.
+    let mut command = founder.bench.command(["kv", "pipe"]);
+    let mut copier = TestProcess::spawn_logged_to(command.stdin(Stdio::piped()), &founder.bench.path("answers"));
+    let mut input = copier.take_stdin();
+    input.write_all(b"2 LEADER\n").unwrap();
+    copier.wait_for_log("2 OK", 1);
+    founder.agent.kill();
+    assert_eq!((pipe.process.wait_for_exit(), copier.wait_for_exit()), (69, 69));
+}
+
+#[test]
 fn the_pipe_answers_every_request() {
     let founder = FoundedMesh::new();
     let mut pipe = KvPipeProcess::start(&founder);

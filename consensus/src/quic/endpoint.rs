@@ -215,6 +215,13 @@ async fn complete_handshake(shared: Arc<EndpointInner>, incoming: quinn::Incomin
     };
     let connection = match connection {
         Ok(Ok(connection)) => connection,
+        // One of the two hosts is stopping, or no longer needs the connection.
+        Ok(Err(quinn::ConnectionError::LocallyClosed | quinn::ConnectionError::ApplicationClosed(_))) => return,
+        Ok(Err(quinn::ConnectionError::ConnectionClosed(close)))
+            if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR =>
+        {
+            return;
+        }
         Ok(Err(error)) => return shared.throttled_log.report(ThrottledKind::Handshake, from, &error),
         Err(_elapsed) => return shared.throttled_log.report(ThrottledKind::Handshake, from, &"timed out"),
     };

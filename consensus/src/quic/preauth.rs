@@ -129,8 +129,10 @@ impl PreauthServer {
         let request = PreauthRequest { protocol, from, exporter, message: message.into(), respond: answer };
         self.preauth_requests.send(request).await.map_err(|_closed| "this host accepts no requests")?;
         let answer = answered.await.map_err(|_dropped| "it has no response")?;
-        sender.write_all(&answer).await.map_err(|_ended| "the client has disconnected")?;
-        sender.finish().map_err(|_ended| "the client has disconnected")?;
+        if sender.write_all(&answer).await.is_err() || sender.finish().is_err() {
+            tracing::debug!(%from, "a pre-auth client has not waited for its answer");
+            return Ok(());
+        }
         // The client closes the connection after it has read the response. Closing it here first could lose the
         // response.
         connection.closed().await;

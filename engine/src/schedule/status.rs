@@ -29,7 +29,7 @@ impl Schedule {
         self.slots.iter().map(|slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for)).collect()
     }
 
-    /// Whether a vertex cannot run because one that it depends on, directly or not, has failed or keeps failing.
+    /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         let is_failing = |slot: &u32| {
             let vertex = &self.vertices[*slot as usize];
@@ -40,8 +40,7 @@ impl Schedule {
         let mut visited = HashSet::new();
         while let Some(slot) = unvisited.pop() {
             let successors = self.successors.edges_of(slot).map(|edge| self.successors.edge(edge).0);
-            unvisited
-                .extend(successors.filter(|next| self.vertices[*next as usize].blockers > 0 && visited.insert(*next)));
+            unvisited.extend(successors.filter(|next| visited.insert(*next)));
         }
         visited.iter().any(|slot| self.vertices[*slot as usize].id == *id)
     }

@@ -1,7 +1,7 @@
 //! A keeper is a process that runs one command under a lock, and ends all its processes before the lock's lease does.
 //!
 //! It has its own timer, so it acts also when the agent hangs or is dead. It is a child subreaper, so no process can
-//! escape it. It makes no process group, so the command keeps its terminal. A command that ends by itself leaves its
+//! escape it. The command stays in the process group of its caller, so it keeps its terminal. A command that ends by itself leaves its
 //! daemons running. This module must not know what a lock is.
 
 mod descendants;
@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgrp, getpid, set_child_subreaper, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgrp, getpid, set_child_subreaper, setpgid, wait};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
@@ -101,7 +101,7 @@ struct Keeper {
     /// When the keeper saw that the time to stop had passed.
     overdue_since_ms: Option<u64>,
     lost: Option<String>,
-    /// The terminal has sent ^C or ^\.
+    /// The terminal has sent ^C or ^\ to the command.
     was_interrupted: bool,
     has_sent_term: bool,
     grace_end_ms: Option<u64>,
@@ -128,6 +128,11 @@ pub async fn run(
     let (mut terminate, mut hang_up) = (SignalListener::new(Signal::TERM)?, SignalListener::new(Signal::HUP)?);
     let (mut interrupt, mut quit) = (SignalListener::new(Signal::INT)?, SignalListener::new(Signal::QUIT)?);
     let mut keeper = Keeper::new(Pid::from_child(&command.spawn()?), deadlines);
+    if terminator == Terminator::Person {
+        // Otherwise `kill -9 %1` would end the keeper too, and leave the processes that have other groups.
+        setpgid(None, None)
+            .unwrap_or_else(|error| tracing::warn!("the keeper cannot leave its process group: {error}"));
+    }
     loop {
         if let Some(exit) = keeper.reap()? {
             return Ok(exit);

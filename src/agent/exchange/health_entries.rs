@@ -13,19 +13,22 @@ use mgmt_engine::Id;
 use mgmt_engine::runner::Engine;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
+use mgmt_resources::HostServices;
 
 use crate::exchange::ExchangeReport;
+use crate::kinds::kv::WithheldEntries;
 
 /// The time between two renewals, and the limit of each. A failure counts when two rounds in a row see it.
 const ROUND: Duration = Duration::from_millis(1500);
 
 /// Runs until it is dropped. `graph_changed` ends the sleep of a graph without such entries.
 pub async fn keep_alive(
-    mesh_handle: MeshHandle,
+    host: Arc<HostServices>,
     engine: Arc<Engine>,
     report: Arc<ExchangeReport>,
     graph_changed: Arc<tokio::sync::Notify>,
 ) {
+    let (mesh_handle, withheld) = (MeshHandle::from_host_extensions(&host), WithheldEntries::of(&host));
     let mut failing_before = BTreeSet::new();
     loop {
         let entries = report.graph_exchange().health_entries.clone();
@@ -38,6 +41,11 @@ pub async fn keep_alive(
         let failing: BTreeSet<Id> =
             entries.iter().map(|(id, _)| id).filter(|id| engine.is_behind_failure(id)).cloned().collect();
         let is_healthy = |id| !(failing.contains(id) && failing_before.contains(id));
+        let was_withheld =
+            withheld.replace(entries.iter().filter(|(id, _)| !is_healthy(id)).map(|(_, map)| map.clone()).collect());
+        for (id, _) in entries.iter().filter(|(id, map)| is_healthy(id) && was_withheld.contains(map)) {
+            engine.recheck(|other, _| other == id);
+        }
         join_all(entries.iter().map(|(id, map)| renew_or_withdraw(&node, id, map, is_healthy(id)))).await;
         failing_before = failing;
         next_round.await;

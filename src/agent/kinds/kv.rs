@@ -6,6 +6,7 @@
 
 mod drift;
 mod follow;
+mod withheld;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,8 @@ use crate::kinds::kv::follow::KvTarget;
 
 use drift::{DesiredValue, KvDrift, parse_number};
 use follow::{ObstacleKind, WriteObstacle};
+
+pub use withheld::WithheldEntries;
 
 /// Longest wait of a first check for the latest state. After that, this host's replica is used as it is, so that known
 /// values stay in force without a quorum.
@@ -96,6 +99,7 @@ struct KvResource {
 struct StoreAccess {
     mesh_handle: MeshHandle,
     write_obstacle: Arc<WriteObstacle>,
+    withheld: WithheldEntries,
 }
 
 impl PartialEq for StoreAccess {
@@ -108,7 +112,7 @@ impl Resource for KvResource {
     type Drift = KvDrift;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let StoreAccess { mesh_handle, write_obstacle } = self.store.clone();
+        let StoreAccess { mesh_handle, write_obstacle, .. } = self.store.clone();
         Ok(ResourceWatch::Task(Box::pin(follow::watch_key(
             mesh_handle,
             write_obstacle,
@@ -125,6 +129,9 @@ impl Resource for KvResource {
             Ok(None) => return Ok(CheckResult::NotReady("this host to join the mesh".into())),
             Err(error) => return Err(no_mesh(&error)),
         };
+        if self.while_healthy && matches!(&self.target, KvTarget::MapEntry(map) if self.store.withheld.contains(map)) {
+            return Err(Fault::new("withdrawn while a resource before it fails"));
+        }
         // Later checks are caused by the watch, which reads this host's replica.
         if !is_plan && matches!(context.cause, Cause::First | Cause::Reload) {
             let result = node.client.read(ReadConsistency::Linearizable(FIRST_READ_TIMEOUT), |_| ()).await;
@@ -307,9 +314,16 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
                 target,
                 desired,
                 while_healthy,
-                store: StoreAccess::new(MeshHandle::from_host_extensions(context.host)),
+                store: StoreAccess {
+                    withheld: WithheldEntries::of(context.host),
+                    ..StoreAccess::new(MeshHandle::from_host_extensions(context.host))
+                },
             });
+            // Several hosts may raise one number.
+            let written =
+                (!only_raise).then(|| format!("the {} {name}", if mapped { "entry in the map" } else { "key" }));
             let relations = ResourceRelations {
+                closed_to_exports: written.map(Into::into),
                 needs_mesh: true,
                 health_map: while_healthy.then(|| name.into()),
                 ..ResourceRelations::default()
@@ -331,7 +345,7 @@ fn parse_map_name(map: &str) -> Result<KvTarget, String> {
 
 impl StoreAccess {
     fn new(mesh_handle: MeshHandle) -> Self {
-        Self { mesh_handle, write_obstacle: Arc::default() }
+        Self { mesh_handle, write_obstacle: Arc::default(), withheld: WithheldEntries::default() }
     }
 }
 

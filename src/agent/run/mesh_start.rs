@@ -96,7 +96,12 @@ impl Agent {
             .set_probe(Box::new(move || Some(probed_state.progress(&probed_mesh.node()?.store))));
         if !self.settings.options.noop {
             let (report, wake) = (Arc::clone(&self.exchange.report), Arc::clone(&self.exchange.has_health_entries));
-            self.upkeep.spawn(health_entries::keep_alive(mesh_handle.clone(), Arc::clone(&self.engine), report, wake));
+            self.upkeep.spawn(health_entries::keep_alive(
+                Arc::clone(&self.host),
+                Arc::clone(&self.engine),
+                report,
+                wake,
+            ));
         }
         let cache_file = ExportCacheFile::in_directory(self.settings.state.directory());
         self.exchange.mesh_exchange = Some(Exchange::start(&mesh, mesh_handle, state, cache_file));

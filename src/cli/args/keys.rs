@@ -177,7 +177,8 @@ Requests and their answers:
 
 Changes that a watch reports:
   ID EV KEY VALUE  the key was written
-  ID ODD KEY       the key was written, but the value does not fit in a line
+  ID ODD KEY       the key was written, but has spaces, or a value that does not
+                   fit in a line
   ID DEL KEY       the key was deleted
 
 Only FOLLOW reports these too. To resume, on any host, use the last REVISION:
@@ -226,7 +227,7 @@ pub struct LockArgs {
     /// Wait up to SECONDS for the lock [default: do not wait]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub wait: Option<Duration>,
-    /// Release the lock SECONDS after the mesh last heard from this host; at least 5
+    /// Release the lock SECONDS after the mesh last heard from this host; less than 5 counts as 5
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "15")]
     pub ttl: Duration,
     /// The agent to ask.

@@ -21,6 +21,10 @@ use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
 use crate::cli::graph::{puppet, source};
 
+/// The least idle time of a batch run whose mesh exists only during the runs. Two hosts that end sooner would take the
+/// majority away from a third one that has started with them.
+const BATCH_FOUNDER_IDLE_TIME: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// Runs `mgmt run`.
 ///
 /// # Errors
@@ -53,8 +57,10 @@ pub fn run(
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
+    let is_batch_founder = transient && mesh.flags.expect.is_some_and(|hosts| hosts > 1);
+    let idle_time = if is_batch_founder { idle_time.max(BATCH_FOUNDER_IDLE_TIME) } else { idle_time };
     let mut known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
-    known_exports.may_be_old = transient && mesh.flags.expect.is_some();
+    known_exports.may_be_old = is_batch_founder;
     let place = (state.directory(), args.host_dir.hostname.as_deref());
     let compiler = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {

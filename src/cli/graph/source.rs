@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
+use mgmt_agent::kinds::kv::WithheldEntries;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Printable;
@@ -230,7 +231,7 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
         noop,
         protected_paths,
         safety,
-        extensions: Extensions::default().with(MeshHandle::new()),
+        extensions: Extensions::default().with(MeshHandle::new()).with(WithheldEntries::default()),
         ..HostServices::with(watches)
     }))
 }

@@ -5,16 +5,18 @@
 
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mgmt_base::control::keys::LockLine;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlStream, connect_to_agent};
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::LeaseDeadlines;
 use mgmt_resources::system::keeper::{self, LeaseNews, SignalListener, Terminator};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::cli::args::keys::LockArgs;
 use crate::cli::mesh::kv::{millis, whole_seconds};
@@ -42,6 +44,10 @@ pub fn run(args: &LockArgs) -> Result<ExitCode, Failure> {
     if parent != *Pid::as_raw(process::getppid()).to_string() {
         return Err(Failure::new(Exit::TryAgain, "mgmt lock was killed"));
     }
+    if let Some(semaphore) = args.name.strip_prefix("cluster/") {
+        let name = Escaped(semaphore.rsplit_once(':').map_or(semaphore, |(name, _)| name));
+        tracing::warn!("this is another lock than the semaphore cluster/{name}: for that, use `mgmt lock {name}`");
+    }
     let (stream, granted) = acquire(args)?;
     runtime.block_on(run_locked(args, stream, &granted))
 }
@@ -54,31 +60,41 @@ fn process_failure(error: std::io::Error) -> Failure {
 async fn start_keeper() -> std::io::Result<ExitCode> {
     process::set_child_subreaper(Some(process::getpid()))?;
     let (mut terminate, mut hang_up) = (SignalListener::new(Signal::TERM)?, SignalListener::new(Signal::HUP)?);
-    // A terminal sends these to the keeper and the command too.
-    let _left_to_the_command = (SignalListener::new(Signal::INT)?, SignalListener::new(Signal::QUIT)?);
+    let (mut interrupt, mut quit) = (SignalListener::new(Signal::INT)?, SignalListener::new(Signal::QUIT)?);
     let mut command = Command::new("/proc/self/exe");
     // With another name, `pkill -9 mgmt` leaves the keeper alive to end the command.
     command.arg0("keeper").args(std::env::args_os().skip(1)).env(PARENT_VARIABLE, std::process::id().to_string());
     let mut child = tokio::process::Command::from(command).spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it was not waited for yet");
+    let mut was_interrupted = false;
     let status = loop {
         let signal = tokio::select! {
             biased;
-            status = child.wait() => break status?,
             () = terminate.next() => Signal::TERM,
             () = hang_up.next() => Signal::HUP,
+            () = interrupt.next() => Signal::INT,
+            () = quit.next() => Signal::QUIT,
+            status = child.wait() => break status?,
         };
+        was_interrupted |= signal == Signal::INT;
         process::kill_process(pid, signal)?;
     };
-    let Some(signal) = status.signal() else {
-        return Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
-    };
-    loop {
+    if status.signal() == Some(Signal::KILL.as_raw()) {
+        tracing::error!("the keeper of the command was killed; killing the command");
+    }
+    let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    while status.signal().is_some() {
         keeper::signal_descendants(Signal::KILL, None);
         if process::wait(WaitOptions::empty()).is_err() {
-            return Ok(ExitCode::from(u8::try_from(128 + signal).unwrap_or(1)));
+            break;
         }
     }
+    if was_interrupted && code == 128 + Signal::INT.as_raw() {
+        // A shell ends its loop only if ^C has ended the program. Only exec gives the signal its default action back.
+        let error = Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec();
+        tracing::debug!("cannot end with SIGINT: {error}");
+    }
+    Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
 /// Asks for the lock until the time to wait is over, also across a lost majority and a restart of the agent.

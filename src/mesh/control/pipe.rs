@@ -24,7 +24,7 @@ use mgmt_store::{
     StoreHandle, ValueBytes,
 };
 
-use crate::control::key_watch::KeyWatches;
+use crate::control::key_watch::{CUT_OFF_AFTER, KeyWatches};
 
 use line::{InputLine, LineSplitter, PipeAnswer, PipeErrorCode, PipeRequest};
 use watches::{PipeWatches, user_key};
@@ -193,6 +193,7 @@ fn failed_result(error: StoreCallError) -> OperationResult {
 }
 
 /// The next step for a line.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and a box would cost each request an allocation")]
 enum NextStep {
     Call(Box<str>, PipeOperation),
     Done,
@@ -239,6 +240,11 @@ impl<P: Proposer> PipeConnection<'_, P> {
                 let id = id.to_owned();
                 self.open_watch(&id, request);
                 return Some(NextStep::Done);
+            }
+            Ok(PipeCommand::Leader)
+                if store.watches.age_ms().is_some_and(|ms| Duration::from_millis(ms) > CUT_OFF_AFTER) =>
+            {
+                PipeAnswer::LeaderIndex(-1)
             }
             Ok(PipeCommand::Leader) => PipeAnswer::LeaderIndex((store.leader)()),
             Ok(PipeCommand::Age) => {

@@ -30,6 +30,7 @@ pub(super) struct Claims {
     also_written: HashMap<OsString, usize>,
     homes: BTreeMap<OsString, usize>,
     exclusive_names: HashMap<String, usize>,
+    closed_to_exports: HashMap<Box<str>, usize>,
     kept_states: HashMap<String, (&'static str, usize)>,
 }
 
@@ -85,6 +86,9 @@ impl Claims {
         if let Some(name) = &relations.exclusive_name {
             self.exclusive_names.entry(name.clone()).or_insert(owner);
         }
+        if let Some(name) = &relations.closed_to_exports {
+            self.closed_to_exports.entry(name.clone()).or_insert(owner);
+        }
         for KeptState { property, value } in &relations.keeps {
             self.kept_states.entry(property.clone()).or_insert((*value, owner));
         }
@@ -111,6 +115,11 @@ impl Claims {
     pub(super) fn export_contradiction(&mut self, relations: &ResourceRelations) -> Option<String> {
         if let Some(why) = self.contradiction(relations) {
             return Some(why);
+        }
+        if let Some((name, owner)) =
+            relations.closed_to_exports.as_ref().and_then(|it| self.closed_to_exports.get_key_value(it))
+        {
+            return Some(format!("{name} already belongs to {}", self.owners[*owner]));
         }
         let owned = self.real_path_of(relations);
         if let Some(path) = &owned {

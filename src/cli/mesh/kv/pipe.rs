@@ -16,10 +16,10 @@ use crate::cli::args::keys;
 /// Bytes copied at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Runs until standard input ends and every request is answered, or until the agent stops.
+/// Runs until standard input ends and every request is answered.
 ///
 /// # Errors
-/// There is no agent or mesh, or output cannot be written.
+/// There is no agent or mesh, the agent stops, or output cannot be written.
 pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     let mut stream = match pass_pipes(args) {
         Ok(stream) => stream,
@@ -28,7 +28,7 @@ pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
             return copy_through_socket(args);
         }
     };
-    match stream.next::<Option<i32>>()?.flatten() {
+    match stream.next::<Option<i32>>()?.ok_or_else(agent_stopped)? {
         Some(number) => Err(Failure::output(&std::io::Error::from_raw_os_error(number))),
         None => Ok(Exit::Done),
     }
@@ -54,9 +54,12 @@ fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     let mut reader = stream.into_inner();
     let mut writer = reader.get_ref().try_clone().map_err(|e| Failure::output(&e))?;
+    let (end_sender, end_of_input) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         // If either end breaks, the other thread sees the same connection end and reports it.
-        copy(&mut std::io::stdin().lock(), &mut writer).ok();
+        if !matches!(copy(&mut std::io::stdin().lock(), &mut writer), Err(CopyError::Write(_))) {
+            end_sender.send(()).ok();
+        }
         writer.shutdown(Shutdown::Write).ok();
     });
     let mut out = std::io::stdout().lock();
@@ -64,8 +67,9 @@ fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     reader.consume(buffered.len());
     out.write_all(&buffered).and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;
     match copy(reader.get_mut(), &mut out) {
-        Ok(()) => Ok(Exit::Done),
-        Err(CopyError::Read) => Err(agent_stopped()),
+        // A running agent ends the connection only after the last answer.
+        Ok(()) if end_of_input.try_recv().is_ok() && connect_to_agent(&args.host_dir).is_ok() => Ok(Exit::Done),
+        Ok(()) | Err(CopyError::Read) => Err(agent_stopped()),
         Err(CopyError::Write(error)) => Err(Failure::output(&error)),
     }
 }

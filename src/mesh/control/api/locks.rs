@@ -11,6 +11,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_store::client::{LeaseState, LockError, ReadConsistency};
+use mgmt_store::model::key::InvalidKey;
 use mgmt_store::model::outcome::{Clash, Missing};
 use mgmt_store::model::record::{LockClaim, LockRecord};
 use mgmt_store::{CommandError, Key, Keyspace, Space, StoreCallError};
@@ -77,6 +78,7 @@ fn lock_failure(node: &Node, name: &str, error: LockError) -> Failure {
     let record = Key::lock(name).ok().and_then(|key| node.store.read(|keyspace| keyspace.lock(&key)));
     let name = Escaped(name);
     match (error, record) {
+        (LockError::Name(InvalidKey::InvalidForm(_)), _) => Failure::new(Exit::Usage, "a lock needs a name"),
         (LockError::Name(error), _) => Failure::new(Exit::Usage, error),
         (LockError::Held, record) => {
             let holders = record.map(|record| format!(" on {}", hosts(&record.holders).join(", "))).unwrap_or_default();

@@ -199,7 +199,9 @@ pub fn print_answer(output: &mut Vec<u8>, id: &str, answer: PipeAnswer<'_>) {
             let age = age_ms.map_or_else(|| "-1".to_owned(), |age_ms| age_ms.to_string());
             write_line(&[b"OK", revision.to_string().as_bytes(), age.as_bytes()]);
         }
-        PipeAnswer::Put { key, value } if is_printable(value) => write_line(&[b"EV", key.as_bytes(), value]),
+        PipeAnswer::Put { key, value } if is_printable(value) && !key.contains(' ') => {
+            write_line(&[b"EV", key.as_bytes(), value])
+        }
         PipeAnswer::Put { key, .. } => write_line(&[b"ODD", key.as_bytes()]),
         PipeAnswer::Deleted { key } => write_line(&[b"DEL", key.as_bytes()]),
     }

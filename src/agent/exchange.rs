@@ -8,7 +8,6 @@ mod announcements;
 mod cache;
 pub mod cache_file;
 pub mod embed_sources;
-pub mod health_entries;
 pub mod report;
 pub mod semaphores;
 pub mod state;

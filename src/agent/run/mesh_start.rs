@@ -1,5 +1,7 @@
 //! Starts the mesh of a run, with the exchange of exports: at the start, or at the first reload whose graph needs one.
 
+mod health_entries;
+
 use std::sync::Arc;
 
 use mgmt_base::failure::{Exit, Failure};
@@ -10,8 +12,8 @@ use mgmt_mesh::settings::GraphMeshUse;
 use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_mesh::state::Mesh;
 
+use crate::exchange::Exchange;
 use crate::exchange::cache_file::ExportCacheFile;
-use crate::exchange::{Exchange, health_entries};
 use crate::run::Agent;
 use crate::settings::GraphSource;
 

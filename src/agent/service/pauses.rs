@@ -168,6 +168,15 @@ impl PauseFile {
     /// # Errors
     /// The file cannot be read, is damaged, or is too new.
     pub fn load(&self) -> Result<Vec<HostPause>, Failure> {
+        self.read().or_else(|failure| {
+            // Another operator may just have removed the file, or have reused it as a spare.
+            let directory = self.0.parent().and_then(|directory| File::open(directory).ok());
+            let _lock = directory.filter(|directory| directory.lock_shared().is_ok()).ok_or(failure)?;
+            self.read()
+        })
+    }
+
+    fn read(&self) -> Result<Vec<HostPause>, Failure> {
         if if_present(self.0.symlink_metadata()).map_err(|error| Failure::path("read", &self.0, &error))?.is_none() {
             return Ok(Vec::new());
         }
@@ -191,8 +200,7 @@ impl PauseFile {
     /// # Errors
     /// As for [`PauseFile::load`].
     pub fn in_force(&self) -> Result<Vec<HostPause>, Failure> {
-        let now = BootMoment::now();
-        Ok(self.load()?.into_iter().filter(|pause| !pause.time_left(&now).is_zero()).collect())
+        self.load().map(without_ended)
     }
 
     /// Changes the pauses that are in force, and drops the others. The result is on stable storage when this returns.
@@ -204,7 +212,7 @@ impl PauseFile {
         let directory = self.0.parent().expect("the file is in a state directory");
         let lock = create_private_directories(directory).and_then(|()| File::open(directory)).map_err(failure)?;
         lock.lock().map_err(failure)?;
-        let mut pauses = self.in_force()?;
+        let mut pauses = without_ended(self.read()?);
         change(&mut pauses);
         if pauses.is_empty() {
             return self.remove().and_then(|()| lock.sync_all()).map_err(failure);
@@ -268,6 +276,12 @@ impl PauseFile {
     }
 }
 
+fn without_ended(mut pauses: Vec<HostPause>) -> Vec<HostPause> {
+    let now = BootMoment::now();
+    pauses.retain(|pause| !pause.time_left(&now).is_zero());
+    pauses
+}
+
 fn is_spare(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|file| file.is_file() && file.len() >= SPARE_BYTES as u64)
 }
@@ -312,5 +326,24 @@ mod tests {
         let moments =
             [at("a", 400, 999_999), at("a", 1100, 0), at("b", 9999, 50_400), at("b", 0, 51_000), at("b", 9999, 7)];
         assert_eq!(moments.map(|now| pause.time_left(&now).as_millis()), [700, 0, 600, 0, 1000]);
+    }
+
+    #[test]
+    fn the_file_can_be_read_while_another_operator_ends_the_last_pause() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = PauseFile::in_directory(directory.path());
+        let (target, time) = (ResourceSelector::Everything, Duration::from_secs(3600));
+        let pause = HostPause::new(target, time, "anna".to_owned(), None, &HostIndex::default());
+        std::thread::scope(|scope| {
+            let operator = scope.spawn(|| {
+                for _ in 0..200 {
+                    file.change(|pauses| pauses.push(pause.clone())).unwrap();
+                    file.change(Vec::clear).unwrap();
+                }
+            });
+            while !operator.is_finished() {
+                file.load().unwrap();
+            }
+        });
     }
 }

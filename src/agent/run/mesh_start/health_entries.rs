@@ -22,7 +22,7 @@ use crate::kinds::kv::WithheldEntries;
 const ROUND: Duration = Duration::from_millis(1500);
 
 /// Runs until it is dropped. `graph_changed` ends the sleep of a graph without such entries.
-pub async fn keep_alive(
+pub(super) async fn keep_alive(
     host: Arc<HostServices>,
     engine: Arc<Engine>,
     report: Arc<ExchangeReport>,

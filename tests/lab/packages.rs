@@ -220,6 +220,9 @@ fn check_dnf_states(host: &SystemdHost) {
     soon("pa-1.0 pb-2.0 pc-2.0");
     host.write("/etc/mgmt/graph.yaml", &wanted("1.0-1"));
     soon("pa-1.0 pb-2.0 pc-1.0");
+    // A transaction holds the lock of rpm for a while after its packages are installed.
+    let has_ended = |change: &str| wait_until(change, || host.log().contains(change));
+    has_ended("changed from 2.0-1 to 1.0-1");
     let start = Instant::now();
     host.run(&["rpm", "-e", "pa"]);
     soon("pa-1.0 pb-2.0 pc-1.0");
@@ -227,6 +230,7 @@ fn check_dnf_states(host: &SystemdHost) {
     rpm(host, "pb", "3.0", "");
     host.run(&["dnf", "-q", "--refresh", "makecache"]);
     soon("pa-1.0 pb-3.0 pc-1.0");
+    has_ended("changed from 2.0-1 to 3.0-1");
     assert_eq!(agent.stop(), Some(0), "{}", host.log());
     host.run(&["rpm", "-e", "pa"]);
     let bad = [("torn", "installed"), ("pa", "installed"), ("nosuch", "installed"), ("pc", "9-9")];
@@ -275,7 +279,9 @@ fn check_dnf_errors(host: &SystemdHost) {
     fails_with(("dated", "1.0"), "its versions have an epoch: write 2:1.0");
     host.apply_ok(&graph_with_provider(&[("dated", "2:1.0")], "dnf"));
     host.sh("sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo");
-    fails_with(("unsigned", "installed"), "not signed");
+    // dnf 4 stops earlier, at the missing keys.
+    let is_dnf5 = host.sh("dnf --version").contains("dnf5");
+    fails_with(("unsigned", "installed"), if is_dnf5 { "not signed" } else { "GPG public keys" });
     host.sh("sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo");
 }
 

@@ -85,8 +85,8 @@ pub struct NodeSetup {
     pub seeds: Vec<Seed>,
     /// The bootstrap configuration, if this host was given one.
     pub bootstrap_config: Option<BootstrapConfig>,
-    /// The run ends by itself: its member id is released at the end, and it becomes no master. But see
-    /// [`NodeSetup::is_batch_founder`].
+    /// The run ends by itself: its member id is released at the end, and it becomes no master,
+    /// unless this host is one of those that bootstrap the mesh.
     pub transient: bool,
     /// Shortens the waits of the leader.
     pub timer_divisor: TimerDivisor,

@@ -25,7 +25,7 @@ fn every_round_works_also_without_any_one_host() {
         let start = |host: &usize| {
             let place = format!("--prefix state{host} --hostname h{host} --listen {}", addresses[*host]);
             let line =
-                format!("run {place} --seeds {seeds} --expect 3 --token-file secret --converged-timeout 5 g.yaml");
+                format!("run {place} --seeds {seeds} --expect 3 --token-file secret --converged-timeout 7 g.yaml");
             TestProcess::spawn_logged(&mut bench.command(line.split(' ')))
         };
         let runs: Vec<_> = hosts.iter().map(start).collect();

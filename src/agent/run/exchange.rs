@@ -35,6 +35,10 @@ pub(super) struct AgentExchange {
     pub(super) is_paused: bool,
     /// Notified after each graph that has entries with `while_healthy`.
     pub(super) has_health_entries: Arc<tokio::sync::Notify>,
+    /// In a batch run of a founder: whether its idle time counts from the moment at which the mesh is there, and that
+    /// moment. The other hosts can publish only then.
+    pub(super) idles_in_mesh: bool,
+    pub(super) live_since: Option<tokio::time::Instant>,
     source_watch: FileSetWatch,
     /// Collected resources that the new graph lacks, with their hosts.
     withdrawn: Vec<(mgmt_engine::Id, String)>,
@@ -45,6 +49,8 @@ pub(super) struct AgentExchange {
 impl AgentExchange {
     pub(super) fn new(state: ExchangeState, report: Arc<ExchangeReport>) -> Self {
         Self {
+            idles_in_mesh: state.status().exports.known.may_be_old,
+            live_since: None,
             state,
             report,
             mesh_exchange: None,

@@ -27,7 +27,11 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 impl Agent {
     /// Applies the known exports if the graph was assembled with older ones. Returns whether the graph has changed.
     pub(super) fn apply_known_exports(&mut self) -> bool {
-        self.exchange.handled_status = self.exchange.state.status().version;
+        let status = self.exchange.state.status();
+        self.exchange.handled_status = status.version;
+        if status.live {
+            self.exchange.live_since.get_or_insert_with(Instant::now);
+        }
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
         self.puppet.iter_mut().for_each(|puppet| puppet.check_exports(&exports.known));
         if let Some((reflected, filter)) = &mut self.exchange.collected_from
@@ -245,7 +249,10 @@ impl Agent {
         }
         let Some(incomplete) = self.exchange.state.incomplete() else {
             self.exchange_problem = None;
-            return true;
+            let Some(live_since) = self.exchange.live_since.filter(|_| self.exchange.idles_in_mesh) else {
+                return true;
+            };
+            return *deadline.insert(live_since + self.settings.idle_time) <= Instant::now();
         };
         let now = Instant::now();
         let deadline = *deadline.get_or_insert_with(|| {

@@ -1,4 +1,4 @@
-//! No process of a command outlives its lock, whoever dies or hangs. A single host runs on loopback.
+//! A command ends with its lock, also if the agent or `mgmt lock` dies or hangs. A single host runs on loopback.
 
 use std::os::unix::process::CommandExt as _;
 

@@ -139,7 +139,7 @@ impl VertexBuilder<'_> {
             let kept_at = |number: usize| (&earlier[number], &kept[number]);
             if let Some(&number) = numbers.get(&declared.id) {
                 if !may_be_equal(kept_at(number), (declared, &built)) {
-                    // What is made from values of other hosts yields, to a local resource or to an earlier one.
+                    // A local resource wins over one that uses values of other hosts. Otherwise the first one wins.
                     if earlier[number].note.is_from_outside && !declared.note.is_from_outside {
                         std::mem::swap(&mut earlier[number], declared);
                         kept[number] = built;

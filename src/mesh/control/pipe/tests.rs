@@ -202,9 +202,14 @@ async fn an_ended_watch_reports_nothing_and_frees_its_place() {
         assert_eq!(client.request("u UNWATCH w").await, "u OK");
     }
     client.send("w WATCH t/\np PUT t/k v\n").await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    client.end_input().await;
-    assert_eq!(client.remaining_answers().await.iter().filter(|line| *line == "w EV t/k v").count(), 1);
+    let mut lines = Vec::new();
+    while lines.last().is_none_or(|line| line != "w EV t/end v") {
+        lines.push(client.next_line().await);
+        if lines.last().is_some_and(|line| line.starts_with("p OK ")) {
+            client.send("e PUT t/end v\n").await;
+        }
+    }
+    assert_eq!(lines.iter().filter(|line| *line == "w EV t/k v").count(), 1, "{lines:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! | `cargo bench --bench host -- …` | effect |
 //! | --- | --- |
-//! | nothing | all rows at full size, in about 15 minutes |
+//! | nothing | all rows but `crowd` and `thousand`, at full size, in about 15 minutes |
 //! | `quick` | small sizes, in about one minute; the targets are meant for the full sizes |
 //! | `drift files` | only these rows |
 //! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |
@@ -31,6 +31,8 @@ mod exchange;
 mod figure;
 #[path = "host/files.rs"]
 mod files;
+#[path = "host/fleet.rs"]
+mod fleet;
 #[path = "host/floor.rs"]
 mod floor;
 #[path = "host/grpc.rs"]
@@ -78,6 +80,8 @@ const ROWS: &[Row] = &[
     ("more-files", files::growth),
     ("more-hosts", exchange::growth_with_hosts),
     ("more-exports", exchange::growth_with_exports),
+    ("one-export", fleet::one_changed_export),
+    ("lines", fleet::lines),
     ("more-reloads", process_costs::growth_with_reloads),
     ("export", exchange::change),
     ("events", exchange::followed_event),
@@ -88,6 +92,9 @@ const ROWS: &[Row] = &[
     ("requests", service::requests),
     ("lost", lost_events::edits),
 ];
+
+/// These run only if they are named: they need more inotify instances than Linux allows by default.
+const LARGE_ROWS: &[Row] = &[("crowd", fleet::crowd), ("thousand", fleet::thousand)];
 
 const SERVICES_NOTE: &str = "200 services need a host with systemd: \
                              MGMT_SLOW=1 cargo test --release --test lab -- two_hundred_services --nocapture";
@@ -101,8 +108,8 @@ fn main() -> ExitCode {
     let quick = words.iter().any(|word| word == "quick");
     let old = words.iter().find_map(|word| word.strip_prefix("against=").map(PathBuf::from));
     words.retain(|word| word != "quick" && !word.starts_with("against="));
-    if let Some(unknown) = words.iter().find(|word| ROWS.iter().all(|(name, _)| name != word)) {
-        let known: Vec<_> = ROWS.iter().map(|(name, _)| *name).collect();
+    if let Some(unknown) = words.iter().find(|word| ROWS.iter().chain(LARGE_ROWS).all(|(name, _)| name != word)) {
+        let known: Vec<_> = ROWS.iter().chain(LARGE_ROWS).map(|(name, _)| *name).collect();
         println!("there is no row '{unknown}': use one of {}", known.join(" "));
         return ExitCode::from(64);
     }
@@ -112,7 +119,8 @@ fn main() -> ExitCode {
         println!("there is no binary {}: give its path", missing.display());
         return ExitCode::from(64);
     }
-    let rows = ROWS.iter().filter(|(name, _)| words.is_empty() || words.iter().any(|word| word == name));
+    let is_named = |(name, _): &&Row| words.iter().any(|word| word == name);
+    let rows = ROWS.iter().filter(|row| words.is_empty() || is_named(row)).chain(LARGE_ROWS.iter().filter(is_named));
     run_rows(&BenchRun::new(quick, binaries), rows)
 }
 

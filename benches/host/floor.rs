@@ -24,6 +24,7 @@ pub(crate) fn run(words: &[String]) {
         ["check", directory, count] => check(Path::new(directory), number(count)),
         ["guard", directory, how] => guard(Path::new(directory), how),
         ["relay", directory] => relay(Path::new(directory)),
+        ["copy", source, target] => copy(Path::new(source), Path::new(target)),
         ["spawn", count, at_once] => spawn(number(count), number(at_once), Command::status),
         ["capture", count, at_once] => spawn(number(count), number(at_once), |command| {
             command.process_group(0).stdin(Stdio::null()).output().map(|output| output.status)
@@ -113,6 +114,24 @@ fn relay(directory: &Path) {
                 fs::rename(temporary(directory, 0), directory.join(copy)).expect("a rename");
             }
         }
+    }
+}
+
+/// Makes a durable copy of a file whenever a rename replaces it.
+fn copy(source: &Path, target: &Path) {
+    let inotify = init(CreateFlags::CLOEXEC).expect("an inotify instance");
+    add_watch(&inotify, source.parent().expect("a directory"), WatchFlags::MOVED_TO).expect("a watch");
+    let (directory, new) = (File::open(target.parent().expect("a directory")), target.with_extension("new"));
+    let directory = directory.expect("it exists");
+    println!("ready");
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut events = Reader::new(&inotify, &mut buffer);
+    loop {
+        events.next().expect("events");
+        let mut file = File::create(&new).expect("a file");
+        file.write_all(&fs::read(source).expect("it exists")).and_then(|()| file.sync_data()).expect("a disk");
+        fs::rename(&new, target).expect("a rename");
+        fsync(&directory).expect("a disk");
     }
 }
 

@@ -33,6 +33,12 @@ pub(crate) fn memory_mib(process: &TestProcess) -> f64 {
     process.proc_folder().resources().private_kib as f64 / 1024.0
 }
 
+/// The bytes that it has written to files and pipes.
+pub(crate) fn written_bytes(process: &TestProcess) -> f64 {
+    let io = fs::read_to_string(format!("/proc/{}/io", process.pid())).expect("it runs");
+    number_after(&io, "wchar:").expect("the kernel counts them") as f64
+}
+
 /// The number of its descriptors, inotify watches and threads together.
 pub(crate) fn count_handles(process: &TestProcess) -> usize {
     let resources = process.proc_folder().resources();

@@ -61,7 +61,8 @@ pub(crate) fn requests(bench: &BenchRun) -> Vec<Figure> {
             .beside_each("`/healthz`", &health)
             .target(FigureTarget::AtMost(10.0)),
         Figure::new(format!("`mgmt pause PATH`, {files} resources"), FigureUnit::Millis, &pause)
-            .beside_each("`mgmt status`", &status),
+            .beside_each("`mgmt status`", &status)
+            .target(FigureTarget::RatioAtMost(2.0)),
     ]
 }
 

@@ -79,6 +79,16 @@ pub enum Mutant {
     RenewedTooEarly,
     /// The holder of a lock stops its work only when its lease ends.
     LockStopsLate,
+    /// A watch that has fetched some older changes continues at the state of its host.
+    OlderChangesSkipped,
+    /// A watch of new changes starts at a state that a crash has set back.
+    WatchStartsUnconfirmed,
+    /// A watch does not say that its host has lost the majority.
+    CutOffIsSilent,
+    /// A new leader counts the time without a leader against leases.
+    LeasesEndWithLeader,
+    /// A collected resource keeps its contents when its export changes.
+    ChangedExportIgnored,
     /// A relayed request counts as one of the feeder.
     RelayAsFeeder,
     /// An attached host avoids feeders that its own state does not have.
@@ -95,7 +105,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The defects that random faults must reveal. Each of the others has a scripted test.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::AcknowledgeBeforeSync,
         Self::VoteNotSynced,
         Self::IncarnationNotChecked,
@@ -114,6 +124,7 @@ impl Mutant {
         Self::PublicationGivenUp,
         Self::CollectedForgotten,
         Self::StaleMemoryTrusted,
+        Self::ChangedExportIgnored,
         Self::FormerPlaceKept,
         Self::LogEndFed,
         Self::EntrySkipped,
@@ -127,8 +138,13 @@ impl Mutant {
         [Self::LogEndFed, Self::EntrySkipped, Self::EntryRepeated, Self::EntryAltered, Self::ReadRoundShared];
 
     /// Defects in the exchange of exports, which only whole nodes can show.
-    pub const EXCHANGE_MUTANTS: [Self; 4] =
-        [Self::EmptyStoreBelieved, Self::PublicationGivenUp, Self::CollectedForgotten, Self::StaleMemoryTrusted];
+    pub const EXCHANGE_MUTANTS: [Self; 5] = [
+        Self::EmptyStoreBelieved,
+        Self::PublicationGivenUp,
+        Self::CollectedForgotten,
+        Self::StaleMemoryTrusted,
+        Self::ChangedExportIgnored,
+    ];
 }
 
 #[cfg(feature = "testing")]

@@ -117,6 +117,11 @@ impl Graph {
         }
     }
 
+    /// Gives a vertex another desired state, and returns the earlier one.
+    pub fn set_resource(&mut self, number: usize, resource: AnyResource) -> AnyResource {
+        std::mem::replace(&mut self.vertices[number].resource, resource)
+    }
+
     /// Makes `from` run before `to`. Repeated edges are merged: the result notifies if any of them does.
     ///
     /// # Panics

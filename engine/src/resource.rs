@@ -272,12 +272,21 @@ pub struct CheckContext {
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
     pub planned_effects: PlannedEffects,
+    /// If the watch was armed before: the least time since anything last asked for this check. What was read in that
+    /// time may be used, because the watch reports each later change.
+    pub event_age: Option<Duration>,
 }
 
 impl CheckContext {
     /// The context of a check in an ordinary run.
     pub const fn for_cause(cause: Cause) -> Self {
-        Self { cause, refresh_pending: false, purpose: Purpose::Converge, planned_effects: PlannedEffects::none() }
+        Self {
+            cause,
+            refresh_pending: false,
+            purpose: Purpose::Converge,
+            planned_effects: PlannedEffects::none(),
+            event_age: None,
+        }
     }
 }
 

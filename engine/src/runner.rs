@@ -28,12 +28,13 @@ use tokio::task::AbortHandle;
 
 use crate::clock::{Clock, Moment};
 use crate::cluster_semaphores::ClusterSemaphores;
+use crate::dyn_resource::AnyResource;
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, diff_graphs};
 use crate::graph::id::{Id, Kind};
 use crate::report::{KindCounts, Report, VertexDetails, VertexState};
 use crate::resource::Urgency;
-use crate::runner::core::{DeferredDrop, EngineCore, EngineState, ObserverMessage};
+use crate::runner::core::{DeferredDrop, EngineCore, EngineState, ObserverMessage, SlotData};
 use crate::schedule::{ActionKind, PausedVertices, PendingRefreshes, Schedule, ScheduleOptions};
 
 /// `EX_SOFTWARE` of sysexits(3).
@@ -197,6 +198,34 @@ impl Engine {
         self.replace_graph(graph, &BTreeSet::new(), false)
     }
 
+    /// Like [`update`](Self::update), for a graph in which only these vertices, by number, have other resources.
+    pub fn update_resources(&self, resources: Vec<(usize, AnyResource)>) {
+        let now = self.shared.clock.now();
+        let mut guard = self.shared.lock();
+        let core = &mut *guard;
+        let graph = Arc::make_mut(&mut core.graph);
+        let exchange = |(number, resource)| (number, graph.set_resource(number, resource));
+        let (numbers, before): (Vec<_>, Vec<_>) = resources.into_iter().map(exchange).unzip();
+        let Some(slots) = core.schedule.replace_in_place(graph, &numbers, now) else {
+            let new = graph.clone();
+            numbers.into_iter().zip(before).for_each(|(number, resource)| drop(graph.set_resource(number, resource)));
+            drop(guard);
+            return drop(self.update(new));
+        };
+        let fill = |(number, slot): (&usize, u32)| {
+            std::mem::replace(&mut core.slots[slot as usize], SlotData::of(&graph.vertices()[*number]))
+        };
+        let dropped: Vec<_> = numbers.iter().zip(slots).map(fill).collect();
+        self.publish_new_graph(guard);
+        drop(dropped);
+    }
+
+    fn publish_new_graph(&self, mut core: MutexGuard<'_, EngineCore>) {
+        core.published_state = EngineState::Working;
+        self.shared.state.send_replace(EngineState::Working);
+        self.shared.publish_results(core);
+    }
+
     fn replace_graph(&self, graph: Graph, stored_refreshes: &BTreeSet<Id>, recheck_failed: bool) -> GraphDiff {
         let now = self.shared.clock.now();
         let mut core = self.shared.lock();
@@ -213,9 +242,7 @@ impl Engine {
         }
         core.fill_slots(&graph, &slots, &difference);
         dropped.push(DeferredDrop::Graph(std::mem::replace(&mut core.graph, Arc::new(graph))));
-        core.published_state = EngineState::Working;
-        self.shared.state.send_replace(EngineState::Working);
-        self.shared.publish_results(core);
+        self.publish_new_graph(core);
         // Watches take locks of their own when they are dropped, so they are dropped outside the engine's lock.
         drop(dropped);
         difference

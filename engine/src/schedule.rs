@@ -114,6 +114,8 @@ pub struct ScheduledAction {
     pub cause: Cause,
     /// For a check: arm the watch first.
     pub arm_watch: bool,
+    /// For a check: see [`CheckContext::event_age`](crate::resource::CheckContext::event_age).
+    pub event_age: Option<Duration>,
     /// For a check: a refresh is pending.
     pub refresh_pending: bool,
     /// For a repair that may cause refreshes: the set that must be on disk before the repair starts.
@@ -286,6 +288,7 @@ impl Schedule {
             kind,
             cause,
             arm_watch: false,
+            event_age: None,
             refresh_pending: false,
             pending_refreshes: None,
             fence,
@@ -293,6 +296,7 @@ impl Schedule {
         match kind {
             ActionKind::Check => {
                 action.arm_watch = !vertex.armed && vertex.meta.poll.is_none();
+                action.event_age = vertex.event_age(now);
                 action.refresh_pending = vertex.begin_check();
                 if let (Some(interval), false) = (vertex.meta.poll, vertex.armed) {
                     self.alarms.push(Reverse((now.after(interval), slot, ticket.generation, Alarm::Poll)));

@@ -13,10 +13,11 @@ pub mod semaphores;
 pub mod state;
 mod sync;
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use mgmt_site::assemble::KnownExports;
 use tokio::task::JoinHandle;
 
 use mgmt_mesh::control::handle::MeshHandle;
@@ -33,31 +34,21 @@ pub use sync::ExchangeSync;
 
 /// Time to collect further changes before the cache is written.
 const CACHE_WRITE_DELAY: Duration = Duration::from_millis(100);
-/// It is longer by this for each export, so that endless changes of a large cache take under a hundredth of a core.
-const CACHE_WRITE_DELAY_PER_EXPORT: Duration = Duration::from_millis(1);
 
 /// The running exchange.
 #[derive(Debug)]
 pub struct Exchange {
     state: ExchangeState,
-    cache: Arc<DiskCache>,
+    cache: Arc<ExportCacheFile>,
     sync_task: JoinHandle<()>,
     cache_task: JoinHandle<()>,
-}
-
-/// The cache in the state directory.
-#[derive(Debug)]
-struct DiskCache {
-    file: ExportCacheFile,
-    /// The number of exports that were last written.
-    exports: AtomicU32,
 }
 
 impl Exchange {
     /// Starts the exchange between this state and the mesh.
     #[must_use]
     pub fn start(mesh: &Mesh, mesh_handle: MeshHandle, state: ExchangeState, cache_file: ExportCacheFile) -> Self {
-        let cache = Arc::new(DiskCache { file: cache_file, exports: AtomicU32::new(0) });
+        let cache = Arc::new(cache_file);
         let sync_task = mesh.runtime().spawn(run_exchange(mesh_handle, state.clone(), Arc::clone(&cache)));
         let (task_state, task_cache) = (state.clone(), Arc::clone(&cache));
         let cache_task = mesh.runtime().spawn(async move { persist_changes(task_state, &*task_cache).await });
@@ -69,13 +60,13 @@ impl Exchange {
         self.sync_task.abort();
         self.cache_task.abort();
         if let Some(exports) = self.state.followed_exports() {
-            self.cache.persist(exports).await;
+            write_cache(&self.cache, exports, ExportCacheFile::replace).await;
         }
     }
 }
 
 /// Serves one membership of this host after the other, until the future is dropped.
-async fn run_exchange(mesh_handle: MeshHandle, state: ExchangeState, cache: Arc<DiskCache>) {
+async fn run_exchange(mesh_handle: MeshHandle, state: ExchangeState, cache: Arc<ExportCacheFile>) {
     let mut previous: Option<Arc<Node>> = None;
     loop {
         let node = mesh_handle.wait_for_any_member(previous.as_ref()).await;
@@ -98,27 +89,33 @@ async fn run_exchange(mesh_handle: MeshHandle, state: ExchangeState, cache: Arc<
     }
 }
 
-impl ExportCache for DiskCache {
+impl ExportCache for ExportCacheFile {
     fn mark_outdated(&self, version: u64) {
-        if let Err(error) = self.file.mark_outdated(version) {
+        if let Err(error) = self.write_marker(version) {
             tracing::warn!("cannot mark the cached exports as outdated: {error}");
         }
     }
 
     async fn wait_for_more(&self) {
-        tokio::time::sleep(CACHE_WRITE_DELAY + CACHE_WRITE_DELAY_PER_EXPORT * self.exports.load(Ordering::Relaxed))
-            .await;
+        tokio::time::sleep(CACHE_WRITE_DELAY).await;
     }
 
     async fn persist(&self, exports: VersionedExports) {
-        let file = self.file.clone();
-        self.exports.store(exports.known.view.entries().count().try_into().unwrap_or(u32::MAX), Ordering::Relaxed);
-        // The runtime of the mesh has one thread, which must not block on the disk.
-        let result = tokio::task::spawn_blocking(move || file.persist(exports.version, &exports.known)).await;
-        if let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) {
-            tracing::warn!(
-                "cannot cache the exports of other hosts: {error}; a restart without the mesh would not know them"
-            );
-        }
+        write_cache(self, exports, Self::append).await;
+    }
+}
+
+async fn write_cache(
+    file: &ExportCacheFile,
+    exports: VersionedExports,
+    write: fn(&ExportCacheFile, u64, &KnownExports) -> io::Result<()>,
+) {
+    let file = file.clone();
+    // The runtime of the mesh has one thread, which must not block on the disk.
+    let result = tokio::task::spawn_blocking(move || write(&file, exports.version, &exports.known)).await;
+    if let Err(error) = result.unwrap_or_else(|panic| Err(panic.into())) {
+        tracing::warn!(
+            "cannot cache the exports of other hosts: {error}; a restart without the mesh would not know them"
+        );
     }
 }

@@ -157,7 +157,8 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         agent.start_operator_inputs().await;
         agent.follow_puppet_code();
         match graph {
-            Some(graph) => {
+            Some(mut graph) => {
+                agent.exchange.collection = graph.collection.take();
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
                 agent.warn_of_upgrade(&graph);
@@ -275,7 +276,6 @@ impl Agent {
         let LoadedGraph { cause, graph, index, exchange, exports_version, declares_name, problems, .. } = loaded;
         self.has_graph = true;
         self.notify_ready();
-        *self.control.graph_started.lock().unwrap_or_else(PoisonError::into_inner) = Clock::wall();
         self.exchange.set_problems(&problems);
         self.control.set_graph_warnings(&problems);
         self.share(exchange, cause);
@@ -288,11 +288,7 @@ impl Agent {
                     self.refresh_file.switch_to(owner, |id| graph.number(id).is_some())
                 }
             };
-        // Resources that arrive from other hosts before the first convergence belong to the same start.
-        if cause == GraphCause::FileRead || self.graph_start.is_reported {
-            let (changes, failures) = (self.control.counters.changes(), self.control.counters.failures());
-            self.graph_start = GraphStart { changes, failures, started_at: Instant::now(), is_reported: false };
-        }
+        self.note_graph_start(cause);
         if cause == GraphCause::FileRead && !self.settings.exit_when_converged {
             let size = counted(graph.vertices().len() as u64, "resource");
             self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
@@ -310,6 +306,15 @@ impl Agent {
             tracing::debug!("graph updated: {} new or changed, {removed} removed", added + replaced);
         } else if kept + removed + replaced > 0 {
             tracing::info!("graph replaced: {kept} kept, {replaced} changed, {added} new, {removed} removed");
+        }
+    }
+
+    fn note_graph_start(&mut self, cause: GraphCause) {
+        *self.control.graph_started.lock().unwrap_or_else(PoisonError::into_inner) = Clock::wall();
+        // Resources that arrive from other hosts before the first convergence belong to the same start.
+        if cause == GraphCause::FileRead || self.graph_start.is_reported {
+            let (changes, failures) = (self.control.counters.changes(), self.control.counters.failures());
+            self.graph_start = GraphStart { changes, failures, started_at: Instant::now(), is_reported: false };
         }
     }
 

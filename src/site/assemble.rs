@@ -9,7 +9,7 @@ pub mod builder;
 mod claims;
 mod collect;
 mod collect_exports;
-mod collect_filter;
+mod collection;
 pub mod convert;
 mod edges;
 pub mod expand;
@@ -45,7 +45,7 @@ use top_level::TopLevelKeys;
 pub use crate::exports::{CollectedResource, ExportedResource, GraphExchange, SkippedExport};
 pub use crate::known_exports::KnownExports;
 
-pub use collect_filter::CollectFilter;
+pub use collection::Collection;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
@@ -72,8 +72,8 @@ pub struct AssembledGraph {
     pub rejected: usize,
     /// What the graph exports and collects.
     pub exchange: GraphExchange,
-    /// The exports of other hosts that can change it.
-    pub collect_filter: CollectFilter,
+    /// Follows the exports of other hosts from here on.
+    pub collection: Collection,
     /// Whether the graph needs a mesh: for exports, collected resources, keys or semaphores.
     pub needs_mesh: bool,
     /// Whether the file names its graph with `graph: NAME`.
@@ -132,6 +132,7 @@ pub fn assemble(
     let hint = "values of other hosts cause this, so all that they share is set aside until they change".to_owned();
     alone.problems.push(GraphProblem { severity: Severity::Warning, ..error.clone() }.hint(hint));
     alone.exchange.collected_kinds.extend(assembled.exchange.collected_kinds);
+    alone.collection = Collection { claims: None, ..assembled.collection };
     alone
 }
 
@@ -221,7 +222,11 @@ fn assemble_plain(
         for_other_hosts: vertices.for_other_hosts,
         rejected: vertices.rejected,
         exchange: vertices.exchange,
-        collect_filter: CollectFilter(vertices.items.into()),
+        collection: Collection {
+            known: builder.known_exports.clone(),
+            items: vertices.items,
+            claims: vertices.claims.filter(|_| expansion.catalog.is_none()),
+        },
     }
 }
 

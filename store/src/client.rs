@@ -221,6 +221,12 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         self.inner.proposer.sleep(time).await;
     }
 
+    /// Milliseconds of that clock.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.inner.proposer.now_ms()
+    }
+
     /// Renews a lease, in one attempt. `false`: the lease has ended.
     ///
     /// # Errors

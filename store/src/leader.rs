@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::replica::request_handler::{LeaderTime, Rejected};
 use mgmt_consensus::{PeerId, Platform, RaftMember, Replica, StateMachine};
 
@@ -25,6 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS_PER_LEVEL_CHECK: u64 = 4;
 /// Time limit for a proposal, and for the barrier when this member begins to lead.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader that no quorum has answered for this long stops ending leases. It is shorter than any lease.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Reads the role in a member's certificate.
 pub type RoleFn = Box<dyn Fn(&RaftMember) -> PeerRole + Send + Sync>;
@@ -97,7 +100,8 @@ impl LeaderService {
         *self.command_clock.lock().unwrap_or_else(PoisonError::into_inner) = CommandClock::default();
         let (mut term, mut rising, mut looks) = (None, FeatureLevelTracker::default(), 0_u64);
         while !replica.has_stopped() {
-            let leads = replica.leading_term();
+            // Nobody can renew a lease without a quorum, so that time must not count: all leases start again after it.
+            let leads = replica.leading_term().filter(|_| replica.time_without_leader() <= QUORUM_SILENCE_MAX);
             if leads != term {
                 term = self.handle_leader_change(&replica, leads).await;
                 rising = FeatureLevelTracker::default();
@@ -128,7 +132,8 @@ impl LeaderService {
         // before.
         replica.read_barrier(PROPOSE_TIMEOUT).await.ok()?;
         let leases = lease_ttls(&self.shared);
-        self.presence().promote(replica.now_ms(), leases);
+        let since_ms = if mutant::is(Mutant::LeasesEndWithLeader) { 0 } else { replica.now_ms() };
+        self.presence().promote(since_ms, leases);
         Some(term)
     }
 

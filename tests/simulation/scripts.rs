@@ -17,8 +17,13 @@ use openraft_rt_sim::SimRuntime;
 use crate::checks::{RuleResult, violated};
 use crate::host_runtime::last_panic;
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
+use crate::scripts::watches::{
+    a_new_watch_shows_no_old_change_after_a_crash, a_watch_resumes_after_a_restart_of_its_host,
+    a_watch_says_when_it_is_cut_off,
+};
 
 mod mesh;
+mod watches;
 
 /// The time in which a host must follow another feeder.
 const RESUME: Duration = Duration::from_secs(3);
@@ -55,6 +60,10 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     a_read_ends_after_an_election: [BlankNotFed],
     a_short_lock_outlives_its_feeder: [RenewedTooEarly, RelayAsFeeder],
     a_holder_has_time_to_stop_before_the_next_begins: [LockStopsLate],
+    an_entry_lives_as_long_as_its_host_is_heard: [LeasesEndWithLeader],
+    a_watch_resumes_after_a_restart_of_its_host: [OlderChangesSkipped],
+    a_new_watch_shows_no_old_change_after_a_crash: [WatchStartsUnconfirmed],
+    a_watch_says_when_it_is_cut_off: [CutOffIsSilent],
     a_host_finds_masters_that_it_has_never_seen: [AbsentIsBanned],
     a_host_becomes_a_master_and_goes_back: [LockLostOnPromotion, ReplicaFromFedState],
     only_a_removal_is_a_removal: [BehindMeansRemoved],
@@ -197,6 +206,42 @@ async fn a_holder_has_time_to_stop_before_the_next_begins(seed: u64) -> RuleResu
         futures_util::future::join(work, next).await.1?;
     }
     Ok(())
+}
+
+/// The lease and its renewals are those of a `kv` with `while_healthy`.
+async fn an_entry_lives_as_long_as_its_host_is_heard(seed: u64) -> RuleResult {
+    const ROUND: Duration = Duration::from_millis(1500);
+    let mut mesh = ScriptMesh::formed(seed, 3, 1).await?;
+    let client = mesh[AGENT].client.clone();
+    let (lease, _) =
+        client.grant(12, PATIENCE).await.or_else(|error| violated("commands succeed", error.to_string()))?;
+    let key = client.map_entry("up").expect("it is a name");
+    mesh[AGENT].call(CommandBody::Put { key: key.clone(), value: b"80"[..].into(), lease: Some(lease) }).await?;
+    drop(mesh[AGENT].life.run(async move {
+        loop {
+            let _the_next_round_tries_again =
+                futures_util::future::join(client.renew(lease, ROUND), client.sleep(ROUND)).await;
+        }
+    }));
+    for fault in 0..4 {
+        SimRuntime::sleep(Duration::from_millis(seed.wrapping_mul(131) % 1_500)).await;
+        let leader = mesh.leader();
+        let killed = [vec![leader], others(3, &[leader]), others(3, &[]), Vec::new()][fault].clone();
+        killed.iter().for_each(|master| mesh.kill(*master));
+        if killed.is_empty() {
+            (0..3).for_each(|master| mesh.cut(&[master], &others(3, &[master])));
+        }
+        pause(40).await;
+        mesh.heal();
+        for master in killed {
+            mesh.start(master).await;
+        }
+        pause(30).await;
+        let is_there = mesh[mesh.leader()].value(key.as_str()).is_some();
+        require("only its own host withdraws an entry", (fault, is_there), (fault, true))?;
+    }
+    mesh.kill(AGENT);
+    within(Duration::from_secs(13), "the entry of a dead host ends", || mesh[0].value(key.as_str()).is_none()).await
 }
 
 async fn a_host_finds_masters_that_it_has_never_seen(seed: u64) -> RuleResult {

@@ -43,6 +43,7 @@ pub(crate) const fn starts_of(peer: PeerId) -> std::ops::RangeInclusive<HostStar
 struct FedHost<D: Disk> {
     poll: FeedPoll,
     polled_ms: u64,
+    arrived_ms: u64,
     /// Ends the wait of the present poll.
     wake: Arc<Notify>,
     has_ended: bool,
@@ -104,6 +105,7 @@ impl<D: Disk> FedHosts<D> {
         let mut host = FedHost {
             poll,
             polled_ms: now_ms,
+            arrived_ms: now_ms,
             wake: wake.clone(),
             has_ended: false,
             sent_away_ms: None,
@@ -113,7 +115,7 @@ impl<D: Disk> FedHosts<D> {
         if let Some(before) = self.hosts.remove(&start) {
             before.wake.notify_one();
             (host.questions, host.transfer) = (before.questions, before.transfer);
-            host.sent_away_ms = before.sent_away_ms;
+            (host.sent_away_ms, host.arrived_ms) = (before.sent_away_ms, before.arrived_ms);
         } else {
             self.followers += 1;
             let others = || self.hosts.range(starts_of(start.0));
@@ -128,6 +130,11 @@ impl<D: Disk> FedHosts<D> {
         }
         self.hosts.insert(start, host);
         wake
+    }
+
+    /// The number of hosts whose first poll came in this time before now.
+    pub(crate) fn arrived_within(&self, time_ms: u64, now_ms: u64) -> usize {
+        self.hosts.values().filter(|host| now_ms < host.arrived_ms + time_ms).count()
     }
 
     /// Forgets a host that has moved or is refused.

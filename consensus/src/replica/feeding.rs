@@ -325,6 +325,11 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
 
 /// The delay after a round, for each host. It is about four times the work, so feeding takes a quarter of a core.
 const ROUND_INTERVAL_PER_HOST: Duration = Duration::from_micros(400);
+/// Each new host writes a few entries, and each round wakes all hosts. So in a mass start, rounds gather more: the delay
+/// grows by itself for every few hosts that have arrived lately, up to a limit.
+const ARRIVALS_PER_DELAY: usize = 4;
+const ARRIVAL_TIME_MS: u64 = 3_000;
+const ARRIVAL_DELAY_MAX: Duration = Duration::from_millis(700);
 /// The shortest delay that the timer can keep.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 /// Time limit for a read at the leader, and for a report.
@@ -361,7 +366,9 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
             let delay = {
                 let hosts = locked(&self.0.feeder.hosts);
                 hosts.wake_before(self.advance_round());
-                ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64)
+                let usual = ROUND_INTERVAL_PER_HOST.mul_f64(hosts.len() as f64);
+                let more = hosts.arrived_within(ARRIVAL_TIME_MS, self.now_ms()) / ARRIVALS_PER_DELAY;
+                usual + usual.mul_f64(more as f64).min(ARRIVAL_DELAY_MAX)
             };
             if delay >= DELAY_MIN {
                 self.sleep(delay).await;

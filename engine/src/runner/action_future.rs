@@ -25,6 +25,7 @@ pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
                 refresh_pending: action.refresh_pending,
                 purpose: Purpose::Converge,
                 planned_effects: PlannedEffects::none(),
+                event_age: action.event_age,
             };
             let check = resource.check(context);
             Box::pin(async move { ActionResult::Checked(run_or_drop(check, timeout).await) })

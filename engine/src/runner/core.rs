@@ -9,8 +9,8 @@ use tokio::task::AbortHandle;
 
 use crate::clock::Moment;
 use crate::dyn_resource::{AnyResource, PendingRepair};
-use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, VertexDiff};
+use crate::graph::{Graph, Vertex};
 use crate::redaction::blank_secrets;
 use crate::report::Report;
 use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal, Urgency, VertexTicket};
@@ -91,6 +91,18 @@ pub(super) struct SlotData {
     pub(super) generation: u32,
 }
 
+impl SlotData {
+    pub(super) fn of(vertex: &Vertex) -> Self {
+        Self {
+            resource: Some(Arc::clone(&vertex.resource)),
+            timeout: vertex.meta.timeout,
+            sensitive: vertex.meta.sensitive,
+            hides_faults: vertex.meta.hides_faults(),
+            ..Self::default()
+        }
+    }
+}
+
 /// An armed watch. Dropping it ends the watch.
 pub(super) struct ActiveWatch {
     pub(super) _guard: Option<Box<dyn Send>>,
@@ -128,14 +140,7 @@ impl EngineCore {
             if matches!(difference.vertices[number], VertexDiff::Kept(_)) {
                 continue;
             }
-            let vertex = &graph.vertices()[number];
-            self.slots[*slot as usize] = SlotData {
-                resource: Some(Arc::clone(&vertex.resource)),
-                timeout: vertex.meta.timeout,
-                sensitive: vertex.meta.sensitive,
-                hides_faults: vertex.meta.hides_faults(),
-                ..SlotData::default()
-            };
+            self.slots[*slot as usize] = SlotData::of(&graph.vertices()[number]);
         }
     }
 

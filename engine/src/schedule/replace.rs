@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::clock::Moment;
-use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, VertexDiff};
 use crate::graph::id::Id;
+use crate::graph::{Graph, Vertex};
 use crate::resource::Cause;
 use crate::schedule::successors::Successors;
 use crate::schedule::vertex::{ActionKind, LastCheck, Phase, ScheduledVertex};
@@ -64,6 +64,33 @@ impl Schedule {
         (self.slots.clone(), still_running)
     }
 
+    /// Replaces some vertices by their versions in `graph`, which differs from the present graph only in their
+    /// resources. It has the effect of [`replace`](Self::replace), at a cost that does not grow with the graph. Returns
+    /// their slots, which stay the same. Does nothing and returns `None` unless all of them are idle.
+    pub fn replace_in_place(&mut self, graph: &Graph, numbers: &[usize], now: Moment) -> Option<Vec<u32>> {
+        let slots: Vec<u32> = numbers.iter().map(|number| self.slots[*number]).collect();
+        let is_simple = |(number, slot): (&usize, &u32)| {
+            self.vertices[*slot as usize].phase == Phase::Idle
+                && graph.vertices()[*number].resource.installs_package() == self.packages.slots.contains(slot)
+        };
+        // Without repairs, a vertex also matters to all that come after it.
+        if self.options.noop || !numbers.iter().zip(&slots).all(is_simple) {
+            return None;
+        }
+        for (number, slot) in numbers.iter().zip(&slots) {
+            let refresh_pending = self.vertices[*slot as usize].owes_refresh();
+            let mut new = self.new_vertex(&graph.vertices()[*number], Cause::Reload, refresh_pending, now);
+            let old = &mut self.vertices[*slot as usize];
+            (new.blockers, new.running_notifiers) = (old.blockers, old.running_notifiers);
+            (new.successors_may_run, new.leads_to_package) = (old.successors_may_run, old.leads_to_package);
+            *old = new;
+            self.update_successors(*slot, now);
+        }
+        slots.iter().for_each(|slot| self.start_if_ready(*slot, now));
+        self.update_convergence(now);
+        Some(slots)
+    }
+
     fn recheck_if_failed(&mut self, slot: u32, now: Moment) {
         if matches!(self.vertices[slot as usize].last_check, LastCheck::Failed | LastCheck::Held) {
             let revision = self.next_revision();
@@ -71,7 +98,7 @@ impl Schedule {
         }
     }
 
-    fn add_vertex(&mut self, vertex: &crate::graph::Vertex, cause: Cause, refresh_pending: bool, now: Moment) -> u32 {
+    fn new_vertex(&mut self, vertex: &Vertex, cause: Cause, refresh_pending: bool, now: Moment) -> ScheduledVertex {
         self.generation_count = self.generation_count.wrapping_add(1);
         let equal = self.vertices.last().map(|last| &last.meta).filter(|meta| ***meta == vertex.meta);
         let meta = equal.cloned().unwrap_or_else(|| vertex.meta.clone().into());
@@ -84,6 +111,11 @@ impl Schedule {
         if refresh_pending {
             new.inherit_refresh(self.next_revision());
         }
+        new
+    }
+
+    fn add_vertex(&mut self, vertex: &Vertex, cause: Cause, refresh_pending: bool, now: Moment) -> u32 {
+        let new = self.new_vertex(vertex, cause, refresh_pending, now);
         match self.free_slots.pop() {
             Some(slot) => {
                 self.vertices[slot as usize] = new;

@@ -113,6 +113,8 @@ pub(crate) struct ScheduledVertex {
     refresh_done: u64,
     /// When the first event came since the vertex was last clean.
     raised_at: Option<Moment>,
+    /// When the last event came, until a check begins.
+    last_raised_at: Option<Moment>,
     /// What the last check found, until it is repaired.
     drift: String,
     /// Number of failures in a row.
@@ -171,6 +173,7 @@ impl ScheduledVertex {
             refresh_started: 0,
             refresh_done: 0,
             raised_at: None,
+            last_raised_at: None,
             drift: String::new(),
             attempts: 0,
             recheck: ExponentialBackoff::new(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX),
@@ -254,6 +257,7 @@ impl ScheduledVertex {
         }
         self.raised_revision = revision;
         self.raised_at.get_or_insert(now);
+        self.last_raised_at = self.last_raised_at.max(Some(now));
         if let Some(detector) = self.flap_detector.as_mut().filter(|detector| detector.is_contested()) {
             detector.record_change(now);
         }
@@ -262,6 +266,12 @@ impl ScheduledVertex {
     /// When the first event came since the vertex was last clean.
     pub(crate) const fn raised_at(&self) -> Option<Moment> {
         self.raised_at
+    }
+
+    /// For a check that begins: the time since the event that has asked for it, if a watch has been armed all the time.
+    pub(crate) fn event_age(&mut self, now: Moment) -> Option<Duration> {
+        let is_watched = self.armed && self.meta.poll.is_none() && !self.has_pending_refresh();
+        self.last_raised_at.take().filter(|_| is_watched).map(|event_at| now.since(event_at))
     }
 
     /// Records that a predecessor changed, over a notify edge.

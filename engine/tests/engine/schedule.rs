@@ -79,10 +79,12 @@ struct ScriptRun {
     requests: BTreeMap<String, (VertexTicket, SemaphoreRequestId)>,
     now: Moment,
     holding: bool,
+    /// Whether `update` replaces vertices in place where that is possible. The result must be the same.
+    in_place: bool,
 }
 
 impl ScriptRun {
-    fn new(options: ScheduleOptions) -> Self {
+    fn new(options: ScheduleOptions, in_place: bool) -> Self {
         Self {
             schedule: Schedule::new(options),
             graph: Graph::default(),
@@ -92,6 +94,7 @@ impl ScriptRun {
             requests: BTreeMap::new(),
             now: Moment::START,
             holding: false,
+            in_place,
         }
     }
 
@@ -128,7 +131,12 @@ impl ScriptRun {
         }
         graph.finish(&[]).expect("scripts have no cycles");
         let difference = diff_graphs(&self.graph, &graph);
-        self.schedule.replace(&graph, &difference, &BTreeSet::new(), recheck_failed, self.now);
+        let ids = |graph: &Graph| Vec::from_iter(graph.vertices().iter().map(|vertex| vertex.id.clone()));
+        let has_same_shape = ids(&graph) == ids(&self.graph) && graph.edges() == self.graph.edges();
+        let tries_in_place = self.in_place && has_same_shape && !recheck_failed;
+        if !tries_in_place || self.schedule.replace_in_place(&graph, &difference.removed_vertices, self.now).is_none() {
+            self.schedule.replace(&graph, &difference, &BTreeSet::new(), recheck_failed, self.now);
+        }
         self.graph = graph;
     }
 
@@ -297,8 +305,8 @@ fn parse_drift(text: &str) -> CheckSummary {
     CheckSummary::Drifted(drift.to_owned(), overlap)
 }
 
-fn run(script: &str, options: ScheduleOptions) -> String {
-    let mut run = ScriptRun::new(options);
+fn run(script: &str, options: ScheduleOptions, in_place: bool) -> String {
+    let mut run = ScriptRun::new(options, in_place);
     let mut out = String::new();
     for block in script.split("\n\n").map(str::trim_end).filter(|b| !b.trim().is_empty()) {
         let (before, _) = block.split_once("\n----").unwrap_or((block, ""));
@@ -329,7 +337,8 @@ fn scripts_lead_to_their_traces() {
         let path = entry.expect("a readable folder").path();
         let name = path.file_stem().expect("a file name").to_string_lossy().into_owned();
         let script = std::fs::read_to_string(&path).expect("a readable script");
-        let got = run(&script, options(&name));
+        let got = run(&script, options(&name), false);
+        assert_eq!(run(&script, options(&name), true), got, "{name}, in place");
         expect_test::expect_file![&path].assert_eq(&got);
         count += 1;
     }

@@ -11,7 +11,11 @@ pub(crate) struct TextLines<'a>(Vec<Cow<'a, [u8]>>);
 impl<'a> TextLines<'a> {
     /// Splits a text into lines.
     pub(crate) fn parse(text: &'a [u8]) -> Self {
-        Self(text.split_inclusive(|byte| *byte == b'\n').map(Into::into).collect())
+        // Four times as quick as `split_inclusive`, which a thousand parts of one file would each pay for.
+        let ends = memchr::memchr_iter(b'\n', text).map(|at| at + 1).chain([text.len()]);
+        let mut start = 0;
+        let lines = ends.map(|end| &text[std::mem::replace(&mut start, end)..end]);
+        Self(lines.filter(|line| !line.is_empty()).map(Into::into).collect())
     }
 
     /// A line without its line ending.

@@ -17,7 +17,7 @@ pub trait ExportCache: Send + Sync + 'static {
     /// Waits for further changes that can be written together.
     fn wait_for_more(&self) -> impl Future<Output = ()> + Send;
 
-    /// Replaces the cache. This clears the mark, unless there is a newer version.
+    /// Writes this version. That clears the mark, unless there is a newer version.
     fn persist(&self, exports: VersionedExports) -> impl Future<Output = ()> + Send;
 }
 

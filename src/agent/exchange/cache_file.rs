@@ -1,7 +1,11 @@
 //! The cache file of collected exports. It keeps them in force while there is no mesh, even after a restart.
 //!
-//! The file has JSON lines: a header, one line for each export, and a checksum. It is always replaced as a whole. A
-//! damaged file counts as missing, and a missing file removes nothing. This module must not know what an export means.
+//! The file has JSON lines: a header, one line for each export, and a checksum. Changes are appended as further sections
+//! of the same form, until they are as long as the first one; then the file is replaced. A damaged first section counts as
+//! a missing file, and a missing file removes nothing. This module must not know what an export means.
+//!
+//! A marker file says that the cache may lack exports. Earlier releases read only the first section, so the marker stays
+//! while there are more. It then has the checksum of the last section, if that is up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -21,19 +25,21 @@ use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
 use mgmt_site::assemble::KnownExports;
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 
 /// Name of the file in the state directory.
 const CACHE_FILE_NAME: &str = "collected";
-/// Extension of the marker file. It exists while the cache lacks exports that this host has already seen.
+/// Extension of the marker file.
 const OUTDATED_EXTENSION: &str = "outdated";
 const CACHE_FORMAT_VERSION: u32 = 1;
-/// Longest file that is read, in bytes: the largest store in this format.
-const CACHE_BYTES_MAX: u64 = 512 << 20;
+/// Longest file that is read, in bytes: the largest store in this format, and as much that was appended.
+const CACHE_BYTES_MAX: u64 = 2 * (512 << 20);
+/// This many bytes may be appended to a first section that is shorter.
+const APPENDED_BYTES_MIN: u64 = 64 << 10;
 
-/// The first line.
+/// The first line of a section.
 #[derive(Debug, Serialize, Deserialize)]
 struct CacheHeader {
     v: u32,
@@ -63,6 +69,9 @@ enum CacheLine {
         #[serde(default, rename = "inherited", skip_serializing_if = "std::ops::Not::not")]
         earlier: bool,
     },
+    Removed {
+        removed: String,
+    },
     Checksum {
         sum: String,
     },
@@ -72,11 +81,22 @@ enum CacheLine {
 #[derive(Debug, Clone)]
 pub struct ExportCacheFile {
     path: PathBuf,
-    /// The newest version that the marker was created for, if the marker exists. Locked while the marker is created or
-    /// removed.
+    /// The newest version that the cache was marked as outdated for, until that is written. Locked while the marker
+    /// changes.
     marked_version: Arc<Mutex<Option<u64>>>,
-    /// The newest version written. Locked while writing, so that only one writer uses the file at a time.
-    written_version: Arc<Mutex<u64>>,
+    /// Locked while writing, so that only one writer uses the file at a time.
+    written: Arc<Mutex<WrittenCache>>,
+}
+
+/// What this process has written.
+#[derive(Debug, Default)]
+struct WrittenCache {
+    version: u64,
+    /// The exports in the file; `None` if that is not known.
+    known: Option<KnownExports>,
+    length: u64,
+    /// The length at which the file is replaced.
+    length_max: u64,
 }
 
 /// The contents of the cache.
@@ -86,18 +106,24 @@ pub struct CachedExports {
     pub known: KnownExports,
     /// When the cache was written; `None` if there is none.
     pub written_at: Option<SystemTime>,
+    /// The checksum of the last section that could be read, if the file has more than one.
+    appended_sum: Option<String>,
 }
 
-impl CachedExports {
-    /// Parses the file.
-    ///
-    /// # Errors
-    /// The file cannot be read, or it is damaged.
-    pub fn parse(mut file: impl BufRead) -> io::Result<Self> {
+/// The changes in one section of the file.
+struct CacheSection {
+    header: CacheHeader,
+    entries: Vec<(Key, Option<ValueBytes>)>,
+    earlier: BTreeMap<Key, ValueBytes>,
+    sum: String,
+}
+
+impl CacheSection {
+    fn parse(file: &mut impl BufRead) -> io::Result<Self> {
         let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
+        let parse_key = |key: &str| Key::parse(key).map_err(|_| damaged("a key is damaged"));
         let (mut checksum, mut line) = (Sha256::new(), String::new());
         file.read_line(&mut line)?;
-        checksum.update(&line);
         let version = serde_json::from_str::<serde_json::Value>(&line)?["v"].as_u64();
         if let Some(version) = version.filter(|version| *version > CACHE_FORMAT_VERSION.into()) {
             return Err(io::Error::new(io::ErrorKind::Unsupported, format!("it has the unknown format {version}")));
@@ -108,39 +134,87 @@ impl CachedExports {
         }
         let (mut entries, mut earlier_entries) = (Vec::new(), BTreeMap::new());
         loop {
+            checksum.update(&line);
             line.clear();
             if file.read_line(&mut line)? == 0 {
                 return Err(damaged("its end is missing"));
             }
             match serde_json::from_str(&line)? {
-                CacheLine::Checksum { sum } => {
-                    if sum != hex(&checksum.finalize()) {
-                        return Err(damaged("it is damaged"));
-                    }
-                    break;
+                CacheLine::Checksum { sum } if sum == hex(&checksum.clone().finalize()) => {
+                    return Ok(Self { header, entries, earlier: earlier_entries, sum });
                 }
+                CacheLine::Checksum { .. } => return Err(damaged("it is damaged")),
+                CacheLine::Removed { removed } => entries.push((parse_key(&removed)?, None)),
                 CacheLine::Entry { key, value, earlier } => {
-                    let key = Key::parse(&key).map_err(|_| damaged("a key is damaged"))?;
-                    let value = STANDARD.decode(value).map_err(|_| damaged("an entry is damaged"))?;
-                    if earlier {
-                        earlier_entries.insert(key, ValueBytes::from(value));
-                    } else {
-                        entries.push((key, ValueBytes::from(value)));
+                    let value = STANDARD.decode(value).map_err(|_| damaged("an entry is damaged"))?.into();
+                    match earlier {
+                        true => _ = earlier_entries.insert(parse_key(&key)?, value),
+                        false => entries.push((parse_key(&key)?, Some(value))),
                     }
-                    checksum.update(&line);
                 }
             }
         }
+    }
+
+    /// Writes a section with these lines, and returns its checksum.
+    fn write(known: &KnownExports, lines: impl Iterator<Item = CacheLine>, file: &mut File) -> io::Result<String> {
+        let mut file = BufWriter::new(file);
+        let mut checksum = Sha256::new();
+        let header = CacheHeader {
+            v: CACHE_FORMAT_VERSION,
+            cluster: known.mesh.map(|mesh| mesh.to_string()).unwrap_or_default(),
+            revision: known.view.revision().0,
+            at_ms: unix_ms(),
+            unconfirmed: known.unconfirmed,
+            kinds: known.view.kinds().iter().map(|kind| CachedKind { kind: kind.clone() }).collect(),
+        };
+        for line in std::iter::once(serde_json::to_vec(&header)).chain(lines.map(|line| serde_json::to_vec(&line))) {
+            let mut line = line?;
+            line.push(b'\n');
+            checksum.update(&line);
+            file.write_all(&line)?;
+        }
+        let sum = hex(&checksum.finalize());
+        writeln!(file, "{}", serde_json::to_string(&CacheLine::Checksum { sum: sum.clone() })?)?;
+        file.flush().map(|()| sum)
+    }
+}
+
+impl CacheLine {
+    fn entry((key, value): (&Key, &ValueBytes), earlier: bool) -> Self {
+        Self::Entry { key: key.to_string(), value: STANDARD.encode(value), earlier }
+    }
+}
+
+impl CachedExports {
+    /// Parses the file, up to an appended section that is incomplete.
+    ///
+    /// # Errors
+    /// The file cannot be read, or its first section is damaged.
+    pub fn parse(mut file: impl BufRead) -> io::Result<Self> {
+        let CacheSection { mut header, entries, earlier, .. } = CacheSection::parse(&mut file)?;
+        let (mut entries, mut appended_sum) = (BTreeMap::from_iter(entries), None);
+        while !file.fill_buf()?.is_empty() {
+            let Ok(section) = CacheSection::parse(&mut file) else {
+                // No marker has this checksum.
+                appended_sum = Some("incomplete".to_owned());
+                break;
+            };
+            entries.extend(section.entries);
+            (header, appended_sum) = (section.header, Some(section.sum));
+        }
         let kinds: BTreeSet<_> = header.kinds.into_iter().map(|CachedKind { kind }| kind).collect();
+        let entries = entries.into_iter().filter_map(|(key, value)| Some((key, value?)));
         Ok(Self {
             known: KnownExports {
                 mesh: ClusterId::from_hex(&header.cluster),
                 view: ExportView::from_entries(Revision(header.revision), kinds, entries),
-                earlier: Arc::new(earlier_entries),
+                earlier: Arc::new(earlier),
                 unconfirmed: header.unconfirmed,
                 may_be_old: false,
             },
             written_at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(header.at_ms)),
+            appended_sum,
         })
     }
 }
@@ -149,7 +223,7 @@ impl ExportCacheFile {
     /// The cache file in this state directory.
     #[must_use]
     pub fn in_directory(directory: &Path) -> Self {
-        Self { path: directory.join(CACHE_FILE_NAME), marked_version: Arc::default(), written_version: Arc::default() }
+        Self { path: directory.join(CACHE_FILE_NAME), marked_version: Arc::default(), written: Arc::default() }
     }
 
     fn marker_path(&self) -> PathBuf {
@@ -176,7 +250,8 @@ impl ExportCacheFile {
                 return Ok(CachedExports::default());
             }
         };
-        if self.marker_path().exists() && !mutant::is(Mutant::StaleMemoryTrusted) {
+        let marker = if_present(std::fs::read_to_string(self.marker_path()));
+        if !marker.is_ok_and(|marker| marker == cached.appended_sum) && !mutant::is(Mutant::StaleMemoryTrusted) {
             // An outdated cache may lack exports, so it covers no kind completely.
             let view = &cached.known.view;
             let entries = view.entries().map(|(key, value)| (key.clone(), value.clone()));
@@ -195,62 +270,74 @@ impl ExportCacheFile {
     ///
     /// # Errors
     /// The marker cannot be created.
-    pub fn mark_outdated(&self, version: u64) -> io::Result<()> {
+    pub fn write_marker(&self, version: u64) -> io::Result<()> {
         // No code panics while it holds the lock, so the data behind a poisoned lock is consistent.
         let mut marked_version = self.marked_version.lock().unwrap_or_else(PoisonError::into_inner);
         if marked_version.is_none() {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(false).mode(0o600).open(self.marker_path())?;
+            self.open_marker(true)?;
         }
         *marked_version = Some(version);
         Ok(())
+    }
+
+    fn open_marker(&self, empties: bool) -> io::Result<File> {
+        OpenOptions::new().write(true).create(true).truncate(empties).mode(0o600).open(self.marker_path())
     }
 
     /// Replaces the file as a whole, unless it contains a newer version.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn persist(&self, version: u64, known: &KnownExports) -> io::Result<()> {
-        // No code panics after the version has changed.
-        let mut written_version = self.written_version.lock().unwrap_or_else(PoisonError::into_inner);
-        if version < *written_version {
+    pub fn replace(&self, version: u64, known: &KnownExports) -> io::Result<()> {
+        self.write(version, known, false)
+    }
+
+    /// The same, but only the changes are written where that is possible.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn append(&self, version: u64, known: &KnownExports) -> io::Result<()> {
+        self.write(version, known, true)
+    }
+
+    fn write(&self, version: u64, known: &KnownExports, may_append: bool) -> io::Result<()> {
+        // After a panic or an error, `known` is `None`.
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if version < written.version {
             return Ok(());
         }
-        replace_file(&self.path, 0o600, Durability::Atomic, |file| Self::write(known, file))?;
-        *written_version = version;
+        let has_room = may_append && written.length < written.length_max;
+        let before = written.known.take().filter(|before| has_room && before.earlier == known.earlier);
+        // Somebody may have removed or replaced the file.
+        let file = OpenOptions::new().append(true).open(&self.path).ok();
+        let file = file.filter(|file| file.metadata().is_ok_and(|found| found.len() == written.length));
+        let appended_sum = if let Some((before, mut file)) = before.zip(file) {
+            let lines = before.view.differing_keys(&known.view).map(|key| match known.view.get(key) {
+                Some(value) => CacheLine::entry((key, value), false),
+                None => CacheLine::Removed { removed: key.to_string() },
+            });
+            let sum = CacheSection::write(known, lines, &mut file)?;
+            written.length = file.metadata()?.len();
+            Some(sum)
+        } else {
+            let lines = known.view.entries().map(|entry| CacheLine::entry(entry, false));
+            let lines = lines.chain(known.earlier.iter().map(|entry| CacheLine::entry(entry, true)));
+            let write = |file: &mut File| CacheSection::write(known, lines, file).map(drop);
+            replace_file(&self.path, 0o600, Durability::Atomic, write)?;
+            written.length = self.path.metadata()?.len();
+            written.length_max = written.length + written.length.max(APPENDED_BYTES_MIN);
+            None
+        };
+        (written.version, written.known) = (version, Some(known.clone()));
         let mut marked_version = self.marked_version.lock().unwrap_or_else(PoisonError::into_inner);
-        if marked_version.is_some_and(|marked_version| marked_version <= version) {
-            std::fs::remove_file(self.marker_path())?;
+        if marked_version.is_none_or(|marked_version| marked_version <= version) {
+            match appended_sum {
+                Some(sum) => self.open_marker(false)?.write_all(sum.as_bytes())?,
+                None => ignore_missing(std::fs::remove_file(self.marker_path()))?,
+            }
             *marked_version = None;
         }
         Ok(())
-    }
-
-    fn write(known: &KnownExports, file: &mut File) -> io::Result<()> {
-        let mut file = BufWriter::new(file);
-        let mut checksum = Sha256::new();
-        let mut write_line = |mut line: Vec<u8>| -> io::Result<()> {
-            line.push(b'\n');
-            checksum.update(&line);
-            file.write_all(&line)
-        };
-        let header = CacheHeader {
-            v: CACHE_FORMAT_VERSION,
-            cluster: known.mesh.map(|mesh| mesh.to_string()).unwrap_or_default(),
-            revision: known.view.revision().0,
-            at_ms: unix_ms(),
-            unconfirmed: known.unconfirmed,
-            kinds: known.view.kinds().iter().map(|kind| CachedKind { kind: kind.clone() }).collect(),
-        };
-        write_line(serde_json::to_vec(&header)?)?;
-        let entries = known.view.entries().map(|entry| (entry, false));
-        for ((key, value), earlier) in entries.chain(known.earlier.iter().map(|entry| (entry, true))) {
-            let entry = CacheLine::Entry { key: key.to_string(), value: STANDARD.encode(value), earlier };
-            write_line(serde_json::to_vec(&entry)?)?;
-        }
-        let end = serde_json::to_string(&CacheLine::Checksum { sum: hex(&checksum.finalize()) })?;
-        writeln!(file, "{end}")?;
-        file.flush()
     }
 }
 
@@ -281,7 +368,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
         assert!(cache.load().unwrap().written_at.is_none());
-        cache.persist(1, &known()).unwrap();
+        cache.append(1, &known()).unwrap();
         let loaded = cache.load().unwrap();
         assert!(loaded.written_at.is_some());
         assert_eq!((&loaded.known, loaded.known.view.revision()), (&known(), Revision(7)));
@@ -293,7 +380,7 @@ mod tests {
     fn the_file_format_is_stable() {
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
-        cache.persist(1, &known()).unwrap();
+        cache.append(1, &known()).unwrap();
         let text = std::fs::read_to_string(&cache.path).unwrap();
         let (before, rest) = text.split_once(r#""at_ms":"#).unwrap();
         let (_, after) = rest.split_once(',').unwrap();
@@ -318,10 +405,10 @@ mod tests {
     fn an_older_version_does_not_replace_a_newer_one() {
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
-        cache.persist(2, &known()).unwrap();
-        cache.clone().persist(1, &KnownExports::default()).unwrap();
+        cache.append(2, &known()).unwrap();
+        cache.clone().append(1, &KnownExports::default()).unwrap();
         assert_eq!(cache.load().unwrap().known, known());
-        cache.persist(3, &KnownExports::default()).unwrap();
+        cache.append(3, &KnownExports::default()).unwrap();
         assert_eq!(cache.load().unwrap().known, KnownExports::default());
     }
 
@@ -334,23 +421,65 @@ mod tests {
             assert!(loaded.exports().eq(known().exports()), "all written exports are loaded");
             loaded.covers("file")
         };
-        cache.mark_outdated(1).unwrap();
-        cache.persist(1, &known()).unwrap();
+        cache.write_marker(1).unwrap();
+        cache.append(1, &known()).unwrap();
         assert!(is_complete());
-        cache.mark_outdated(2).unwrap();
-        cache.mark_outdated(3).unwrap();
+        cache.write_marker(2).unwrap();
+        cache.write_marker(3).unwrap();
         assert!(!is_complete());
-        cache.persist(2, &known()).unwrap();
+        cache.append(2, &known()).unwrap();
         assert!(!is_complete(), "version 3 is not written yet");
-        cache.persist(3, &known()).unwrap();
+        cache.append(3, &known()).unwrap();
         assert!(is_complete());
+    }
+
+    #[test]
+    fn changes_are_appended_until_they_are_as_long_as_the_rest() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = ExportCacheFile::in_directory(directory.path());
+        let version = |number: u64| {
+            let keys = (number..number + 500).map(|key| entry(&format!("x/a/file/{key}"), &[7; 100]));
+            KnownExports { view: ExportView::from_entries(Revision(number), ["file".into()].into(), keys), ..known() }
+        };
+        let mut lengths = Vec::new();
+        for number in (0..40).map(|step| step * 20) {
+            cache.write_marker(number).unwrap();
+            cache.append(number, &version(number)).unwrap();
+            let loaded = cache.load().unwrap().known;
+            assert_eq!((loaded.view.revision(), loaded), (Revision(number), version(number)));
+            lengths.push(cache.path.metadata().unwrap().len());
+        }
+        assert!(lengths[1] > lengths[0] && lengths[1] - lengths[0] < lengths[0] / 10, "{lengths:?}");
+        assert!(!lengths.is_sorted() && lengths.iter().all(|length| *length < lengths[0] * 22 / 10), "{lengths:?}");
+        assert!(cache.marker_path().exists(), "earlier releases must not take the first section for complete");
+        cache.replace(1000, &version(1000)).unwrap();
+        assert!(!cache.marker_path().exists());
+        std::fs::remove_file(&cache.path).unwrap();
+        cache.append(1001, &version(1001)).unwrap();
+        assert_eq!(cache.load().unwrap().known, version(1001));
+    }
+
+    #[test]
+    fn a_cache_that_has_lost_the_end_of_a_change_covers_no_kind() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = ExportCacheFile::in_directory(directory.path());
+        cache.append(1, &known()).unwrap();
+        let first = cache.path.metadata().unwrap().len();
+        let view = ExportView::from_entries(Revision(8), ["file".into()].into(), [entry("x/a/file/one", b"[]")]);
+        cache.append(2, &KnownExports { view, ..known() }).unwrap();
+        assert!(cache.load().unwrap().known.covers("file"));
+        for end in (first..cache.path.metadata().unwrap().len() - 1).rev() {
+            File::options().write(true).open(&cache.path).unwrap().set_len(end).unwrap();
+            let loaded = cache.load().unwrap().known;
+            assert_eq!((loaded.covers("file"), loaded.exports().count()), (false, 3), "cut at {end}");
+        }
     }
 
     #[test]
     fn damage_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let cache = ExportCacheFile::in_directory(directory.path());
-        cache.persist(1, &known()).unwrap();
+        cache.append(1, &known()).unwrap();
         let written = std::fs::read(&cache.path).unwrap();
         for end in 0..written.len() {
             std::fs::write(&cache.path, &written[..end]).unwrap();

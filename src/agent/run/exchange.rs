@@ -8,7 +8,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::plural::counted;
 use mgmt_resources::HostServices;
-use mgmt_site::assemble::{CollectFilter, ExportedResource, GraphExchange, KnownExports};
+use mgmt_site::assemble::{Collection, ExportedResource, GraphExchange};
 use mgmt_store::{HostExports, HostName};
 
 use crate::exchange::Announcements;
@@ -19,6 +19,11 @@ use crate::settings::{GraphSource, RunSettings};
 
 /// Number of invalid exports that are logged individually.
 const LOGGED_ERRORS_MAX: usize = 20;
+/// After a graph was assembled for other hosts, their changes are gathered this many times as long as that took. So a
+/// mass start takes a fifth of a core at most, however large the graph is.
+const GATHER_FACTOR: u32 = 4;
+/// With the 12 s of its lease, this removes the entry of a dead host within 15 s.
+const GATHER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state of the exchange in the agent.
 pub(super) struct AgentExchange {
@@ -29,8 +34,10 @@ pub(super) struct AgentExchange {
     pub(super) mesh_exchange: Option<Exchange>,
     /// The last version of the state's status that the agent has handled.
     pub(super) handled_status: u64,
-    /// The exports that the graph reflects, and the part of them that it depends on; `None` after an error.
-    pub(super) collected_from: Option<(Arc<KnownExports>, CollectFilter)>,
+    /// What the graph collects; `None` after an error.
+    pub(super) collection: Option<Collection>,
+    /// Changes of other hosts are gathered until then.
+    gathers_until: Option<tokio::time::Instant>,
     /// While everything is paused, the published exports stay as they are.
     pub(super) is_paused: bool,
     /// Notified after each graph that has entries with `while_healthy`.
@@ -55,7 +62,8 @@ impl AgentExchange {
             report,
             mesh_exchange: None,
             handled_status: 0,
-            collected_from: None,
+            collection: None,
+            gathers_until: None,
             is_paused: false,
             has_health_entries: Arc::default(),
             withdrawn: Vec::new(),
@@ -151,6 +159,15 @@ impl AgentExchange {
     /// Waits until the status of the exchange changes. Cancel safe.
     pub(super) async fn changed(&self) {
         self.state.changed(self.handled_status).await;
+        if let Some(end) = self.gathers_until.filter(|end| *end > tokio::time::Instant::now()) {
+            tokio::time::sleep_until(end).await;
+        }
+    }
+
+    /// Delays the next changes in proportion to the work that began at this moment.
+    pub(super) fn gather_after(&mut self, start: tokio::time::Instant) {
+        let took = start.elapsed();
+        self.gathers_until = Some(start + took + (took * GATHER_FACTOR).min(GATHER_TIME_MAX));
     }
 
     /// Waits until a changed source file is complete.

@@ -9,7 +9,7 @@ use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
 use mgmt_resources::HostServices;
 use mgmt_site::assemble::GraphSite;
-use mgmt_site::assemble::{self, AssembledGraph, CollectFilter, GraphExchange, KnownExports};
+use mgmt_site::assemble::{self, AssembledGraph, Collection, GraphExchange};
 
 use crate::exchange::state::VersionedExports;
 use crate::kinds::KINDS;
@@ -35,8 +35,8 @@ pub(super) struct LoadedGraph {
     pub(super) exchange: GraphExchange,
     /// The version of the known exports that the graph was assembled with.
     pub(super) exports_version: u64,
-    /// Those exports, and the part of them that the graph depends on.
-    pub(super) collected_from: (Arc<KnownExports>, CollectFilter),
+    /// Until the agent takes it.
+    pub(super) collection: Option<Collection>,
     pub(super) needs_mesh: bool,
     pub(super) declares_name: bool,
     pub(super) problems: GraphProblems,
@@ -81,7 +81,7 @@ pub(super) fn load_quietly(
         graph,
         mut problems,
         exchange,
-        collect_filter,
+        collection,
         needs_mesh,
         declares_name,
         expansion,
@@ -113,7 +113,7 @@ pub(super) fn load_quietly(
         index,
         exchange,
         exports_version: exports.version,
-        collected_from: (exports.known.clone(), collect_filter),
+        collection: Some(collection),
         needs_mesh,
         declares_name,
         problems,

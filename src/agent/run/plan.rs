@@ -152,6 +152,7 @@ fn check_context(
         refresh_pending: incoming.iter().any(|(from, notify)| *notify && would_change(*from)),
         purpose: if guards { Purpose::Plan } else { Purpose::PlanWithoutGuards },
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
+        event_age: None,
     }
 }
 

@@ -12,8 +12,7 @@ use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::diff_graphs;
-use mgmt_site::assemble::GraphExchange;
-use mgmt_site::assemble::GraphSite;
+use mgmt_site::assemble::{Collection, GraphExchange, GraphSite};
 
 use crate::exchange::state::VersionedExports;
 use crate::run::Agent;
@@ -34,14 +33,25 @@ impl Agent {
         }
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
         self.puppet.iter_mut().for_each(|puppet| puppet.check_exports(&exports.known));
-        if let Some((reflected, filter)) = &mut self.exchange.collected_from
-            && !filter.notices_change(reflected, &exports.known)
-        {
-            *reflected = exports.known;
-            self.exchange.state.set_applied(exports.version);
-            return false;
+        let (start, collection) = (Instant::now(), self.exchange.collection.take());
+        let follow = |collection: Collection| {
+            collection.follow(&self.engine.graph(), &exports.known, &self.settings.options, &self.host)
+        };
+        let Some((collection, resources)) = collection.and_then(follow) else {
+            let is_new = self.assemble_again(&exports);
+            self.exchange.gather_after(start);
+            return is_new;
+        };
+        self.exchange.collection = Some(collection);
+        let is_new = !resources.is_empty();
+        if is_new {
+            tracing::debug!("graph updated: {} new or changed, 0 removed", resources.len());
+            self.note_graph_start(GraphCause::InputsChanged);
+            self.engine.update_resources(resources);
+            self.control.guards.graph_changed.notify_one();
         }
-        self.assemble_again(&exports)
+        self.exchange.state.set_applied(exports.version);
+        is_new
     }
 
     /// Handles an event of the site's watches. Returns whether a new graph runs now.
@@ -110,9 +120,9 @@ impl Agent {
                     ),
                 );
             }
-            (Ok(loaded), _) => {
+            (Ok(mut loaded), _) => {
                 (self.site, self.site_watch.rejected_site) = (site, None);
-                self.accept(&loaded);
+                self.accept(&mut loaded);
                 // Without a graph, the exports and pending refreshes of an earlier run stay.
                 if self.has_graph || !is_empty {
                     self.apply_graph(loaded);
@@ -161,9 +171,9 @@ impl Agent {
         });
         let mut is_new = false;
         match result {
-            Ok(loaded) => {
+            Ok(mut loaded) => {
                 self.exchange.log_new_problems(&loaded.problems);
-                self.accept(&loaded);
+                self.accept(&mut loaded);
                 let current = self.engine.graph();
                 let difference = diff_graphs(&current, &loaded.graph);
                 is_new = !difference.removed_vertices.is_empty()
@@ -172,7 +182,7 @@ impl Agent {
                 if is_new { self.apply_graph(loaded) } else { self.share(loaded.exchange, loaded.cause) }
             }
             Err(problems) => {
-                self.exchange.collected_from = None;
+                self.exchange.collection = None;
                 self.exchange.log_new_problems(&problems);
                 self.set_graph_error(Some(self.describe(&problems)));
             }
@@ -183,8 +193,8 @@ impl Agent {
     }
 
     /// Prepares the run for a valid graph.
-    pub(super) fn accept(&mut self, loaded: &LoadedGraph) {
-        self.exchange.collected_from = Some(loaded.collected_from.clone());
+    pub(super) fn accept(&mut self, loaded: &mut LoadedGraph) {
+        self.exchange.collection = loaded.collection.take();
         if self.site_watch.rejected_site.is_none() {
             self.set_graph_error(None);
         }

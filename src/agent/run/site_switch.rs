@@ -72,9 +72,9 @@ impl Agent {
         let exports = self.exchange.state.status().exports;
         let result =
             match block_in_place(|| load_graph(&mut site, (&self.settings, &self.upgrade), &exports, &self.host)) {
-                Ok(loaded) => {
+                Ok(mut loaded) => {
                     (self.site, self.site_watch.rejected_site) = (site, None);
-                    self.accept(&loaded);
+                    self.accept(&mut loaded);
                     self.apply_graph(loaded);
                     Ok(())
                 }

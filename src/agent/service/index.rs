@@ -1,5 +1,6 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -149,6 +150,15 @@ impl HostIndex {
         let numbers =
             self.numbers.get_or_init(|| self.resources.iter().map(|resource| resource.id.0.clone()).zip(0..).collect());
         numbers.get(id).map(|number| &self.resources[*number])
+    }
+
+    /// An index of these resources, and of those that they refresh.
+    #[must_use]
+    pub fn part<'i>(&'i self, chosen: impl Iterator<Item = &'i IndexedResource>) -> Self {
+        let refreshed = |resource: &'i IndexedResource| resource.notifies.iter().filter_map(|id| self.get(&id.0));
+        let all = chosen.flat_map(|resource| std::iter::once(resource).chain(refreshed(resource)));
+        let by_id: BTreeMap<_, _> = all.map(|resource| (&resource.id, resource)).collect();
+        Self { resources: by_id.into_values().cloned().collect(), ..Self::default() }
     }
 
     /// Adds the resources of another graph that this one lacks.

@@ -115,7 +115,9 @@ impl HostPause {
             })
         };
         let mut covered = self.target.select(index);
-        covered.extend(index.resources.iter().filter(has_taken_over));
+        if !orphans.is_empty() {
+            covered.extend(index.resources.iter().filter(has_taken_over));
+        }
         covered.sort_by_key(|resource| &resource.id);
         covered.dedup();
         covered

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mgmt_engine::Id;
 use mgmt_resources::system::paths::RealPaths;
 use mgmt_resources::system::paths::glob;
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::system::paths::{normalize_path, split_path};
 use mgmt_site::assemble::canonical_kind;
 use serde::{Deserialize, Serialize};
 
@@ -60,23 +60,35 @@ impl ResourceSelector {
 
     /// The resources that it means.
     pub fn select<'i>(&self, index: &'i HostIndex) -> Vec<&'i IndexedResource> {
-        let real = &mut RealPaths::default();
-        let (mut selected, others): (Vec<_>, Vec<_>) =
-            index.resources.iter().partition(|resource| self.names(&resource.id.0.to_string(), &resource.paths, real));
-        if let Self::Path(path) = self {
-            let is_owned = selected.iter().flat_map(|resource| &resource.paths).any(|own| is_within(path, own, real));
-            let reaches = |resource: &&IndexedResource| {
-                resource.members.is_some_and(|members| members == MemberUse::Replaces || !is_owned)
-            };
-            selected.extend(
-                others
-                    .into_iter()
-                    .filter(reaches)
-                    .filter(|resource| resource.paths.iter().any(|top| is_within(path, top, real))),
-            );
+        let (real, all) = (&mut RealPaths::default(), index.resources.iter());
+        match self {
+            Self::Path(path) => select_by_path(path, index, real),
+            Self::Name(name) if !name.contains(['*', '?']) => {
+                Id::parse(name).and_then(|id| index.get(&id)).into_iter().collect()
+            }
+            _ => all.filter(|resource| self.names(&resource.id.0.to_string(), &resource.paths, real)).collect(),
         }
-        selected
     }
+}
+
+fn select_by_path<'i>(top: &Path, index: &'i HostIndex, real: &mut RealPaths) -> Vec<&'i IndexedResource> {
+    let (target, mut directories) = (real.of_target(top), foldhash::HashMap::default());
+    let last_names = [top.file_name(), target.file_name()];
+    // Most paths are ruled out by their directory, which is resolved once.
+    let mut is_below = |path: &'i PathBuf| {
+        let (directory, name) = split_path(path);
+        let is_inside = || directory.starts_with(top) || real.of_target(directory).starts_with(&target);
+        (*directories.entry(directory.as_os_str()).or_insert_with(is_inside) || last_names.contains(&Some(name)))
+            && is_within(path, top, real)
+    };
+    let (mut selected, others): (Vec<_>, Vec<_>) =
+        index.resources.iter().partition(|resource| resource.paths.iter().any(&mut is_below));
+    let is_owned = selected.iter().flat_map(|resource| &resource.paths).any(|own| is_within(top, own, real));
+    selected.extend(others.into_iter().filter(|resource| {
+        resource.members.is_some_and(|members| members == MemberUse::Replaces || !is_owned)
+            && resource.paths.iter().any(|above| is_within(top, above, real))
+    }));
+    selected
 }
 
 /// Whether a path is `top` or below it, as written or behind symbolic links.

@@ -8,6 +8,13 @@ use serde::{Deserialize, Serialize};
 pub enum HostControlRequest {
     /// The resources of the graph, with their paths and places.
     Index,
+    /// The same, but only the resources with these names, patterns and paths, and those that they refresh.
+    Select {
+        /// Names and patterns.
+        names: Vec<String>,
+        /// Paths.
+        paths: Vec<std::path::PathBuf>,
+    },
     /// Obey the pauses and accepted removals on disk. The answer lists the paused resources whose repair had begun.
     #[serde(rename = "read-brakes")]
     ReadPauses,

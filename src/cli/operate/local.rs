@@ -119,6 +119,25 @@ impl OperatedHost {
             .merged(HostIndex::load(&self.directory.join("apply"))))
     }
 
+    /// The same, or a part of it that has what these targets select and refresh, which is quicker in a large graph.
+    pub(super) fn index_for(&self, targets: &[ResourceSelector]) -> Result<HostIndex, Failure> {
+        let (mut names, mut paths) = (Vec::new(), Vec::new());
+        for target in targets {
+            match target {
+                ResourceSelector::Everything => return self.index(),
+                ResourceSelector::Name(name) => names.push(name.clone()),
+                ResourceSelector::Path(path) => paths.push(path.clone()),
+            }
+        }
+        // An agent of an earlier release does not know the request. The whole index explains why a target selects nothing.
+        match self.ask::<HostIndex>(HostControlRequest::Select { names, paths }) {
+            Ok(Some(part)) if targets.iter().all(|target| !target.select(&part).is_empty()) => {
+                Ok(part.merged(HostIndex::load(&self.directory.join("apply"))))
+            }
+            _ => self.index(),
+        }
+    }
+
     /// Whether an agent runs a graph with all these resources. [`OperatedHost::index`] also has those of earlier graphs.
     pub(super) fn runs(&self, resources: &[&IndexedResource]) -> Result<bool, Failure> {
         let live = self.ask::<HostIndex>(HostControlRequest::Index)?;

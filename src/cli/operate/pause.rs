@@ -35,7 +35,7 @@ fn or_everything(targets: &[ResourceSelector]) -> &[ResourceSelector] {
 
 pub(in crate::cli) fn pause(args: &PauseArgs) -> Result<Exit, Failure> {
     let host = OperatedHost::find_for_change(&args.host_dir)?;
-    let (index, earlier) = (host.index()?, host.pauses.in_force()?);
+    let (index, earlier) = (host.index_for(or_everything(&args.targets))?, host.pauses.in_force()?);
     let new_targets = args.targets.iter().filter(|target| earlier.iter().all(|pause| pause.target != **target));
     new_targets.into_iter().try_for_each(|target| check_target(target, &index, host.has_agent()))?;
     let store = |target: &ResourceSelector| {

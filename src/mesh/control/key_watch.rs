@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep_until, timeout_at};
 
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::{Filter, WatchBatch, WatchError, WatchPosition};
 use mgmt_store::{Proposer, ReplicatedStoreClient, Revision, StoreCallError, StoreHandle, StoreWatch};
@@ -88,11 +88,16 @@ impl<P: Proposer> KeyWatches<P> {
     /// # Errors
     /// No majority has answered in time.
     pub async fn confirm(&self, limit: Duration) -> Result<(), StoreCallError> {
-        if !self.is_confirmed() {
+        if !self.is_confirmed() && !mutant::is(Mutant::WatchStartsUnconfirmed) {
             self.client.read(ReadConsistency::Linearizable(limit), |_| ()).await?;
             self.is_confirmed.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// The time since some moment, by the clock of the replica.
+    fn now(&self) -> Duration {
+        Duration::from_millis(self.client.now_ms())
     }
 
     /// Watches the changes after a revision. Without one, it watches new changes: call [`KeyWatches::confirm`] first.
@@ -101,7 +106,7 @@ impl<P: Proposer> KeyWatches<P> {
     /// [`WatchError::TooMany`].
     pub fn open(&self, prefix: String, after: Option<Revision>) -> Result<KeyWatch<'_, P>, WatchError> {
         let after = after.unwrap_or_else(|| self.local_state.revision());
-        let (watch, opened) = (self.client.watch(Filter::Prefix(prefix.clone()), after)?, Instant::now());
+        let (watch, opened) = (self.client.watch(Filter::Prefix(prefix.clone()), after)?, self.now());
         Ok(KeyWatch { watches: self, prefix, watch, opened, next_check: opened, is_cut_off: false })
     }
 }
@@ -111,8 +116,8 @@ pub struct KeyWatch<'a, P> {
     watches: &'a KeyWatches<P>,
     prefix: String,
     watch: StoreWatch,
-    opened: Instant,
-    next_check: Instant,
+    opened: Duration,
+    next_check: Duration,
     is_cut_off: bool,
 }
 
@@ -133,26 +138,35 @@ impl<P: Proposer> KeyWatch<'_, P> {
     /// [`WatchError::Compacted`], if neither this host nor a master has the next changes.
     pub async fn next(&mut self) -> Result<WatchItem, WatchError> {
         loop {
-            if self.next_check <= Instant::now() {
-                self.next_check = Instant::now() + CHECK_INTERVAL;
-                let age = self.watches.age_ms().map_or_else(|| self.opened.elapsed(), Duration::from_millis);
-                if self.is_cut_off != (age > CUT_OFF_AFTER) {
+            let (client, now) = (&self.watches.client, self.watches.now());
+            if self.next_check <= now {
+                self.next_check = now + CHECK_INTERVAL;
+                let age = self.watches.age_ms().map_or(now.saturating_sub(self.opened), Duration::from_millis);
+                if self.is_cut_off != (age > CUT_OFF_AFTER) && !mutant::is(Mutant::CutOffIsSilent) {
                     self.is_cut_off = !self.is_cut_off;
                     return Ok(WatchItem::Contact { revision: self.revision(), is_cut_off: self.is_cut_off });
                 }
             }
-            let compacted = match timeout_at(self.next_check, self.watch.next()).await {
-                Ok(Ok(batch)) => return Ok(WatchItem::Changes(batch)),
-                Ok(Err(error)) => error,
-                Err(_check_is_due) => continue,
+            let compacted = tokio::select! {
+                biased;
+                next = self.watch.next() => match next {
+                    Ok(batch) => return Ok(WatchItem::Changes(batch)),
+                    Err(error) => error,
+                },
+                () = client.sleep(self.next_check - now) => continue,
             };
             match (self.watches.older_changes)(self.prefix.clone(), self.watch.position()).await {
                 OlderChanges::Found(batch) => {
-                    self.watch.skip_to(batch.position);
+                    let is_mutant = mutant::is(Mutant::OlderChangesSkipped);
+                    self.watch.skip_to(if is_mutant {
+                        self.watches.local_state.revision().into()
+                    } else {
+                        batch.position
+                    });
                     return Ok(WatchItem::Changes(batch));
                 }
                 OlderChanges::Compacted => return Err(compacted),
-                OlderChanges::Unreachable => sleep_until(self.next_check).await,
+                OlderChanges::Unreachable => client.sleep(self.next_check.saturating_sub(self.watches.now())).await,
             }
         }
     }

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mgmt_consensus::platform::random_u64;
 
 use mgmt_base::failure::Exit;
 use mgmt_base::time::unix_ms;
@@ -254,7 +255,8 @@ async fn ask_members(
         if deadline <= tokio::time::Instant::now() + delay {
             return Err(JoinError::Timeout { timeout, attempts });
         }
-        tokio::time::sleep(delay).await;
+        // Hosts that have started together must not come back together.
+        tokio::time::sleep(delay.mul_f64(0.5 + (random_u64() % 1000) as f64 / 2000.0)).await;
         delay = (delay * 2).min(DELAY_MAX);
     }
 }

@@ -59,7 +59,8 @@ pub struct JoinServer<P> {
     keyring: Arc<Keyring>,
     attempts: Mutex<FailedAttempts>,
     rejection_log: Mutex<BTreeMap<RejectionKind, LogThrottle>>,
-    /// Serializes admissions: concurrent ones with the same token would only conflict.
+    /// Serializes admissions at feature levels that count the uses of a token in a command of its own: concurrent ones
+    /// would only conflict. At later levels they run side by side, and share their syncs.
     admission_lock: tokio::sync::Mutex<()>,
     /// Tokens that were used here for a host that is not in the registry yet, with its peer id and key.
     used_tokens: Mutex<BTreeMap<TokenUse, (PeerId, [u8; 32])>>,
@@ -171,8 +172,14 @@ impl<P: Proposer> JoinServer<P> {
             Err(error) => return JoinServerReply::refused(RejectionKind::Malformed, error.to_string()),
         };
         let Some(authority) = self.keyring.ca() else { return self.refer_to_masters(&facts.masters) };
-        let Ok(_lock) = tokio::time::timeout(STEP_TIMEOUT, self.admission_lock.lock()).await else {
-            return JoinServerReply::refused(RejectionKind::TryAgain, "too many hosts are joining: try again");
+        let _lock = match self.store.read(mgmt_store::Keyspace::feature_level) < LEVEL_SHARES {
+            true => match tokio::time::timeout(STEP_TIMEOUT, self.admission_lock.lock()).await {
+                Ok(lock) => Some(lock),
+                Err(_) => {
+                    return JoinServerReply::refused(RejectionKind::TryAgain, "too many hosts are joining: try again");
+                }
+            },
+            false => None,
         };
         for _ in 0..TOKEN_RACES_MAX {
             let read = self.client.read(ReadConsistency::Linearizable(STEP_TIMEOUT), |keyspace| {

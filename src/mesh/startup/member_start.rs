@@ -34,7 +34,7 @@ use crate::state::{MembershipAttempt, Mesh, MeshState};
 use crate::state_dir::{MeshStateDir, StateFile};
 
 /// Time limit for the first round of join requests.
-const FIRST_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+const FIRST_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A started member, and its announcement to other hosts on this machine.
 pub(crate) struct StartedMember {
@@ -298,7 +298,7 @@ impl MemberStart<'_> {
             asked.join(", ")
         )));
         let join = |timeout| client::join(&self.setup.endpoint, addresses, token, (host, key), timeout);
-        // The first round is short, so that the state soon has the reason.
+        // The first round is short, so that the state soon has the reason, but gives a busy master time to answer.
         let mut joined = join(FIRST_JOIN_TIMEOUT).await;
         if let Err(error @ JoinError::Timeout { .. }) = &joined {
             self.mesh.set_state(MeshState::Joining(error.to_string()));

@@ -7,10 +7,11 @@
 mod lines;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, is_within};
@@ -32,6 +33,8 @@ pub(super) struct Claims {
     exclusive_names: HashMap<String, usize>,
     closed_to_exports: HashMap<Box<str>, usize>,
     kept_states: HashMap<String, (&'static str, usize)>,
+    /// Paths at which the contents that one resource wants may decide whether another one is collected.
+    disputed_paths: HashSet<OsString>,
 }
 
 #[derive(Default)]
@@ -67,18 +70,12 @@ impl Claims {
         let owner = self.owners.len();
         self.owners.push(id.clone());
         if let Some(path) = self.real_path_of(relations) {
-            self.paths.entry(path.into()).or_insert_with(|| (owner, relations.clone()));
-        }
-        if let Some(file) = &relations.edited_file {
-            let editors = self.edited_files.entry(self.real_paths.of_entry(&file.path).into()).or_default();
-            match &relations.edits {
-                Some(edits) => {
-                    editors.lines.add(edits, owner);
-                    editors.line_parts.push((owner, file.clone()));
-                }
-                None => editors.other_parts.push((owner, file.clone())),
+            match self.paths.entry(path.into()) {
+                Entry::Occupied(entry) => _ = self.disputed_paths.insert(entry.key().clone()),
+                Entry::Vacant(entry) => _ = entry.insert((owner, relations.clone())),
             }
         }
+        self.add_part(owner, relations);
         for path in &relations.also_writes {
             self.also_written.entry(self.real_paths.of_entry(path).into()).or_insert(owner);
         }
@@ -92,6 +89,60 @@ impl Claims {
         for KeptState { property, value } in &relations.keeps {
             self.kept_states.entry(property.clone()).or_insert((*value, owner));
         }
+    }
+
+    fn add_part(&mut self, owner: usize, relations: &ResourceRelations) {
+        let Some(file) = &relations.edited_file else { return };
+        let editors = self.edited_files.entry(self.real_paths.of_entry(&file.path).into()).or_default();
+        match &relations.edits {
+            Some(edits) => {
+                editors.lines.add(edits, owner);
+                editors.line_parts.push((owner, file.clone()));
+            }
+            None => editors.other_parts.push((owner, file.clone())),
+        }
+    }
+
+    /// The path that a resource owns and the one that it edits.
+    fn written_paths(&mut self, relations: &ResourceRelations) -> impl Iterator<Item = OsString> + use<> {
+        let edited = relations.edited_file.as_ref().map(|file| self.real_paths.of_entry(&file.path));
+        self.real_path_of(relations).into_iter().chain(edited).map(Into::into)
+    }
+
+    /// Notes a resource that was not added because of a contradiction.
+    pub(super) fn note_refused(&mut self, relations: &ResourceRelations) {
+        let paths = self.written_paths(relations);
+        self.disputed_paths.extend(paths);
+    }
+
+    /// Keeps only what [`Claims::change_contents`] needs.
+    pub(super) fn shrink(self) -> Self {
+        let Self { real_paths, mut owners, paths, edited_files, mut disputed_paths, .. } = self;
+        let is_decided = |path: &&OsString| paths.get(*path).is_some_and(|(_, owner)| decides_contents(owner));
+        disputed_paths.extend(edited_files.keys().filter(is_decided).cloned());
+        if edited_files.is_empty() {
+            owners = Vec::new();
+        }
+        Self { real_paths, owners, edited_files, disputed_paths, ..Self::default() }
+    }
+
+    /// Lets a resource want other contents, while its other relations stay. Returns false if that may change which
+    /// resources are collected; the claims are then of no further use.
+    pub(super) fn change_contents(&mut self, id: &Id, relations: &ResourceRelations) -> bool {
+        if self.written_paths(relations).any(|path| self.disputed_paths.contains(&path)) {
+            return false;
+        }
+        let Some(file) = &relations.edited_file else { return true };
+        let Some(editors) = self.edited_files.get_mut(self.real_paths.of_entry(&file.path).as_os_str()) else {
+            return false;
+        };
+        let parts = if relations.edits.is_some() { &mut editors.line_parts } else { &mut editors.other_parts };
+        let Some(position) = parts.iter().position(|(owner, _)| self.owners[*owner] == *id) else { return false };
+        let (owner, _) = parts.swap_remove(position);
+        editors.lines.remove(owner);
+        let fits = self.editor_contradiction(relations).is_none();
+        self.add_part(owner, relations);
+        fits
     }
 
     /// Why a resource cannot be beside the others, if it would be an error among local ones too.

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use foldhash::{HashSet, HashSetExt as _};
 use mgmt_base::diagnostic::Printable;
 use mgmt_engine::graph::id::Id;
+use mgmt_engine::graph::meta::Meta;
 use mgmt_resources::KindInfo;
-use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_resources::kind::{BuiltResource, ParamValue, Params};
 use mgmt_resources::system::paths::{normalize_path, overlap};
 
 use crate::assemble::builder::VertexBuilder;
@@ -37,7 +38,9 @@ const COLLECTED_MAX: usize = 100_000;
 pub(super) struct ExportCollector<'a, 'd> {
     builder: &'a VertexBuilder<'a>,
     items: &'a [CollectItem],
-    claims: Claims,
+    pub(super) claims: Claims,
+    /// Whether an export was skipped because its id was taken.
+    pub(super) has_taken_id: bool,
     ids: HashSet<Id>,
     pub(super) resources: Vec<BuiltDeclaration<'d>>,
     pub(super) collected: Vec<CollectedResource>,
@@ -47,13 +50,20 @@ pub(super) struct ExportCollector<'a, 'd> {
 }
 
 /// An export that may be collected.
-struct ExportCandidate<'o> {
-    host: &'o str,
-    id: &'o Id,
-    source: ExportSource<'o>,
+pub(super) struct ExportCandidate<'o> {
+    pub(super) host: &'o str,
+    pub(super) id: &'o Id,
+    pub(super) source: ExportSource<'o>,
 }
 
-enum ExportSource<'o> {
+/// An export as a resource of this host.
+pub(super) struct BuiltExport {
+    pub(super) declared: DeclaredResource<'static>,
+    pub(super) built: BuiltResource,
+    pub(super) dropped_parameters: Vec<String>,
+}
+
+pub(super) enum ExportSource<'o> {
     /// An export of this host, from its own graph file.
     OwnFile(&'o ExportedResource),
     /// The stored record of another host's export.
@@ -61,7 +71,7 @@ enum ExportSource<'o> {
 }
 
 /// Why an export is not collected, and the path it would have had.
-struct SkipReason(String, Option<PathBuf>);
+pub(super) struct SkipReason(String, Option<PathBuf>);
 
 impl<'a> ExportCollector<'a, '_> {
     pub(super) fn new(
@@ -73,7 +83,17 @@ impl<'a> ExportCollector<'a, '_> {
         let own_ids = own_declarations.iter().map(|(declared, _)| declared.id.clone());
         let ids = if vertices.items.is_empty() { HashSet::new() } else { own_ids.collect() };
         let (resources, collected, skipped, unpurged_paths) = Default::default();
-        Self { builder, items: &vertices.items, claims, ids, resources, collected, skipped, unpurged_paths }
+        Self {
+            builder,
+            items: &vertices.items,
+            claims,
+            has_taken_id: false,
+            ids,
+            resources,
+            collected,
+            skipped,
+            unpurged_paths,
+        }
     }
 
     /// Collects what the items ask for, host by host in alphabetical order. If two exports have the same path, the
@@ -106,21 +126,9 @@ impl<'a> ExportCollector<'a, '_> {
         }
     }
 
-    /// Lets every matching item collect the export. Items that would put it into the same directory are merged, and
-    /// their rights are added up.
+    /// Lets every matching item collect the export.
     fn collect_for_items(&mut self, candidate: &ExportCandidate<'_>) {
-        let mut matching: Vec<Cow<'_, CollectItem>> = Vec::new();
-        for item in self.items {
-            if item.kind != candidate.id.kind || !item.matches(&candidate.id.name, candidate.host) {
-                continue;
-            }
-            match matching.iter_mut().find(|existing| existing.pattern == item.pattern) {
-                Some(existing) if existing.grants_as_much_as(item) => {}
-                Some(existing) => existing.to_mut().add_rights_of(item),
-                None => matching.push(Cow::Borrowed(item)),
-            }
-        }
-        for (index, item) in matching.iter().enumerate() {
+        for (index, item) in candidate.matching_items(self.items).iter().enumerate() {
             if let Err(SkipReason(why, path)) = self.collect(candidate, item, index > 0) {
                 self.unpurged_paths.extend(path);
                 if self.skipped.len() < SKIPPED_MAX {
@@ -137,38 +145,17 @@ impl<'a> ExportCollector<'a, '_> {
         item: &CollectItem,
         add_directory: bool,
     ) -> Result<(), SkipReason> {
-        let directory = item.pattern.as_deref();
-        let (params, dropped_parameters, sensitive) = match &candidate.source {
-            ExportSource::OwnFile(export) => (export.params.clone(), Vec::new(), export.sensitive),
-            ExportSource::StoredRecord(bytes) => {
-                let probable_path = || directory.and_then(|directory| guess_path(directory, bytes));
-                let record =
-                    export_record::decode_export(bytes, item.info).map_err(|why| SkipReason(why, probable_path()))?;
-                let (params, dropped_parameters) =
-                    trust::filter_parameters(item, &record.params).map_err(|why| SkipReason(why, probable_path()))?;
-                (params, dropped_parameters, record.sensitive)
-            }
-        };
-        let params =
-            with_local_path(item.info, params, &candidate.id.name, directory).map_err(|why| SkipReason(why, None))?;
-        let skip = |why: String| SkipReason(why, path_parameter(&params));
+        let BuiltExport { declared, built, dropped_parameters } = candidate.build(self.builder, item, add_directory)?;
+        let (id, path) = (declared.id.clone(), built.relations.owns.clone());
         if self.collected.len() == COLLECTED_MAX {
-            return Err(skip(format!("this host collects at most {COLLECTED_MAX} resources")));
+            return Err(SkipReason(format!("this host collects at most {COLLECTED_MAX} resources"), path));
         }
-        let mut name = format!("{}@{}", candidate.id.name, candidate.host);
-        if let Some(directory) = directory.filter(|_| add_directory) {
-            name = format!("{name}#{}", directory.display());
-        }
-        if name.len() > NAME_MAX || name.chars().any(char::is_control) {
-            return Err(skip("its name is too long, or has control characters".to_owned()));
-        }
-        let id = Id { kind: item.kind.clone(), name: name.into() };
         if self.ids.contains(&id) {
-            return Err(skip(format!("this host has its own {id}")));
+            self.has_taken_id = true;
+            return Err(SkipReason(format!("this host has its own {id}"), path));
         }
-        let (declared, built) = self.build(item, (id.clone(), &candidate.id.name), params, sensitive)?;
-        let path = built.relations.owns.clone();
         if let Some(why) = self.claims.export_contradiction(&built.relations) {
+            self.claims.note_refused(&built.relations);
             return Err(SkipReason(why, path));
         }
         let protected = &self.builder.host.protected_paths;
@@ -183,30 +170,67 @@ impl<'a> ExportCollector<'a, '_> {
         self.resources.push((declared, built));
         Ok(())
     }
+}
 
-    fn build(
+impl ExportCandidate<'_> {
+    /// The items that collect it. Those that would put it into the same directory are merged, and their rights are added
+    /// up.
+    pub(super) fn matching_items<'i>(&self, items: &'i [CollectItem]) -> Vec<Cow<'i, CollectItem>> {
+        let mut matching: Vec<Cow<'_, CollectItem>> = Vec::new();
+        for item in items.iter().filter(|item| item.kind == self.id.kind && item.matches(&self.id.name, self.host)) {
+            match matching.iter_mut().find(|existing| existing.pattern == item.pattern) {
+                Some(existing) if existing.grants_as_much_as(item) => {}
+                Some(existing) => existing.to_mut().add_rights_of(item),
+                None => matching.push(Cow::Borrowed(item)),
+            }
+        }
+        matching
+    }
+
+    /// Builds it for one item. With `add_directory`, its name also has the directory of that item.
+    pub(super) fn build(
         &self,
+        builder: &VertexBuilder<'_>,
         item: &CollectItem,
-        (id, exported_name): (Id, &str),
-        params: Params,
-        sensitive: bool,
-    ) -> Result<BuiltDeclaration<'static>, SkipReason> {
-        let mut meta = meta::default_meta(self.builder.options);
-        meta.sensitive = sensitive;
-        let path = path_parameter(&params);
+        add_directory: bool,
+    ) -> Result<BuiltExport, SkipReason> {
+        let directory = item.pattern.as_deref();
+        let (params, dropped_parameters, sensitive) = match &self.source {
+            ExportSource::OwnFile(export) => (export.params.clone(), Vec::new(), export.sensitive),
+            ExportSource::StoredRecord(bytes) => {
+                let probable_path = || directory.and_then(|directory| guess_path(directory, bytes));
+                let record =
+                    export_record::decode_export(bytes, item.info).map_err(|why| SkipReason(why, probable_path()))?;
+                let (params, dropped_parameters) =
+                    trust::filter_parameters(item, &record.params).map_err(|why| SkipReason(why, probable_path()))?;
+                (params, dropped_parameters, record.sensitive)
+            }
+        };
+        let params =
+            with_local_path(item.info, params, &self.id.name, directory).map_err(|why| SkipReason(why, None))?;
+        let mut name = format!("{}@{}", self.id.name, self.host);
+        if let Some(directory) = directory.filter(|_| add_directory) {
+            name = format!("{name}#{}", directory.display());
+        }
+        if name.len() > NAME_MAX || name.chars().any(char::is_control) {
+            let why = "its name is too long, or has control characters".to_owned();
+            return Err(SkipReason(why, path_parameter(&params)));
+        }
+        let id = Id { kind: item.kind.clone(), name: name.into() };
+        let meta = Meta { sensitive, ..meta::default_meta(builder.options) };
         let mut declared =
             DeclaredResource::new(id, item.info, ParameterOrigin::Export(params.clone()), item.location, meta);
         declared.params = params;
-        declared.exported_name = Some(exported_name.to_owned());
+        declared.exported_name = Some(self.id.name.to_string());
         declared.confined_to.clone_from(&item.pattern);
-        match self.builder.build_one(&mut declared, &mgmt_resources::kind::NO_PATHS) {
-            (Some(built), _) => Ok((declared, built)),
+        match builder.build_one(&mut declared, &mgmt_resources::kind::NO_PATHS) {
+            (Some(built), _) => Ok(BuiltExport { declared, built, dropped_parameters }),
             (None, problems) => {
                 let messages = problems.iter().map(|problem| match problem.field {
                     "" => problem.message.clone(),
                     field => format!("{field}: {}", problem.message),
                 });
-                Err(SkipReason(messages.collect::<Vec<_>>().join("; "), path))
+                Err(SkipReason(messages.collect::<Vec<_>>().join("; "), path_parameter(&declared.params)))
             }
         }
     }

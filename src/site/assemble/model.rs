@@ -11,6 +11,7 @@ use mgmt_engine::graph::meta::{Meta, Semaphore};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations};
 
+use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
 use crate::document::YamlNode;
 use crate::exports::GraphExchange;
@@ -220,6 +221,8 @@ pub(super) struct VertexTable {
     pub(super) gaps: ExpansionGaps,
     /// The vertices that stand for unknown items.
     pub(super) placeholders: Vec<usize>,
+    /// What decides whether a collected resource can get other contents without a new graph. `None` if none can.
+    pub(super) claims: Option<Claims>,
 }
 
 impl VertexTable {

@@ -10,6 +10,7 @@ mod language;
 mod lines;
 mod options;
 mod owners;
+mod steps;
 
 use std::num::NonZeroU32;
 

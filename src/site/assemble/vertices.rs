@@ -64,6 +64,8 @@ impl VertexBuilder<'_> {
         let mut collector = ExportCollector::new(&declarations, self, &vertices, claims);
         collector.collect_all(&vertices.exchange.exports);
         let ExportCollector { resources: collected_resources, collected, skipped, unpurged_paths, .. } = collector;
+        let (claims, has_taken_id) = (collector.claims, collector.has_taken_id);
+        vertices.claims = (!has_taken_id && !collected.is_empty()).then(|| claims.shrink());
         vertices.exchange.skipped = skipped;
         let own_count = declarations.built.len();
         declarations.extend(collected_resources);

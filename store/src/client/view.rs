@@ -1,13 +1,12 @@
 //! A view of the exports of all hosts: those of some kinds, complete and at one revision.
 //!
 //! A collecting host holds one [`ExportView`] and refreshes it from its replica. Two views are equal if their kinds and
-//! exports are, whatever their revisions. The comparison is cheap, so a change that does not concern a host causes no
-//! work there.
+//! exports are, whatever their revisions. Views share what has not changed, so refreshing and comparing them costs
+//! about as much as the change.
 //!
 //! A kind with a slash is a prefix of other keys, which the view then contains too.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::model::event::{KeyChange, KeyEntry, KeyEvent, ValueBytes};
@@ -21,7 +20,7 @@ use crate::state::machine::StoreHandle;
 pub struct ExportView {
     kinds: Arc<BTreeSet<String>>,
     revision: Revision,
-    content: Arc<ViewContent>,
+    content: Arc<CowMap<Key, ValueBytes>>,
 }
 
 /// An export in a view.
@@ -37,20 +36,10 @@ pub struct ViewedExport<'a> {
     pub value: &'a ValueBytes,
 }
 
-#[derive(Debug, Clone, Default)]
-struct ViewContent {
-    entries: BTreeMap<Key, ValueBytes>,
-    /// Fingerprint that almost always differs if the entries differ. It is a sum over all entries, so that a single
-    /// entry can be subtracted and added.
-    fingerprint: u64,
-}
-
 impl PartialEq for ExportView {
     fn eq(&self, other: &Self) -> bool {
-        let (own, others) = (&self.content, &other.content);
-        let same_content =
-            || Arc::ptr_eq(own, others) || (own.fingerprint == others.fingerprint && own.entries == others.entries);
-        self.kinds == other.kinds && same_content()
+        self.kinds == other.kinds
+            && (Arc::ptr_eq(&self.content, &other.content) || self.differing_keys(other).next().is_none())
     }
 }
 
@@ -70,7 +59,7 @@ impl ExportView {
         kinds: BTreeSet<String>,
         entries: impl IntoIterator<Item = (Key, ValueBytes)>,
     ) -> Self {
-        Self { kinds: Arc::new(kinds), revision, content: Arc::new(ViewContent::new(entries)) }
+        Self { kinds: Arc::new(kinds), revision, content: Arc::new(map_of(entries)) }
     }
 
     /// The view at the present revision of this host's replica.
@@ -97,19 +86,19 @@ impl ExportView {
         let revision = revision.max(settled).max(self.revision);
         let content = self.select(&keys);
         // If the contents are equal, both views share them, and comparing the two stays cheap.
-        let is_equal = content.fingerprint == self.content.fingerprint && content.entries == self.content.entries;
+        let is_equal = content.differing_keys(&self.content).next().is_none();
         let content = if is_equal { Arc::clone(&self.content) } else { Arc::new(content) };
         Self { kinds: Arc::clone(&self.kinds), revision, content }
     }
 
-    fn select(&self, keys: &CowMap<Key, KeyEntry>) -> ViewContent {
+    fn select(&self, keys: &CowMap<Key, KeyEntry>) -> CowMap<Key, ValueBytes> {
         let prefixes: BTreeSet<_> =
             self.kinds.iter().map(|kind| if kind.contains('/') { kind } else { Space::Exports.prefix() }).collect();
         let below = prefixes
             .into_iter()
             .flat_map(|prefix| keys.iter_from(prefix).take_while(move |(key, _)| key.as_str().starts_with(prefix)));
         let wanted = below.filter(|(key, _)| self.includes(key));
-        ViewContent::new(wanted.map(|(key, entry)| (key.clone(), Arc::clone(&entry.value))))
+        map_of(wanted.map(|(key, entry)| (key.clone(), Arc::clone(&entry.value))))
     }
 
     /// Whether this is the key of an export of these kinds, or has one of the prefixes.
@@ -126,10 +115,12 @@ impl ExportView {
         for event in events.into_iter().filter(|event| event.revision > self.revision && self.includes(&event.key)) {
             match &event.change {
                 // Writing an export with equal contents is no change, and both views keep sharing their contents.
-                KeyChange::Put(entry) if view.content.entries.get(&event.key) == Some(&entry.value) => {}
-                KeyChange::Put(entry) => Arc::make_mut(&mut view.content).put(event.key.clone(), entry.value.clone()),
-                KeyChange::Delete if !view.content.entries.contains_key(&event.key) => {}
-                KeyChange::Delete => Arc::make_mut(&mut view.content).remove(&event.key),
+                KeyChange::Put(entry) if view.get(&event.key) == Some(&entry.value) => {}
+                KeyChange::Put(entry) => {
+                    Arc::make_mut(&mut view.content).insert(event.key.clone(), entry.value.clone());
+                }
+                KeyChange::Delete if view.get(&event.key).is_none() => {}
+                KeyChange::Delete => drop(Arc::make_mut(&mut view.content).remove(&event.key)),
             }
         }
         view
@@ -137,16 +128,13 @@ impl ExportView {
 
     /// The keys that only one of two views has, or that have different values in them.
     pub fn differing_keys<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Key> {
-        let (mut own, mut others) = (self.entries().peekable(), other.entries().peekable());
-        std::iter::from_fn(move || {
-            while own.peek().is_some() && own.peek() == others.peek() {
-                own.next().and(others.next());
-            }
-            let key = own.peek().into_iter().chain(others.peek()).map(|(key, _)| *key).min()?;
-            own.next_if(|(next, _)| *next == key);
-            others.next_if(|(next, _)| *next == key);
-            Some(key)
-        })
+        self.content.differing_keys(&other.content)
+    }
+
+    /// The value of one key.
+    #[must_use]
+    pub fn get(&self, key: &Key) -> Option<&ValueBytes> {
+        self.content.get(key)
     }
 
     /// The kinds whose exports the view contains.
@@ -163,7 +151,7 @@ impl ExportView {
 
     /// All entries, in the order of their keys. Store them to restore the view by [`ExportView::from_entries`].
     pub fn entries(&self) -> impl Iterator<Item = (&Key, &ValueBytes)> {
-        self.content.entries.iter()
+        self.content.iter()
     }
 }
 
@@ -176,32 +164,10 @@ impl<'a> ViewedExport<'a> {
     }
 }
 
-impl ViewContent {
-    fn new(entries: impl IntoIterator<Item = (Key, ValueBytes)>) -> Self {
-        let mut content = Self::default();
-        entries.into_iter().for_each(|(key, value)| content.put(key, value));
-        content
-    }
-
-    fn put(&mut self, key: Key, value: ValueBytes) {
-        self.fingerprint = self.fingerprint.wrapping_add(fingerprint(&key, &value));
-        if let Some(previous) = self.entries.insert(key.clone(), value) {
-            self.fingerprint = self.fingerprint.wrapping_sub(fingerprint(&key, &previous));
-        }
-    }
-
-    fn remove(&mut self, key: &Key) {
-        if let Some(previous) = self.entries.remove(key) {
-            self.fingerprint = self.fingerprint.wrapping_sub(fingerprint(key, &previous));
-        }
-    }
-}
-
-/// Hash of one entry. Never stored or sent.
-fn fingerprint(key: &Key, value: &ValueBytes) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (key, value).hash(&mut hasher);
-    hasher.finish()
+fn map_of(entries: impl IntoIterator<Item = (Key, ValueBytes)>) -> CowMap<Key, ValueBytes> {
+    let mut map = CowMap::default();
+    entries.into_iter().for_each(|(key, value)| drop(map.insert(key, value)));
+    map
 }
 
 #[cfg(test)]

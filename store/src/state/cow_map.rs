@@ -146,6 +146,29 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.pages.iter().flat_map(|(_, page)| page.iter()).map(|(k, v)| (k, v))
     }
+
+    /// The keys that only one of two maps has, or that have different values in them. Pages that both share are not read.
+    pub(crate) fn differing_keys<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a K>
+    where
+        V: PartialEq,
+    {
+        let (mut own, mut others) = (self.unshared_entries(other).peekable(), other.unshared_entries(self).peekable());
+        std::iter::from_fn(move || {
+            while own.peek().is_some() && own.peek() == others.peek() {
+                own.next().and(others.next());
+            }
+            let key = own.peek().into_iter().chain(others.peek()).map(|(key, _)| key).min()?;
+            own.next_if(|(next, _)| next == key);
+            others.next_if(|(next, _)| next == key);
+            Some(key)
+        })
+    }
+
+    fn unshared_entries<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a (K, V)> {
+        let is_shared =
+            |page: &Page<K, V>| other.page_index(&page[0].0).is_some_and(|at| Arc::ptr_eq(page, &other.pages[at].1));
+        self.pages.iter().filter(move |(_, page)| !is_shared(page)).flat_map(|(_, page)| page.iter())
+    }
 }
 
 /// The index of a key in a page, or the index at which it would be inserted.
@@ -210,6 +233,8 @@ mod tests {
             }
             check(&pages, &model);
             check(&copy.0, &copy.1);
+            let differing = (0..1200).filter(|key| model.get(key) != copy.1.get(key));
+            assert!(pages.differing_keys(&copy.0).copied().eq(differing));
         }
     }
 

@@ -13,6 +13,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_engine::schedule::{ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction};
 use mgmt_engine::{Graph, Moment};
+use mgmt_site::assemble::Collection;
 use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
 use mgmt_store::HostName;
 use mgmt_testkit::random::Random;
@@ -57,6 +58,7 @@ pub(super) struct SimAgent {
     host: Arc<mgmt_resources::HostServices>,
     schedule: Schedule,
     graph: Graph,
+    collection: Option<Collection>,
     /// The edition of its graph file that it uses, and the last status of the exchange that it has read.
     edition: u64,
     heard: u64,
@@ -84,6 +86,7 @@ impl SimAgent {
             options,
             schedule: Schedule::new(ScheduleOptions { noop: false, recheck: true, converged: Duration::ZERO }),
             graph: Graph::default(),
+            collection: None,
             edition: 0,
             heard: 0,
             floors: UsedSets::new(),
@@ -153,8 +156,19 @@ impl SimAgent {
         self.estate.publishes(&status.publish_state);
         let Some(exports) = self.board.unapplied_exports() else { return };
         self.check_used(&exports.known);
+        let follow = |collection: Collection| collection.follow(&self.graph, &exports.known, &self.options, &self.host);
+        if let Some((collection, resources)) = self.collection.take().and_then(follow) {
+            self.collection = Some(collection);
+            let mut graph = self.graph.clone();
+            let numbers = Vec::from_iter(resources.iter().map(|(number, _)| *number));
+            resources.into_iter().for_each(|(number, resource)| drop(graph.set_resource(number, resource)));
+            let now = self.now();
+            match self.schedule.replace_in_place(&graph, &numbers, now) {
+                Some(_) => self.set_graph(graph),
+                None => self.replace(graph, false),
+            }
         // Exports stay those of the loaded edition. A later edit has its own event.
-        if let Some(assembled) = self.assemble(&exports.known) {
+        } else if let Some(assembled) = self.assemble(&exports.known) {
             self.adopt(assembled, false);
         }
         self.board.set_applied(exports.version);
@@ -198,6 +212,11 @@ impl SimAgent {
 
     fn adopt(&mut self, assembled: AssembledGraph, again: bool) {
         let Some(graph) = assembled.graph else { return };
+        self.collection = Some(assembled.collection);
+        self.replace(graph, again);
+    }
+
+    fn replace(&mut self, graph: Graph, again: bool) {
         let change = diff_graphs(&self.graph, &graph);
         let now = self.now();
         self.estate.ledger.say(
@@ -211,6 +230,10 @@ impl SimAgent {
             ),
         );
         self.schedule.replace(&graph, &change, &BTreeSet::new(), again, now);
+        self.set_graph(graph);
+    }
+
+    fn set_graph(&mut self, graph: Graph) {
         self.graph = graph;
         self.watches.retain(|ticket, _| self.schedule.id_of(*ticket).is_some());
         self.fixes.retain(|ticket, _| self.schedule.id_of(*ticket).is_some());

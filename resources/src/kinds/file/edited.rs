@@ -181,7 +181,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     pub(crate) async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
         let is_shared = self.share.is_crowded() && context.purpose == Purpose::Converge && !self.file.desired.slow;
         let (file_exists, version) = if is_shared {
-            let present = self.share.present_version(self.read_file()).await?;
+            let present = self.share.present_version(context.event_age, self.read_file()).await?;
             let version = match self.share.is_still_right(&present, |line| self.edit.is_concerned_by(line)) {
                 true => None,
                 false => self.edit.new_version(present.contents.as_deref())?,

@@ -128,7 +128,7 @@ impl PartEdit {
         }
         let Some(line) = line else { unreachable!("a part that should exist has a line") };
         let find = |matches: &dyn Fn(&[u8]) -> bool| {
-            lines.positions(matches).into_iter().find(|number| (start..end).contains(number))
+            lines.texts(start, end.max(start)).position(matches).map(|number| start + number)
         };
         let position = find(&is_wanted).or_else(|| find(&is_active_version)).or_else(|| find(&is_other_version));
         let Some(position) = position else {

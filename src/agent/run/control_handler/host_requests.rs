@@ -19,6 +19,7 @@ use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::run::plan::{PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest};
 use crate::service::metrics::AgentFigures;
+use crate::service::selector::ResourceSelector;
 
 use super::AgentControlHandler;
 
@@ -33,6 +34,12 @@ impl AgentControlHandler {
         Ok(match request {
             HostControlRequest::Index => {
                 serde_json::to_value(&*self.records.index()).map_err(|error| Failure::new(Exit::Failed, error))?
+            }
+            HostControlRequest::Select { names, paths } => {
+                let (index, names) = (self.records.index(), names.into_iter().map(ResourceSelector::Name));
+                let targets = names.chain(paths.into_iter().map(ResourceSelector::Path));
+                let part = tokio::task::block_in_place(|| index.part(targets.flat_map(|target| target.select(&index))));
+                serde_json::to_value(&part).map_err(|error| Failure::new(Exit::Failed, error))?
             }
             HostControlRequest::ReadPauses => tokio::task::block_in_place(|| {
                 self.pauses.review();

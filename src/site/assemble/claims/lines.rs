@@ -1,5 +1,6 @@
 //! The lines that resources keep in one file and remove from it, indexed so that a thousand of them are compared quickly.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -35,6 +36,31 @@ impl LineIndex {
             self.unwanted_lengths.insert(start.len());
         }
         self.edits.push((edits.clone(), owner));
+    }
+
+    pub(super) fn remove(&mut self, owner: usize) {
+        let Some(number) = self.edits.iter().position(|(_, other)| *other == owner) else { return };
+        let last = self.edits.len() - 1;
+        self.renumber(number, None);
+        if number != last {
+            self.renumber(last, Some(number));
+        }
+        self.edits.swap_remove(number);
+    }
+
+    /// Gives the entries of one edit another number, or removes them.
+    fn renumber(&mut self, number: usize, new: Option<usize>) {
+        fn change<K: Ord>(table: &mut BTreeMap<K, Vec<usize>>, key: K, number: usize, new: Option<usize>) {
+            let Entry::Occupied(mut entry) = table.entry(key) else { return };
+            entry.get_mut().retain(|other| *other != number);
+            entry.get_mut().extend(new);
+            if entry.get().is_empty() {
+                entry.remove();
+            }
+        }
+        let (edits, _) = &self.edits[number];
+        edits.wanted.iter().for_each(|line| change(&mut self.wanted, line.clone(), number, new));
+        edits.unwanted.iter().for_each(|it| change(&mut self.unwanted, start_of(it).into(), number, new));
     }
 
     /// An owner that would undo these edits, or whose edits they would undo.

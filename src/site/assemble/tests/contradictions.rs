@@ -24,20 +24,27 @@ resources:
   - {name: a, homedir: /p/homes/a}
 ";
 
-fn assemble(text: &str, entries: &[(String, String)]) -> AssembledGraph {
+pub(super) fn known(entries: &[(String, String)]) -> KnownExports {
     let entries = entries.iter().map(|(key, value)| (Key::parse(key).unwrap(), ValueBytes::from(value.as_bytes())));
     let kinds = KINDS.iter().map(|info| info.name).chain(["k/"]).map(str::to_owned).collect();
-    let known = KnownExports { view: ExportView::from_entries(Revision(1), kinds, entries), ..KnownExports::default() };
-    let mut options = AssembleOptions { hostname: "own".into(), directory: "/p".into(), ..AssembleOptions::default() };
-    options.site.follows_mesh = true;
-    parse_and_assemble(text.as_bytes(), &options, &known, KINDS, &host())
+    KnownExports { view: ExportView::from_entries(Revision(1), kinds, entries), ..KnownExports::default() }
 }
 
-fn export(host: &str, kind: &str, name: &str, params: &Value) -> (String, String) {
+pub(super) fn options() -> AssembleOptions {
+    let mut options = AssembleOptions { hostname: "own".into(), directory: "/p".into(), ..AssembleOptions::default() };
+    options.site.follows_mesh = true;
+    options
+}
+
+fn assemble(text: &str, entries: &[(String, String)]) -> AssembledGraph {
+    parse_and_assemble(text.as_bytes(), &options(), &known(entries), KINDS, &host())
+}
+
+pub(super) fn export(host: &str, kind: &str, name: &str, params: &Value) -> (String, String) {
     (format!("x/{host}/{kind}/{name}"), json!({"v": 1, "params": params}).to_string())
 }
 
-fn collecting_everything() -> String {
+pub(super) fn collecting_everything() -> String {
     let items: String = KINDS.iter().map(|info| format!("- {{kind: {}, hosts: ['*']}}\n", info.name)).collect();
     format!("{LOCAL}collect:\n{items}")
 }
@@ -103,7 +110,7 @@ fn values_of_other_hosts_that_contradict_the_graph_wait() {
 }
 
 /// An export of any kind, with values that are likely to meet those of others.
-fn any_export() -> impl Strategy<Value = (String, String)> {
+pub(super) fn any_export() -> impl Strategy<Value = (String, String)> {
     let paths = ["/p/whole", "/p/edited", "/p/gone/x", "/p/homes", "/p/new", "/p/whole/x"];
     let words = ["a", "b", "port ", "port 2", "size", "^p", "absent", "exists", "stopped", "running"];
     let kinds = KINDS.iter().chain(KINDS.iter().filter(|info| ["file", "line"].contains(&info.name)).cycle().take(16));

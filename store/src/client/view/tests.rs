@@ -68,14 +68,9 @@ proptest! {
                 // Events that the view already includes are skipped.
                 view = view.after(&events, through);
                 let selected = view.select(&keys);
-                prop_assert_eq!(&view.content.entries, &selected.entries);
-                prop_assert_eq!(view.content.fingerprint, selected.fingerprint);
+                prop_assert!(view.entries().eq(selected.iter()));
                 prop_assert_eq!(view.revision(), through);
-                let same = before.content.entries == view.content.entries;
-                prop_assert_eq!(before == view, same);
-                if view.content.fingerprint == before.content.fingerprint {
-                    prop_assert!(same);
-                }
+                prop_assert_eq!(before == view, before.entries().eq(view.entries()));
                 stop = stops.next();
             }
         }

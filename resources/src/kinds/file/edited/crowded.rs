@@ -16,8 +16,8 @@ use mgmt_engine::resource::{Applied, Fault};
 
 /// With fewer parts, each reads and writes for itself, without any delay.
 const CROWD: usize = 32;
-/// A copy is kept only of a file that has been unchanged for this long, which is more than a tick of the kernel's
-/// clock. Then each later write changes its time stamp.
+/// After a file has been unchanged for this long, which is more than a tick of the kernel's clock, each write changes its
+/// time stamp. An earlier copy serves only the checks whose event came before it was read.
 const SETTLE_TIME: Duration = Duration::from_millis(15);
 /// A copy is used no longer than this, because a write through a memory map may leave the time stamp as it is.
 const COPY_AGE_MAX: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) struct FileVersion {
     number: u64,
     pub(super) contents: Option<Vec<u8>>,
     /// The lines that only this version or only the one before has, or more. `None` if they are not known.
-    changed_lines: Option<Vec<u8>>,
+    changed_lines: Option<Vec<Vec<u8>>>,
 }
 
 /// Tells two versions of a file apart: device, inode, size, and the time of the last change.
@@ -59,7 +59,11 @@ pub(super) type QueuedEdit = (NewVersion, oneshot::Sender<Result<Applied, Fault>
 
 struct LastRead {
     version: Arc<FileVersion>,
-    valid_for: Option<(Stamp, Instant)>,
+    began: Instant,
+    /// The stamp of the file before and after the read, if they were equal.
+    stamp: Option<Stamp>,
+    /// Whether each later write changes the stamp.
+    was_settled: bool,
 }
 
 struct SharedFile {
@@ -112,28 +116,31 @@ impl FileShare {
         Arc::strong_count(&self.file) >= CROWD
     }
 
-    /// The present version. `read` is used only if the file has changed since another part has read it.
+    /// The present version. `read` is used only if the file may have changed since another part has read it.
+    /// `event_age` is that of the check.
     pub(super) async fn present_version(
         &self,
+        event_age: Option<Duration>,
         read: impl Future<Output = Result<Option<Vec<u8>>, Fault>>,
     ) -> Result<Arc<FileVersion>, Fault> {
+        let event_at = event_age.and_then(|age| Instant::now().checked_sub(age));
         let mut last_read = self.file.last_read.lock().await;
         let stamp = stamp_of(&self.file.path);
-        if let Some(LastRead { version, valid_for: Some((valid, read_at)) }) = &*last_read
-            && stamp == Some(*valid)
-            && read_at.elapsed() < COPY_AGE_MAX
+        if let Some(last) = last_read.as_ref().filter(|last| stamp.is_some() && last.stamp == stamp)
+            && (last.was_settled || event_at.is_some_and(|event_at| event_at < last.began))
+            && last.began.elapsed() < COPY_AGE_MAX
         {
-            return Ok(Arc::clone(version));
+            return Ok(Arc::clone(&last.version));
         }
         let unsettled = |(.., changed): &Stamp| changed.elapsed().map(|age| SETTLE_TIME.saturating_sub(age)).ok();
         // Only one part waits: otherwise a file that changes all the time would delay them one after the other.
-        let was_settled = last_read.as_ref().is_none_or(|last| last.valid_for.is_some());
-        if let Some(wait) = stamp.as_ref().and_then(unsettled).filter(|wait| was_settled && !wait.is_zero()) {
+        let waits = event_at.is_none() && last_read.as_ref().is_none_or(|last| last.was_settled);
+        if let Some(wait) = stamp.as_ref().and_then(unsettled).filter(|wait| waits && !wait.is_zero()) {
             sleep(wait).await;
         }
-        let stamp = stamp.filter(|stamp| unsettled(stamp) == Some(Duration::ZERO));
+        let (began, was_settled) = (Instant::now(), stamp.as_ref().and_then(unsettled) == Some(Duration::ZERO));
         let contents = read.await?;
-        let valid_for = stamp.filter(|_| stamp == stamp_of(&self.file.path)).map(|stamp| (stamp, Instant::now()));
+        let stamp = stamp.filter(|_| stamp == stamp_of(&self.file.path));
         let version = match last_read.take().map(|last| last.version) {
             Some(last) if last.contents == contents => last,
             last => {
@@ -142,16 +149,15 @@ impl FileShare {
                 Arc::new(FileVersion { number: last.map_or(1, |last| last.number + 1), contents, changed_lines })
             }
         };
-        *last_read = Some(LastRead { version: Arc::clone(&version), valid_for });
+        *last_read = Some(LastRead { version: Arc::clone(&version), began, stamp, was_settled });
         Ok(version)
     }
 
     /// Whether the part was right before, and no line has changed since for which `concerns` is true.
     pub(super) fn is_still_right(&self, version: &FileVersion, concerns: impl Fn(&[u8]) -> bool) -> bool {
         let right_in = self.right_in.load(Ordering::Relaxed);
-        let is_unconcerned = |changed: &Vec<u8>| {
-            !changed.split(|byte| *byte == b'\n').any(|line| concerns(line.strip_suffix(b"\r").unwrap_or(line)))
-        };
+        let is_unconcerned =
+            |changed: &Vec<Vec<u8>>| !changed.iter().any(|line| concerns(line.strip_suffix(b"\r").unwrap_or(line)));
         right_in == version.number
             || (right_in + 1 == version.number && version.changed_lines.as_ref().is_some_and(is_unconcerned))
     }
@@ -182,7 +188,7 @@ impl FileShare {
 
 /// The lines between the common start and the common end of two texts. `None` if lines of bytes may not be those that
 /// an edit sees: with a byte-order mark, in UTF-16, or with other line ends.
-fn changed_lines(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
+fn changed_lines(before: &[u8], after: &[u8]) -> Option<Vec<Vec<u8>>> {
     let is_plain = |text: &[u8]| text.first().is_some_and(u8::is_ascii) && text.contains(&b'\n') && !text.contains(&0);
     if !is_plain(before) || !is_plain(after) {
         return None;
@@ -190,7 +196,8 @@ fn changed_lines(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     let [before, after] = [before, after].map(|text| Vec::from_iter(text.split(|byte| *byte == b'\n')));
     let start = before.iter().zip(&after).take_while(|(old, new)| old == new).count();
     let end = before[start..].iter().rev().zip(after[start..].iter().rev()).take_while(|(old, new)| old == new).count();
-    Some([&before[start..before.len() - end], &after[start..after.len() - end]].concat().join(&b'\n'))
+    let changed = before[start..before.len() - end].iter().chain(&after[start..after.len() - end]);
+    Some(changed.map(|line| line.to_vec()).collect())
 }
 
 #[cfg(test)]
@@ -199,8 +206,9 @@ mod tests {
 
     #[test]
     fn only_lines_between_the_common_start_and_end_count_as_changed() {
-        let changed =
-            |before: &str, after: &str| String::from_utf8(changed_lines(before.as_bytes(), after.as_bytes())?).ok();
+        let changed = |before: &str, after: &str| {
+            String::from_utf8(changed_lines(before.as_bytes(), after.as_bytes())?.join(&b'\n')).ok()
+        };
         assert_eq!(changed("a\nb\nc\n", "a\nB\nc\n").as_deref(), Some("b\nB"));
         assert_eq!(changed("a\na\n", "a\na\na\n").as_deref(), Some("a"));
         assert_eq!(changed("a\nb", "a\nbc\n").as_deref(), Some("b\nbc\n"));

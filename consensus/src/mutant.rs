@@ -85,8 +85,8 @@ pub enum Mutant {
     WatchStartsUnconfirmed,
     /// A watch does not say that its host has lost the majority.
     CutOffIsSilent,
-    /// A new leader counts the time without a leader against leases.
-    LeasesEndWithLeader,
+    /// A leader counts the time without a quorum against leases.
+    LeasesEndWithoutQuorum,
     /// A collected resource keeps its contents when its export changes.
     ChangedExportIgnored,
     /// A relayed request counts as one of the feeder.
@@ -101,6 +101,16 @@ pub enum Mutant {
     BehindMeansRemoved,
     /// A host that is ahead of all feeders moves from one to the next.
     HuntsWhenAhead,
+    /// An agent that starts during a trial records no further changes.
+    RestorePointNotReopened,
+    /// A host goes back while repairs of the version still run.
+    RestoredWhileRepairing,
+    /// A command to go back counts only for the newest version.
+    BackOnlyFromNewest,
+    /// A host reports a version as good although it cannot open a secret of it.
+    GoodWithoutSecret,
+    /// A host that joins with a token without labels loses its own.
+    LabelsEndWithIdentity,
 }
 
 impl Mutant {

@@ -78,7 +78,7 @@ impl AgentControlHandler {
     /// Starts the tasks that follow the site, lead deploys and keep their files.
     pub(crate) fn start_deploy_tasks(self: &Arc<Self>) -> JoinSet<()> {
         let (mut tasks, [follower, member]) = (JoinSet::new(), [self; 2].map(Arc::clone));
-        tasks.spawn(async move { Box::pin(follower::SiteFollower::new(follower).run()).await });
+        tasks.spawn(async move { Box::pin(trial::run_machine(follower)).await });
         tasks.spawn(async move {
             let (deploys, mut previous) = (&member.deploys, None);
             loop {

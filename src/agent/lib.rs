@@ -2,10 +2,12 @@
 //!
 //! It must not know the command line.
 
+pub mod content_hash;
 pub mod deploy;
 mod deploy_tasks;
 pub mod exchange;
 pub mod kinds;
+pub mod obeyed_site;
 pub mod progress;
 pub mod run;
 pub mod service;

@@ -1,9 +1,11 @@
-//! `mgmt deploy`, `mgmt obey` and `mgmt on`. They run where the keys of an operator are, and trust no answer of the mesh.
+//! `mgmt deploy`, `obey`, `label` and `on`. They run where the keys of an operator are, and trust no answer of the mesh.
 
 mod asking;
 mod history;
 mod keys;
+pub(super) mod label;
 mod link;
+mod lockout;
 pub(super) mod obey;
 pub(super) mod on;
 mod plan;
@@ -14,7 +16,7 @@ mod signing;
 
 use mgmt_agent::deploy::host::rescue::RescuedService;
 use mgmt_agent::deploy::signed::command::DeployDecision;
-use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 
@@ -28,7 +30,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
     let Some(verb) = &args.verb else { return release::deploy(args) };
     match verb {
         DeployCommand::Keys { verb, query } => keys::run(verb.as_deref(), query),
-        DeployCommand::Status { follow, query } => progress::status(query, *follow),
+        DeployCommand::Status { follow, require_all, query } => progress::status(query, *follow, *require_all),
         DeployCommand::List(query) => history::list(query),
         DeployCommand::Show { number, query } => history::show(*number, query),
         DeployCommand::Diff { number, from, operator } => history::diff(*number, *from, operator, style),

@@ -198,12 +198,7 @@ fn assemble_plain(
     if strict {
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);
     }
-    let mut optional_edges = std::mem::take(&mut edges.optional);
-    if !options.no_autoedge {
-        automatic::linked_paths::add_real_paths(&mut vertices.relations);
-        optional_edges.extend(automatic::find_automatic_edges(&graph, &vertices.relations));
-    }
-    optional_edges.append(&mut edges.order);
+    let optional_edges = optional_edges(&mut edges, &graph, &mut vertices, options);
     match &expansion.catalog {
         Some(catalog) => edges::catalog::finish(&mut graph, catalog, &vertices, optional_edges, &mut problems),
         None => match graph.finish(&optional_edges) {
@@ -228,6 +223,22 @@ fn assemble_plain(
             claims: vertices.claims.filter(|_| expansion.catalog.is_none()),
         },
     }
+}
+
+/// The edges that are left out where they would close a circle, the most important first.
+fn optional_edges(
+    added: &mut edges::EdgeLocations,
+    graph: &Graph,
+    vertices: &mut VertexTable,
+    options: &AssembleOptions,
+) -> Vec<Edge> {
+    let mut optional = std::mem::take(&mut added.optional);
+    if !options.no_autoedge {
+        automatic::linked_paths::add_real_paths(&mut vertices.relations);
+        optional.extend(automatic::find_automatic_edges(graph, &vertices.relations));
+    }
+    optional.append(&mut added.order);
+    optional
 }
 
 fn needs_mesh(graph: &Graph, vertices: &VertexTable) -> bool {

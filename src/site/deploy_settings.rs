@@ -20,9 +20,47 @@ pub struct DeploySettings {
     pub limit: Option<Duration>,
     pub failures: Option<usize>,
     pub reach: Option<Vec<u16>>,
-    pub checks: Option<Vec<String>>,
+    pub checks: Option<Vec<SiteCheck>>,
     pub undo: Option<Vec<String>>,
     pub agent: Option<String>,
+}
+
+/// An item of `checks`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SiteCheck {
+    /// The shell command.
+    pub cmd: String,
+    /// The hosts that run it, if not all.
+    pub hosts: Option<String>,
+    /// Whether it must pass before the change too.
+    pub before: bool,
+}
+
+impl SiteCheck {
+    fn read(node: YamlNode<'_>) -> Result<Self, String> {
+        let YamlValue::Map(pairs) = node.value() else {
+            return Ok(Self { cmd: text(node)?, hosts: None, before: true });
+        };
+        let (mut cmd, mut hosts, mut before) = (None, None, true);
+        for pair in pairs {
+            match pair.key {
+                "cmd" => cmd = Some(text(pair.value)?),
+                "hosts" => hosts = Some(each(pair.value, text)?.join(",")),
+                "before" => {
+                    before = match &*text(pair.value)?.to_ascii_lowercase() {
+                        "true" | "yes" => true,
+                        "false" | "no" => false,
+                        _ => return Err("before: expected true or false".to_owned()),
+                    }
+                }
+                key => {
+                    let remedy = "a check has cmd, hosts and before. Quote a command that has a colon";
+                    return Err(format!("unknown key '{key}': {remedy}"));
+                }
+            }
+        }
+        Ok(Self { cmd: cmd.ok_or("the key 'cmd' is missing")?, hosts, before })
+    }
 }
 
 impl DeploySettings {
@@ -50,10 +88,7 @@ impl DeploySettings {
     }
 
     fn set(&mut self, key: &str, node: YamlNode<'_>) -> Result<(), String> {
-        let texts = || match node.value() {
-            YamlValue::List(items) => items.map(text).collect::<Result<Vec<_>, _>>(),
-            _ => text(node).map(|one| vec![one]),
-        };
+        let texts = || each(node, text);
         let port = |port: String| port.parse().ok().filter(|port| *port > 0).ok_or("expected ports from 1 to 65535");
         match key {
             "site" => self.site = Some(text(node)?),
@@ -62,11 +97,19 @@ impl DeploySettings {
             "limit" => self.limit = Some(parse_seconds(&text(node)?)?),
             "failures" => self.failures = Some(text(node)?.parse().map_err(|_| "expected a number of hosts")?),
             "reach" => self.reach = Some(texts()?.into_iter().map(port).collect::<Result<_, _>>()?),
-            "checks" => self.checks = Some(texts()?),
+            "checks" => self.checks = Some(each(node, SiteCheck::read)?),
             "undo" => self.undo = Some(texts()?),
             _ => self.agent = Some(text(node)?),
         }
         Ok(())
+    }
+}
+
+/// Reads a list, or one item alone.
+fn each<T>(node: YamlNode<'_>, read: fn(YamlNode<'_>) -> Result<T, String>) -> Result<Vec<T>, String> {
+    match node.value() {
+        YamlValue::List(items) => items.map(read).collect(),
+        _ => read(node).map(|one| vec![one]),
     }
 }
 

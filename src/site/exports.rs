@@ -35,6 +35,17 @@ pub struct GraphExchange {
     pub is_partial: bool,
 }
 
+/// Follows the name of a secret file in the reason why a vertex waits.
+pub(crate) const NOT_FOR_THIS_HOST: &str = ", which this host cannot open: run `mgmt secret rekey`";
+
+impl GraphExchange {
+    /// Names a vertex that waits for a secret. Unlike the value of another host, that does not come by itself.
+    pub fn lacking_secret(&self) -> Option<String> {
+        let (id, reason) = self.waiting.iter().find(|(_, reason)| reason.contains(NOT_FOR_THIS_HOST))?;
+        Some(format!("{id} needs {reason}"))
+    }
+}
+
 /// A resource that this host exports.
 #[derive(Debug, Clone)]
 pub struct ExportedResource {

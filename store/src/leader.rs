@@ -100,8 +100,10 @@ impl LeaderService {
         *self.command_clock.lock().unwrap_or_else(PoisonError::into_inner) = CommandClock::default();
         let (mut term, mut rising, mut looks) = (None, FeatureLevelTracker::default(), 0_u64);
         while !replica.has_stopped() {
-            // Nobody can renew a lease without a quorum, so that time must not count: all leases start again after it.
-            let leads = replica.leading_term().filter(|_| replica.time_without_leader() <= QUORUM_SILENCE_MAX);
+            // No host can renew a lease without a quorum, so that time must not count: all leases start again after it.
+            let has_quorum =
+                replica.time_without_leader() <= QUORUM_SILENCE_MAX || mutant::is(Mutant::LeasesEndWithoutQuorum);
+            let leads = replica.leading_term().filter(|_| has_quorum);
             if leads != term {
                 term = self.handle_leader_change(&replica, leads).await;
                 rising = FeatureLevelTracker::default();
@@ -132,8 +134,7 @@ impl LeaderService {
         // before.
         replica.read_barrier(PROPOSE_TIMEOUT).await.ok()?;
         let leases = lease_ttls(&self.shared);
-        let since_ms = if mutant::is(Mutant::LeasesEndWithLeader) { 0 } else { replica.now_ms() };
-        self.presence().promote(since_ms, leases);
+        self.presence().promote(replica.now_ms(), leases);
         Some(term)
     }
 

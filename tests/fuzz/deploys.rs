@@ -5,8 +5,8 @@ use std::path::{Component, Path};
 use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostSelector;
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{OperatorKey, Signed};
+use mgmt_agent::obeyed_site::ObeyedSite;
 
 /// A text that is accepted can be written and read again, and no path of a list leaves its directory.
 pub fn deploy(bytes: &[u8]) {

@@ -84,7 +84,7 @@ const DOORS: &[(&str, &[&str])] = &[
             "resources/src/system/checksum",
             "src/cli/host/page",
             "src/base/diff",
-            "src/agent/deploy/signed/hash",
+            "src/agent/content_hash",
             "src/agent/service/history/entry",
             "src/agent/exchange/cache_file",
             "src/site/jinja/filters",

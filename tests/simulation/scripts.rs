@@ -60,7 +60,7 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     a_read_ends_after_an_election: [BlankNotFed],
     a_short_lock_outlives_its_feeder: [RenewedTooEarly, RelayAsFeeder],
     a_holder_has_time_to_stop_before_the_next_begins: [LockStopsLate],
-    an_entry_lives_as_long_as_its_host_is_heard: [LeasesEndWithLeader],
+    an_entry_lives_as_long_as_its_host_is_heard: [LeasesEndWithoutQuorum],
     a_watch_resumes_after_a_restart_of_its_host: [OlderChangesSkipped],
     a_new_watch_shows_no_old_change_after_a_crash: [WatchStartsUnconfirmed],
     a_watch_says_when_it_is_cut_off: [CutOffIsSilent],

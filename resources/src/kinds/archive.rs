@@ -303,6 +303,7 @@ impl Archive {
             file::check_no_mounts(&self.path)?;
         }
         self.host.safety.restore_point.keep_paths([(self.path.clone(), PathChange::Tree)])?;
+        self.host.safety.restore_point.note_tree(staging.path(), &self.path);
         staging.swap_into_place(&self.path, replaces)?;
         let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
         let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;

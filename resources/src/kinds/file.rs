@@ -471,7 +471,7 @@ impl FileResource {
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
         if let CheckResult::Drifted(drift) = &mut result {
             if is_plan {
-                let loss = self.undo_refusal(drift).map(|why| format!("cannot be undone: {why}"));
+                let loss = self.undo_refusal(drift).map(|why| format!("{}: {why}", crate::safety::undo::NO_UNDO));
                 drift.remark =
                     loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
             } else if let Some(wait) = self.host.packages.work_on(drift.paths()).await {

@@ -203,12 +203,28 @@ impl Mount {
         let table = MountTable::read()?;
         let path = table.resolve(&self.path);
         let Some(mount) = table.mount_at(&path) else { return Ok(EarlierState::Unmounted(path)) };
-        let (source, options) = match table.path_shown_by(mount) {
+        let (mut source, mut options) = match table.path_shown_by(mount) {
             Some(shown) => {
                 (shown.to_string_lossy().into_owned(), [&["bind".to_owned()], &mount.mount_options[..]].concat())
             }
             None => (mount.source.clone(), [&mount.filesystem_options[..], &mount.mount_options[..]].concat()),
         };
+        // A loop device that `mount` has set up ends with the mount, and its number goes to the next image.
+        let setting = |name: &str| {
+            let device = mount.source.strip_prefix("/dev/").filter(|device| device.starts_with("loop"))?;
+            Some(std::fs::read_to_string(format!("/sys/block/{device}/loop/{name}")).ok()?.trim_end().to_owned())
+        };
+        if let Some(image) = setting("backing_file").filter(|_| source == mount.source)
+            && setting("autoclear").as_deref() == Some("1")
+        {
+            let range = ["offset", "sizelimit"].map(|name| Some(format!("{name}={}", setting(name)?)));
+            options.extend(range.into_iter().flatten().chain(["loop".to_owned()]));
+            source = image;
+        }
+        // The kernel does not show the usual size, and a remount leaves the present one.
+        if mount.fstype == "tmpfs" && options.iter().all(|option| option != "bind" && !option.starts_with("size=")) {
+            options.push("size=50%".to_owned());
+        }
         let arguments = ["-t", &mount.fstype, "-o", &options.join(","), "--", &source].map(str::to_owned);
         Ok(EarlierState::Mounted(path, arguments.into()))
     }

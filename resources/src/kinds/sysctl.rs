@@ -189,7 +189,7 @@ impl Resource for Sysctl {
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
         if let Some(running) = drift.running {
-            self.host.safety.restore_point.keep(EarlierState::Sysctl(self.proc_path.clone(), running))?;
+            self.host.safety.restore_point.keep(earlier_state(&self.proc_path, running))?;
             self.write()?;
             summaries.push(format!("set to {}", self.value));
         }
@@ -313,6 +313,21 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     };
     let resource = Sysctl { key, value, proc_path, runtime, boot_file, host };
     Ok(BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() })
+}
+
+/// The kernel has one setting in two units. The one that is not in use reads 0, and may refuse that value.
+fn earlier_state(path: &std::path::Path, running: String) -> EarlierState {
+    const PAIRS: [[&str; 2]; 3] = [
+        ["dirty_bytes", "dirty_ratio"],
+        ["dirty_background_bytes", "dirty_background_ratio"],
+        ["overcommit_kbytes", "overcommit_ratio"],
+    ];
+    let is_own = |name: &&str| path == std::path::Path::new("/proc/sys/vm").join(name);
+    let pair = PAIRS.into_iter().find(|pair| pair.iter().any(is_own) && running == "0");
+    let other = pair.and_then(|pair| pair.into_iter().find(|name| !is_own(name))).map(|name| path.with_file_name(name));
+    let other = other.and_then(|path| Some((std::fs::read_to_string(&path).ok()?.trim().to_owned(), path)));
+    let (value, path) = other.filter(|(value, _)| value != "0").unwrap_or_else(|| (running, path.to_owned()));
+    EarlierState::Sysctl(path, value)
 }
 
 #[cfg(test)]

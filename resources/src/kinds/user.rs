@@ -99,6 +99,8 @@ struct Drift {
     home: Option<PathBuf>,
     /// Whether the graph gives the number. Such a user is created at once, before a package chooses another one.
     has_uid: bool,
+    /// In a plan: the file of keys, if it changes or ends with the user.
+    keys: Option<Box<resource::ContentChange>>,
 }
 
 impl fmt::Display for Drift {
@@ -113,6 +115,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn content_change(&self) -> Option<resource::ContentChange> {
+        self.keys.as_deref().cloned()
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         match self.differences.as_slice() {
             [UserDifference::Missing] if self.has_uid => PackageOverlap::None,
@@ -141,6 +147,10 @@ impl Resource for User {
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
         let present = self.host.accounts.local_user(&self.name)?;
+        let planned_keys = |wanted| {
+            let user = present.as_ref().filter(|_| context.purpose != resource::Purpose::Converge)?;
+            ssh_directory::planned_change(user, wanted).map(Box::new)
+        };
         let desired = match (&self.wanted, &present) {
             (WantedUser::Absent, None) => return Ok(CheckResult::Converged),
             (WantedUser::Absent, Some(_)) => {
@@ -150,6 +160,7 @@ impl Resource for User {
                     commands,
                     home: None,
                     has_uid: false,
+                    keys: planned_keys(None),
                 });
             }
             (WantedUser::Exists(desired), _) => desired,
@@ -182,13 +193,14 @@ impl Resource for User {
             return Ok(CheckResult::Converged);
         }
         if remote.is_some() {
-            let drift = Drift { differences, commands: Vec::new(), home: None, has_uid: false };
+            let drift = Drift { differences, commands: Vec::new(), home: None, has_uid: false, keys: None };
             return Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}")));
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
             return editing::fail_or_unknown(context, fault);
         }
-        self.drifted(self.plan_repair(desired, differences, present)?)
+        let keys = desired.authorized_keys.as_ref().and_then(|keys| planned_keys(Some(keys)));
+        self.drifted(Drift { keys, ..self.plan_repair(desired, differences, present)? })
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -255,6 +267,7 @@ impl User {
             commands: command.into_iter().chain(password).collect(),
             home,
             has_uid: desired.uid.is_some(),
+            keys: None,
         })
     }
 

@@ -2,13 +2,20 @@
 //!
 //! Its directory has the file `list`, with one line for each entry, and numbered copies. An entry is durable before the
 //! change that it describes. Unlike the undo store it has no limits, and a failure here stops the repair.
+//!
+//! The program of an earlier release may have to read the list, as the rescue of a trial. So what it does not know
+//! stands in files of its own.
 
+mod compare;
 mod entry;
+mod leftovers;
+mod paths;
 mod restore;
+mod stamps;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -19,19 +26,30 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use mgmt_engine::resource::Fault;
 use rustix::fs::CWD;
 
-use crate::safety::undo::copy::copy_entry;
+use crate::safety::undo::copy::{copy_entry, extended_attributes};
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
 
 pub(crate) use entry::{EarlierState, EarlierUnit};
-pub use restore::restore;
+pub use leftovers::RestoreLeftovers;
+pub use restore::{RestoreOutcome, restore};
+
+use stamps::FileStamp;
 
 const LIST_FILE: &str = "list";
+/// The store of displaced entries, beside the restore points.
+const KEPT_FOLDER: &str = "kept";
+/// Beside a copy: a hard link to the file itself, if that has other names.
+const ORIGINAL_ENDING: &str = "original";
+/// Beside a copy: the names of what it lacks.
+const DIFFERENCE_ENDING: &str = "lacks";
+/// With more new copies than this, their file system is synced as a whole.
+const SINGLE_SYNCS_MAX: usize = 16;
 /// Deeper trees are not removed either.
 const TREE_DEPTH_MAX: usize = 256;
 
 /// What a repair is about to do to a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PathChange {
+pub enum PathChange {
     /// It sets the owner or the mode.
     Attributes,
     /// It creates, replaces or removes the entry, with everything below it.
@@ -57,7 +75,15 @@ struct OpenList {
     /// What the entries are about. Only the first state of each counts.
     subjects: BTreeSet<(&'static str, PathBuf)>,
     next_copy: u64,
+    /// The copies that are not synced yet.
+    unsynced: Vec<PathBuf>,
+    /// What the repairs have left at each path.
+    left: BTreeMap<PathBuf, FileStamp>,
 }
+
+/// The paths of a repair that hold nothing which another program has written since the restore point was opened.
+#[derive(Debug, Default)]
+pub struct UntouchedPaths(Vec<PathBuf>);
 
 impl RestorePoint {
     fn list(&self) -> MutexGuard<'_, Option<OpenList>> {
@@ -78,7 +104,9 @@ impl RestorePoint {
             paths_in(directory)?.into_iter().filter_map(|path| path.file_name()?.to_str()?.parse::<u64>().ok());
         let next_copy = numbers.max().map_or(0, |number| number + 1);
         let subjects = entries.iter().map(EarlierState::subject).collect();
-        *self.list() = Some(OpenList { directory: directory.to_owned(), file, length, subjects, next_copy });
+        let (left, unsynced) = (stamps::read_stamps(directory)?, Vec::new());
+        *self.list() =
+            Some(OpenList { directory: directory.to_owned(), file, length, subjects, next_copy, unsynced, left });
         self.is_open.store(true, Ordering::Release);
         Ok(())
     }
@@ -94,14 +122,67 @@ impl RestorePoint {
     }
 
     /// Records paths, in the order in which they are about to change.
-    pub(crate) fn keep_paths(&self, paths: impl IntoIterator<Item = (PathBuf, PathChange)>) -> Result<(), Fault> {
+    ///
+    /// # Errors
+    /// A path cannot be copied. It must not change then.
+    pub fn keep_paths(
+        &self,
+        paths: impl IntoIterator<Item = (PathBuf, PathChange)>,
+    ) -> Result<UntouchedPaths, Fault> {
+        let mut untouched = Vec::new();
         self.append(|list, entries| {
             for (path, change) in paths {
+                let is_new = !list.subjects.contains(&(entry::PATH_SUBJECT, path.clone()));
                 let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
                 list.add_path(&path, change, 0, entries).map_err(describe)?;
+                if change == PathChange::Entry
+                    && (is_new || FileStamp::of(&path).is_none_or(|stamp| list.left.get(&path) == Some(&stamp)))
+                {
+                    untouched.push(path);
+                }
             }
             Ok(())
-        })
+        })?;
+        Ok(UntouchedPaths(untouched))
+    }
+
+    /// Records what a repair has left at its paths. `written` is a file of them, and the number of its bytes.
+    pub(crate) fn note_left(&self, paths: UntouchedPaths, written: Option<(&Path, u64)>) {
+        let stamps = paths.0.into_iter().filter_map(|path| Some((FileStamp::of(&path)?, path)));
+        // Another program may have been quicker than this.
+        self.add_stamps(
+            stamps.filter(|(stamp, path)| written.is_none_or(|(own, size)| own != path || size == stamp.size)),
+        );
+    }
+
+    /// Records the members of a new tree, before it moves from `staging` to `path`.
+    pub(crate) fn note_tree(&self, staging: &Path, path: &Path) {
+        let mut unread = Vec::from_iter(self.is_open().then(|| staging.to_owned()));
+        let members = std::iter::from_fn(|| {
+            let member = unread.pop()?;
+            // A member that is missed here is kept when the host goes back.
+            unread.extend(if member.is_symlink() { Vec::new() } else { paths_in(&member).unwrap_or_default() });
+            Some(member)
+        });
+        self.add_stamps(
+            members.filter_map(|member| Some((FileStamp::of(&member)?, path.join(member.strip_prefix(staging).ok()?)))),
+        );
+    }
+
+    fn add_stamps(&self, stamps: impl Iterator<Item = (FileStamp, PathBuf)>) {
+        let stamps: Vec<_> = stamps.collect();
+        if stamps.is_empty() {
+            return;
+        }
+        let mut guard = self.list();
+        let Some(list) = guard.as_mut() else { return };
+        let lines: String = stamps.iter().map(|(stamp, path)| stamp.to_line(path)).collect();
+        let path = list.directory.join(stamps::STAMPS_FILE);
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path);
+        if let Err(error) = file.and_then(|mut file| file.write_all(lines.as_bytes())) {
+            tracing::warn!("cannot write {}: {error}; going back will keep more files than needed", path.display());
+        }
+        list.left.extend(stamps.into_iter().map(|(stamp, path)| (path, stamp)));
     }
 
     /// Records a state that is no file.
@@ -123,6 +204,12 @@ impl RestorePoint {
             Fault::new(format!("not changed, because the state before the deploy cannot be kept: {error}"))
         })
     }
+}
+
+/// Whether a file gives rights to the one who runs it. A new owner clears them, and could rewrite the file before it
+/// gets them back. So its contents are kept too.
+fn is_privileged(path: &Path, file: &std::fs::Metadata) -> io::Result<bool> {
+    Ok(file.is_file() && (file.mode() & 0o6000 != 0 || extended_attributes(path)?.contains_key(compare::CAPABILITIES)))
 }
 
 impl OpenList {
@@ -153,14 +240,11 @@ impl OpenList {
             _ if is_known(entry::PATH_SUBJECT) => {}
             None => entries.push(EarlierState::Absent(path.clone())),
             Some(_) if change == PathChange::Attributes && is_known(entry::ATTRIBUTES_SUBJECT) => {}
-            Some(file) if change == PathChange::Attributes => {
+            Some(file) if change == PathChange::Attributes && !is_privileged(&path, &file)? => {
                 entries.push(EarlierState::Attributes(path.clone(), [file.uid(), file.gid(), file.mode() & 0o7777]));
             }
             Some(file) if file.is_file() || file.is_dir() || file.is_symlink() => {
-                self.next_copy += 1;
-                let copy = self.directory.join((self.next_copy - 1).to_string());
-                copy_entry((CWD, &path), (CWD, &copy), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
-                entries.push(EarlierState::Copy(path.clone(), self.next_copy - 1));
+                entries.push(EarlierState::Copy(path.clone(), self.add_copy(&path, &file)?));
             }
             // A device, pipe or socket cannot be copied.
             Some(_) => {}
@@ -171,9 +255,31 @@ impl OpenList {
         Ok(())
     }
 
+    fn add_copy(&mut self, path: &Path, file: &std::fs::Metadata) -> io::Result<u64> {
+        let number = self.next_copy;
+        let copy = self.directory.join(number.to_string());
+        self.next_copy += 1;
+        if copy_entry((CWD, path), (CWD, &copy), u64::MAX)?.is_some() {
+            self.unsynced.push(copy.clone());
+        }
+        let mut lacks = compare::other_attributes(path, &copy)?;
+        if file.is_file() && file.nlink() > 1 && std::fs::hard_link(path, copy.with_extension(ORIGINAL_ENDING)).is_err()
+        {
+            lacks.push("hard links".to_owned());
+        }
+        if !lacks.is_empty() {
+            std::fs::write(copy.with_extension(DIFFERENCE_ENDING), lacks.join(", "))?;
+        }
+        Ok(number)
+    }
+
     fn write(&mut self, entries: &[EarlierState]) -> io::Result<()> {
         if entries.is_empty() {
             return Ok(());
+        }
+        match std::mem::take(&mut self.unsynced) {
+            copies if copies.len() > SINGLE_SYNCS_MAX => rustix::fs::syncfs(&self.file)?,
+            copies => copies.iter().try_for_each(|copy| File::open(copy)?.sync_all())?,
         }
         if entries.iter().any(|entry| matches!(entry, EarlierState::Copy(..))) {
             sync_directory(&self.directory)?;

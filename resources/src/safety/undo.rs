@@ -26,6 +26,8 @@ use rustix::fs::{self, FileType, Mode, OFlags};
 use crate::safety::undo::copy::copy_entry;
 use crate::system::files::{if_present, ignore_missing, paths_in};
 
+/// Marks the remarks of a plan that say what this store would not keep.
+pub const NO_UNDO: &str = "cannot be undone";
 /// The link that names the directory of the versions beside it.
 const PATH_LINK: &str = "path";
 /// The least that a version counts against the size of the store. This also limits their number.
@@ -78,12 +80,11 @@ pub struct UndoStore {
 impl UndoStore {
     /// The store in this state directory. The first version creates it.
     pub fn in_directory(directory: &Path) -> Self {
-        Self {
-            directory: directory.join("undo"),
-            limits: Mutex::default(),
-            has_grown: false.into(),
-            is_failing: false.into(),
-        }
+        Self::at(directory.join("undo"))
+    }
+
+    pub(super) fn at(directory: PathBuf) -> Self {
+        Self { directory, limits: Mutex::default(), has_grown: false.into(), is_failing: false.into() }
     }
 
     /// The present limits.

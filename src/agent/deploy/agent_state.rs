@@ -3,6 +3,7 @@
 pub(crate) mod command_results;
 pub(crate) mod graph_choice;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,6 +11,7 @@ use mgmt_base::control::status::DeployStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
+use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_resources::HostServices;
@@ -18,23 +20,21 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::block_in_place;
 
 use crate::deploy::files::blobs::BlobStore;
-use crate::deploy::host::directory::DeployDirectory;
+use crate::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
+use crate::deploy::host::machine::{DeployAction, DeployMachine};
 use crate::deploy::host::rescue::RescuedService;
-use crate::deploy::host::state::HostDeployState;
+use crate::deploy::host::state::{HostDeployState, StateChange};
 use crate::deploy::records::OfferReport;
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
-use crate::deploy::signed::site::ObeyedSite;
 use crate::exchange::ExchangeState;
+use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::versioned::save_versioned;
 use crate::settings::{GraphSource, RunSettings};
 
 use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
-
-/// A version with which the agent has to start more often than this is not good.
-const TRIAL_STARTS_MAX: u32 = 3;
 
 /// The deploys of one host.
 pub(crate) struct HostDeploys {
@@ -116,27 +116,29 @@ impl HostDeploys {
 
     async fn resume(&self, settings: &mut RunSettings, host: &HostServices) -> Result<(), Failure> {
         settings.options.site.facts.labels.extend(self.directory.labels()?.unwrap_or_default().labels);
-        let (obedience, mut state) = (self.directory.obedience()?, self.directory.state()?);
-        (*locked(&self.obedience), *locked(&self.state)) = (obedience, state.clone());
+        let (mut obedience, state) = (self.directory.obedience()?, self.directory.state()?);
+        // The stored site may know a higher version than the settings.
+        if let Some(site) = settings.service.as_ref().and_then(|start| start.settings.as_ref()?.obey.as_ref())
+            && obedience.as_ref().is_none_or(|known| known.id != site.id)
+        {
+            save_versioned(&self.directory.path("obey"), site)?;
+            obedience = Some(site.clone());
+        }
+        (*locked(&self.obedience), *locked(&self.state)) = (obedience, state);
         if !self.takes_versions {
             return Ok(());
         }
         let unusable = |error| Failure::path("use", &self.directory.path(""), &error);
         self.directory.clean().map_err(unusable)?;
-        if let Some(trial) = &mut state.trial {
-            trial.starts += 1;
-            if trial.starts > TRIAL_STARTS_MAX {
-                state.turn_back(&format!("its agent has started {} times", TRIAL_STARTS_MAX + 1), unix_ms());
-            }
-            self.update_or_log(|known| known.clone_from(&state));
-        }
-        let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
-        match &state.trial {
-            Some(trial) if trial.returns => {
-                self.restore(&pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await;
+        self.save(&StateChange::CountStart)?;
+        let state = self.state();
+        match DeployMachine::before_start(&state) {
+            Some(DeployAction::Restore) => {
+                let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
+                self.restore(&pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await?;
                 host.safety.set_repeats_no_commands(true);
             }
-            Some(_) => host.safety.restore_point.open(&self.directory.path("before")).map_err(unusable)?,
+            Some(_) => host.safety.restore_point.open(&self.directory.path(RESTORE_POINT)).map_err(unusable)?,
             None => {}
         }
         match state.active().map(|manifest| self.install(manifest.files, manifest.number)) {
@@ -170,18 +172,37 @@ impl HostDeploys {
         Ok(())
     }
 
-    /// Changes the state even if it cannot be saved: a full disk must not keep a host from going back.
-    pub(crate) fn update_or_log(&self, change: impl Fn(&mut HostDeployState)) {
-        if let Err(failure) = self.update(&change) {
-            tracing::error!("deploy: {}", failure.message);
-            change(&mut locked(&self.state));
+    /// Makes a step, also in memory alone where that is allowed.
+    pub(crate) fn save(&self, change: &StateChange) -> Result<(), Failure> {
+        match self.update(|state| state.apply(change, unix_ms())) {
+            Err(failure) if !change.must_be_saved() => {
+                tracing::error!("deploy: {}", failure.message);
+                locked(&self.state).apply(change, unix_ms());
+                Ok(())
+            }
+            result => result,
         }
     }
 
-    pub(crate) async fn restore(&self, paused: &[PathBuf]) {
-        let mut state = self.state();
-        self.directory.restore(&mut state, paused).await;
-        self.update_or_log(|known| known.tried.clone_from(&state.tried));
+    pub(crate) async fn restore(&self, paused: &[PathBuf]) -> Result<(), Failure> {
+        self.directory.restore(&self.state(), paused).await.iter().try_for_each(|remark| self.save(remark))
+    }
+
+    /// The warning about paths that are not restored, and the note about what going back has kept.
+    pub(crate) fn leftover_remarks(&self) -> (Option<String>, Option<String>) {
+        let leftovers = self.directory.leftovers();
+        let (unrestored, mut kept) = match leftovers.unrestored().and_then(|paths| Ok((paths, leftovers.versions()?))) {
+            Ok(both) => both,
+            Err(error) => return (Some(format!("cannot read what going back has kept: {error}")), None),
+        };
+        kept.retain(|version| !unrestored.contains(&version.path) && !version.stored.is_dir());
+        let remedy = "`mgmt undo PATH` restores a copy, and `mgmt undo --forget PATH` drops it";
+        let remark = |title: &str, paths: BTreeSet<PathBuf>| {
+            (!paths.is_empty())
+                .then(|| format!("{title} {}: {remedy}", some_of(paths.iter().map(|path| path.display()))))
+        };
+        let kept = kept.into_iter().map(|version| version.path).collect();
+        (remark("going back has not restored", unrestored), remark("going back has kept", kept))
     }
 
     /// The part of `mgmt status`; `None` on a host that obeys no site.

@@ -2,6 +2,9 @@
 
 pub mod choice;
 pub mod directory;
+pub mod labels;
+pub mod logins;
+pub mod machine;
 pub mod probation;
 pub mod reach;
 pub mod rescue;

@@ -11,11 +11,11 @@ use mgmt_base::plural::{counted, some_of};
 use super::files::blobs::BlobPart;
 use super::records::{DeployTurn, HostPermit, HostReport};
 use super::signed::command::OperatorCommand;
-use super::signed::hash::ContentHash;
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
 use super::signed::selector::{HostLabels, HostSelector};
 use super::signed::text::Signed;
+use crate::content_hash::ContentHash;
 
 /// The longest answer of a host to a question.
 pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -31,6 +31,8 @@ pub enum Publication {
     Version { manifest: Signed<DeployManifest>, instead: bool },
     /// A decision about the newest deploy.
     Decision(Signed<OperatorCommand>),
+    /// A change of the labels of the hosts that it names.
+    Labels(Signed<OperatorCommand>),
 }
 
 /// A question of an operator to hosts.
@@ -188,6 +190,9 @@ pub struct SiteSnapshot {
     pub turn: DeployTurn,
     /// The hosts that obey it.
     pub hosts: BTreeMap<String, SiteHost>,
+    /// No majority of the masters has confirmed that this is the newest state.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
 }
 
 /// A host that obeys a site.
@@ -251,6 +256,44 @@ pub struct HostPlan {
     pub shares: BTreeSet<String>,
     /// The kinds of exports and the keys that it reads from the mesh.
     pub collects: BTreeSet<String>,
+    /// A resource that would wait for a secret which the host cannot open.
+    #[serde(default)]
+    pub lacks_secret: Option<String>,
+    /// The first resources that would no longer be managed, and stay as they are.
+    #[serde(default)]
+    pub released: BTreeSet<String>,
+    /// The number of all of them.
+    #[serde(default)]
+    pub released_count: usize,
+    /// `None` if the host has no changes, or does not say.
+    #[serde(default)]
+    pub ssh: Option<SshPorts>,
+    /// The logins that would end, each with its resource.
+    #[serde(default)]
+    pub closed_logins: Vec<(String, ClosedLogin)>,
+}
+
+/// The ports of the SSH server of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SshPorts {
+    /// Those on which it listens.
+    pub listening: BTreeSet<u16>,
+    /// Those that other members reach. The host goes back if a version closes one.
+    pub guarded: BTreeSet<u16>,
+}
+
+/// Who could log in before a change, and cannot afterwards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClosedLogin {
+    /// The key with this fingerprint.
+    Key(String),
+    /// All keys.
+    AllKeys,
+    /// The users that match one of these patterns.
+    Users(Vec<String>),
+    /// The users that match none of them.
+    UsersExcept(Vec<String>),
 }
 
 impl HostPlan {

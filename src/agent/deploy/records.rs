@@ -6,21 +6,24 @@
 //! | `turn` | the leader | the state of the newest deploy |
 //! | `step` | the leader | nothing; its version orders the decisions of successive leaders |
 //! | `go/HOST` | the leader | the permit of a host |
+//! | `labels/HOST` | the leader, for an operator | the signed commands that have changed its labels |
 //! | `h/HOST` | that host | its report |
 
+use super::signed::command::{OperatorAction, OperatorCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_consensus::PeerId;
 use mgmt_store::command::{Compare, Relation, Test, TxnOp};
-use mgmt_store::{Key, Keyspace, Revision, Space};
+use mgmt_store::{HostName, Key, Keyspace, Revision, Space};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::signed::hash::ContentHash;
 use super::signed::keys::KeyList;
 use super::signed::manifest::DeployManifest;
 use super::signed::selector::HostLabels;
 use super::signed::text::{Signed, SignedText};
 use super::signed::trust::SiteTrust;
+use crate::content_hash::ContentHash;
 
 /// A longer report is ignored.
 const REPORT_BYTES_MAX: usize = 8 << 10;
@@ -78,6 +81,9 @@ pub struct DeployTurn {
     pub decisions: u32,
     /// The signed command to go back.
     pub back: Option<SignedText>,
+    /// How the deploys of earlier versions have ended. One that was under way was replaced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier: BTreeMap<u64, TurnState>,
 }
 
 /// The permit of a host to take a version.
@@ -152,6 +158,9 @@ pub struct HostReport {
     pub keys: u32,
     /// Its labels.
     pub labels: HostLabels,
+    /// Its identity, and those of its labels that a successor of the same name inherits. Older hosts do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<(String, HostLabels)>,
 }
 
 /// The records of one site.
@@ -249,9 +258,35 @@ impl SiteRecords<'_> {
         self.all("go", REPORT_BYTES_MAX)
     }
 
-    /// The reports of all hosts.
+    /// The reports of the members. After the mesh was restored, it may have those of hosts that never return.
     pub fn reports(self) -> BTreeMap<String, HostReport> {
-        self.all("h", REPORT_BYTES_MAX)
+        let mut stored = self.all::<HostReport>("h", REPORT_BYTES_MAX);
+        let of_member = |(host, peer, _): (&HostName, PeerId, _)| {
+            let report = stored.remove(host.as_str())?;
+            // What a predecessor of the same name has run says nothing about this host.
+            let is_own = report.member.as_ref().is_none_or(|(author, _)| *author == peer.to_string());
+            Some((host.to_string(), if is_own { report } else { HostReport { runs: None, offer: None, ..report } }))
+        };
+        self.keyspace.hosts().filter_map(of_member).collect()
+    }
+
+    /// The signed commands that have changed the labels of a host since it got some from a token, the oldest first.
+    pub fn label_commands(self, host: &str) -> Vec<Signed<OperatorCommand>> {
+        let (name, of_token) = (format!("labels/{host}"), format!("{}{host}", Key::HOST_LABELS));
+        let written_at = |key: &str| self.keyspace.get(key).map(|entry| entry.mod_revision);
+        let is_newer = written_at(site_key(self.site, &name).as_str()) > written_at(&of_token);
+        self.get(&name).filter(|_| is_newer).unwrap_or_default()
+    }
+
+    /// The labels of a host. Those of its token win over its report, unless an operator has changed them.
+    pub fn labels(self, host: &str, report: &HostReport) -> HostLabels {
+        let mut given = token_labels(self.keyspace, host);
+        for command in self.label_commands(host) {
+            if let OperatorAction::Label { changes, .. } = &command.action {
+                given.retain(|name, _| !changes.contains_key(name));
+            }
+        }
+        report.labels.clone().into_iter().chain(given).collect()
     }
 }
 

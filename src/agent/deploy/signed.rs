@@ -2,10 +2,8 @@
 //! the store.
 
 pub mod command;
-pub mod hash;
 pub mod keys;
 pub mod manifest;
 pub mod selector;
-pub mod site;
 pub mod text;
 pub mod trust;

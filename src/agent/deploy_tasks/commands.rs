@@ -15,8 +15,9 @@ use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::command_results::CommandResult;
 use crate::deploy::agent_state::locked;
+use crate::deploy::host::reach::ssh_ports;
 use crate::deploy::messages::{
-    BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, PausesBegun, PausesEnded,
+    BriefPause, BriefStatus, FleetAnswer, FleetQuestion, HOST_ANSWER_BYTES_MAX, HostPlan, PausesBegun, PausesEnded,
 };
 use crate::deploy::peers::fetch_bundle;
 use crate::deploy::signed::command::{COMMAND_LIFE_MS, OperatorAction, OperatorCommand};
@@ -137,7 +138,12 @@ impl AgentControlHandler {
                 fetch_bundle(node, &self.deploys.blobs, *bundle).await.map_err(|failure| failure.message)?;
                 let plan = self.plan_version(*bundle, *guards).await.map_err(|failure| failure.message);
                 self.deploys.tidy(node).await;
-                plan.map(to_json)
+                let plan = plan?;
+                let ssh = if plan.changes > 0 { Some(ssh_ports(node).await) } else { None };
+                Ok(to_json(HostPlan { ssh, ..plan }))
+            }
+            OperatorAction::Label { changes, plan: true } => {
+                self.plan_labels(changes).await.map(to_json).map_err(|failure| failure.message)
             }
             OperatorAction::Pause { targets, length_ms, message } => {
                 let index = self.records.index();
@@ -167,7 +173,9 @@ impl AgentControlHandler {
                 let (resumed, kept) = self.change_pauses(command, &by, "resumed", is_meant, Vec::new())?;
                 Ok(to_json(PausesEnded { resumed, kept }))
             }
-            OperatorAction::Decide { .. } => Err("this signed command is for the leader".to_owned()),
+            OperatorAction::Decide { .. } | OperatorAction::Label { .. } => {
+                Err("this signed command is for the leader".to_owned())
+            }
         }
     }
 

@@ -1,6 +1,5 @@
-//! Follows the site that this host obeys: checks and plans what is offered, reports, and begins trials.
+//! Carries out the actions of a host's deploys that concern the store: it reads offers and labels, and writes reports.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,50 +7,42 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::time::unix_ms;
 use mgmt_mesh::node::Node;
+use mgmt_store::Revision;
 use mgmt_store::command::{Compare, Txn};
 use tokio::task::block_in_place;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::{HostDeploys, locked};
-use crate::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
-use crate::deploy::host::directory::PinnedLabels;
-use crate::deploy::host::state::HostDeployState;
+use crate::deploy::host::choice::SiteOffer;
+use crate::deploy::host::labels::PinnedLabels;
+use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
+use crate::deploy::host::state::{HostDeployState, HostStanding};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, follow_key_lists, put_record, site_key, token_labels,
+    HostReport, HostStage, OfferReport, SiteRecords, all_sites, follow_key_lists, put_record, site_key, token_labels,
 };
-use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::DeployManifest;
-use crate::deploy::signed::site::ObeyedSite;
-use crate::deploy::signed::text::Signed;
+use crate::deploy::signed::selector::label_list;
+use crate::obeyed_site::ObeyedSite;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::versioned::save_versioned;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
-/// work.
-const WAIT_DELAY: Duration = Duration::from_secs(3);
-const WAIT_REST_FACTOR: u32 = 50;
-/// A plan that is older than this is made again before the version is taken.
-const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// The delay before the host looks again at a secret that it lacks, and at paths that it could not restore.
+const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A version that this host has planned.
-struct PreparedVersion {
-    known_since: Instant,
-    planned_at: Instant,
-    retry_at: Instant,
-    report: OfferReport,
-}
-
-/// The task of a host that takes versions.
+/// The host's side of the store.
 pub(super) struct SiteFollower {
     pub(super) control: Arc<AgentControlHandler>,
-    prepared: BTreeMap<ContentHash, PreparedVersion>,
-    /// The number of repairs before the trial, if this process has begun it.
-    pub(super) changes_before: std::sync::Mutex<Option<u64>>,
+    /// The node and the revision at which the last offer was read.
+    read_at: Option<(std::sync::Weak<Node>, Revision)>,
+    /// When something that has failed is to be tried again.
+    retry_after: Option<Duration>,
+    pinned: PinnedLabels,
 }
 
 impl HostDeploys {
@@ -79,134 +70,141 @@ impl HostDeploys {
 }
 
 impl SiteFollower {
-    pub(super) const fn new(control: Arc<AgentControlHandler>) -> Self {
-        Self { control, prepared: BTreeMap::new(), changes_before: std::sync::Mutex::new(None) }
+    pub(super) fn new(control: Arc<AgentControlHandler>) -> Self {
+        // The start of the agent has reported a file that cannot be read.
+        let pinned = control.deploys.directory.labels().ok().flatten().unwrap_or_default();
+        Self { control, read_at: None, retry_after: None, pinned }
     }
 
-    /// Runs until it is dropped.
-    pub(super) async fn run(mut self) {
+    fn retry_within(&mut self, delay: Option<Duration>) {
+        self.retry_after = self.retry_after.into_iter().chain(delay).min();
+    }
+
+    /// Waits until the offer may have changed, and reads it. A host that takes no versions only keeps its labels.
+    pub(super) async fn await_offer(&mut self, mut delay: Option<Duration>) -> Result<DeployEvent, Failure> {
         let control = Arc::clone(&self.control);
         let deploys = &control.deploys;
         loop {
-            if deploys.takes_versions {
-                Box::pin(self.finish_trial()).await;
-                self.leave_site().await;
+            self.retry_within(delay.take());
+            self.wait_for_change().await;
+            let site = deploys.obedience().filter(|_| deploys.takes_versions);
+            if deploys.takes_versions && site.is_none() && deploys.state() != HostDeployState::default() {
+                *locked(&deploys.offer) = None;
+                return Ok(DeployEvent::NoSite);
             }
+            self.retry_unrestored();
             let node = tokio::select! {
                 node = deploys.mesh.wait_for_any_member(None) => node,
                 () = deploys.obedience_changed.notified() => continue,
+                () = sleep(self.retry_after.unwrap_or_default()), if self.retry_after.is_some() => continue,
             };
-            let (revision, site) = (node.store.revision(), deploys.obedience().filter(|_| deploys.takes_versions));
-            let result = match (self.pin_labels(&node).await, &site) {
-                (Ok(true), Some(site)) => Box::pin(self.round(&node, site)).await,
-                (pinned, _) => pinned.map(|is_pinned| (!is_pinned).then_some(WAIT_DELAY / 10)),
-            };
-            control.set_warning("deploy", result.as_ref().err().map(|failure| format!("deploy: {}", failure.message)));
-            let delay = result.unwrap_or(Some(WAIT_DELAY));
-            let names = ["turn".to_owned(), "keys/".to_owned(), format!("go/{}", node.host.name)];
-            let prefixes: Vec<_> =
-                site.iter().flat_map(|site| names.iter().map(|name| site_key(site.id, name).to_string())).collect();
-            tokio::select! {
-                () = changed_below(&node, &prefixes, revision), if site.is_some() => sleep(ROUND_INTERVAL).await,
-                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
-                () = deploys.obedience_changed.notified() => {}
-                () = deploys.mesh.wait_for_end_of(&node) => {}
+            self.read_at = Some((Arc::downgrade(&node), node.store.revision()));
+            let offer = site.as_ref().map(|site| deploys.read_offer(&node, site)).transpose()?;
+            if !self.follow_labels(&node, site.as_ref()).await? {
+                delay = Some(WAIT_DELAY / 10);
+                continue;
+            }
+            control.set_warning("deploy", None);
+            if deploys.takes_versions {
+                self.withdraw_reports(&node, site.as_ref()).await;
+            }
+            if let Some((site, offer)) = site.zip(offer) {
+                control.set_warning("twin", offer.twin(&deploys.state(), unix_ms()));
+                let delay = self.repair_files(&node).await;
+                self.retry_within(delay);
+                return Ok(DeployEvent::Offer(Box::new((site, offer))));
             }
         }
     }
 
-    /// Goes to the host's own graph if it obeys no site any more.
-    async fn leave_site(&self) {
-        let (deploys, state) = (&self.control.deploys, self.control.deploys.state());
-        if deploys.obedience().is_some() || state == HostDeployState::default() {
+    async fn wait_for_change(&mut self) {
+        let (deploys, delay) = (&self.control.deploys, self.retry_after.take());
+        let Some((node, revision)) = self.read_at.take().and_then(|(node, at)| Some((node.upgrade()?, at))) else {
+            return;
+        };
+        let (site, host) = (deploys.obedience().filter(|_| deploys.takes_versions), &node.host.name);
+        let names = ["turn".to_owned(), "keys/".to_owned(), format!("go/{host}"), format!("labels/{host}")];
+        let prefixes: Vec<_> =
+            site.iter().flat_map(|site| names.iter().map(|name| site_key(site.id, name).to_string())).collect();
+        tokio::select! {
+            () = changed_below(&node, &prefixes, revision), if site.is_some() => sleep(ROUND_INTERVAL).await,
+            () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+            () = deploys.obedience_changed.notified() => {}
+            () = deploys.mesh.wait_for_end_of(&node) => {}
+        }
+    }
+
+    /// Tries again to restore what going back could not. A path that the graph manages has its rightful contents.
+    fn retry_unrestored(&mut self) {
+        let (control, leftovers) = (&self.control, self.control.deploys.directory.leftovers());
+        if !control.deploys.takes_versions {
             return;
         }
-        deploys.update_or_log(|state| *state = HostDeployState::default());
-        *locked(&deploys.offer) = None;
-        if let Some((node, trust)) = deploys.mesh.node().zip(state.trust)
-            && let Err(error) =
-                node.client.delete(site_key(trust.site(), &format!("h/{}", node.host.name)), REPORT_TIMEOUT).await
-        {
-            tracing::warn!("deploy: the mesh still lists this host for {}: {error}", trust.list().name);
-        }
-        if state.runs.is_some()
-            && let Err(why) = deploys.switch(SiteSwitch::Load(None)).await
-        {
-            tracing::debug!("deploy: the own graph does not run: {why}");
-        }
-    }
-
-    /// Saves the labels of the token, once for each identity. Returns whether the store has told them.
-    async fn pin_labels(&self, node: &Node) -> Result<bool, Failure> {
-        let (deploys, peer) = (&self.control.deploys, node.host.peer.to_string());
-        let known = block_in_place(|| deploys.directory.labels())?.unwrap_or_default();
-        if known.peer == peer {
-            return Ok(true);
-        }
-        let labels = node
-            .store
-            .read(|keyspace| keyspace.host_of(node.host.peer).map(|(host, _)| token_labels(keyspace, host.as_str())));
-        let Some(labels) = labels else { return Ok(false) };
-        // A run that ends by itself takes no versions, and leaves no file without need.
-        if node.setup.transient && labels == known.labels {
-            return Ok(true);
-        }
-        block_in_place(|| {
-            save_versioned(&deploys.directory.path("labels"), &PinnedLabels { peer, labels: labels.clone() })
-        })?;
-        if labels != known.labels {
-            drop(
-                deploys
-                    .switch(SiteSwitch::Labels(deploys.own_labels.clone().into_iter().chain(labels).collect()))
-                    .await,
-            );
-        }
-        Ok(true)
-    }
-
-    /// Deals with the offer. Returns when to do so again if nothing changes.
-    async fn round(&mut self, node: &Arc<Node>, site: &ObeyedSite) -> Result<Option<Duration>, Failure> {
-        let control = Arc::clone(&self.control);
-        let (deploys, offer) = (&control.deploys, control.deploys.read_offer(node, site)?);
-        let state = deploys.state();
-        control.set_warning("twin", offer.twin(&state, unix_ms()));
-        if let Some(by) = offer.taken_back_by(&state) {
-            return deploys
-                .update(|state| state.turn_back(&format!("taken back by {by}"), unix_ms()))
-                .map(|()| Some(Duration::ZERO));
-        } else if state.way_back.is_some() && offer.turn.done == state.runs.as_ref().map(|runs| runs.number) {
-            deploys.update(|state| state.way_back = None)?;
-            block_in_place(|| deploys.directory.discard("before"))
-                .map_err(|error| Failure::path("remove", &deploys.directory.path("before"), &error))?;
-            deploys.tidy(node).await;
-        }
-        let repair_delay = self.repair_files(node).await;
-        let versions = offer.versions(&state, site, unix_ms());
-        self.prepared.retain(|hash, _| {
-            versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
-        });
-        let (mut last, mut delay) = (None, repair_delay);
-        for OfferedVersion { number, manifest, is_permitted } in versions {
-            let (report, next) = match manifest {
-                Ok(manifest) => self.consider(node, manifest, is_permitted, &offer).await,
-                Err(why) => (OfferReport::waiting(number, &format!("refused: {why}")), None),
+        let (index, paused) = (control.records.index(), control.host.safety.paused_paths());
+        let is_excluded = |path: &std::path::Path| {
+            let manages = |resource: &crate::service::index::IndexedResource| {
+                resource.paths.iter().any(|own| own == path || (resource.members.is_some() && path.starts_with(own)))
             };
-            if report.stage == HostStage::Takes {
-                return Ok(Some(Duration::ZERO));
-            }
-            (last, delay) = (Some(report), delay.into_iter().chain(next).min());
+            control.standstill().is_some()
+                || paused.iter().any(|top| path.starts_with(top))
+                || index.resources.iter().any(manages)
+        };
+        let result =
+            block_in_place(|| Ok::<_, std::io::Error>((leftovers.retry(&is_excluded)?, leftovers.unrestored()?)));
+        for path in result.iter().flat_map(|(restored, _)| restored) {
+            tracing::info!("deploy: {path:?} is restored now");
+            control.records.note("deploy", format!("{} is restored now", path.display()));
         }
-        // The reason why a host did not take a stopped version stays.
-        let before = locked(&deploys.offer).clone();
-        let last = last.or_else(|| {
-            before.clone().filter(|report| report.number == offer.turn.number && report.stage == HostStage::Waits)
+        control.set_warning("unrestored", result.as_ref().err().map(|error| format!("cannot restore again: {error}")));
+        self.retry_within((!result.is_ok_and(|(_, left)| left.is_empty())).then_some(LEFTOVER_INTERVAL));
+    }
+
+    /// Removes the reports for the sites that this host has left, which would wait for it.
+    async fn withdraw_reports(&mut self, node: &Node, obeyed: Option<&ObeyedSite>) {
+        let left: Vec<_> = node.store.read(|keyspace| {
+            let others = all_sites(keyspace).into_iter().filter(|site| obeyed.is_none_or(|own| own.id != *site));
+            let keys = others.map(|site| site_key(site, &format!("h/{}", node.host.name)));
+            keys.filter(|key| keyspace.get(key.as_str()).is_some()).collect()
         });
-        if let Some(report) = last.as_ref().filter(|report| report.stage == HostStage::Waits && last != before) {
-            tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
+        for key in left {
+            if let Err(error) = node.client.delete(key, REPORT_TIMEOUT).await {
+                tracing::debug!("deploy: the mesh still lists this host for a site that it has left: {error}");
+                self.retry_within(Some(WAIT_DELAY));
+            }
         }
-        *locked(&deploys.offer) = last;
-        let is_reported = self.report(node, site.id, Vec::new()).await;
-        Ok(delay.into_iter().chain((!is_reported).then_some(WAIT_DELAY / 3)).min())
+    }
+
+    /// Saves the labels that the host is given. Returns whether the store knows the host.
+    async fn follow_labels(&mut self, node: &Node, site: Option<&ObeyedSite>) -> Result<bool, Failure> {
+        let (deploys, host) = (&self.control.deploys, node.host.name.as_str());
+        let known = block_in_place(|| deploys.directory.labels())?.unwrap_or_default();
+        let (mut pinned, peer) = (known.clone(), node.host.peer.to_string());
+        let commands = node.store.read(|keyspace| {
+            if keyspace.host_of(node.host.peer).is_some() {
+                let mut sites = all_sites(keyspace).into_iter().map(|site| SiteRecords { keyspace, site });
+                let predecessor = sites.find_map(|records| records.get(&format!("h/{host}")));
+                pinned.join(peer.clone(), token_labels(keyspace, host), predecessor);
+            }
+            site.map(|site| SiteRecords { keyspace, site: site.id }.label_commands(host))
+        });
+        if pinned.peer != peer {
+            return Ok(false);
+        } else if let Some((trust, commands)) = deploys.state().trust.zip(commands) {
+            pinned.obey(host, &trust, &commands);
+        }
+        // A run that ends by itself takes no versions, and leaves no file without need.
+        if pinned != known && (!node.setup.transient || pinned.labels != known.labels) {
+            block_in_place(|| save_versioned(&deploys.directory.path("labels"), &pinned))?;
+        }
+        if pinned.labels != known.labels {
+            let text = format!("labels: {}, before: {}", label_list(&pinned.labels), label_list(&known.labels));
+            tracing::info!("{}", Escaped(&text));
+            self.control.records.note("deploy", text);
+            let labels = deploys.own_labels.clone().into_iter().chain(pinned.labels.clone()).collect();
+            drop(deploys.switch(SiteSwitch::Labels(labels)).await);
+        }
+        self.pinned = pinned;
+        Ok(true)
     }
 
     /// Fetches the version that is to run again if its files are damaged. Returns when to try once more.
@@ -226,53 +224,22 @@ impl SiteFollower {
         delay
     }
 
-    /// Plans a version, and takes it if it may. Returns the report on it, and when to consider it again.
-    async fn consider(
-        &mut self,
-        node: &Node,
-        manifest: Signed<DeployManifest>,
-        is_permitted: bool,
-        offer: &SiteOffer,
-    ) -> (OfferReport, Option<Duration>) {
-        let (start, known) = (Instant::now(), self.prepared.remove(&manifest.hash()));
-        let known_since = known.as_ref().map_or(start, |known| known.known_since);
-        let wait = time_to_wait(&manifest, &self.control.hostname, known_since.elapsed(), unix_ms());
-        let is_due = is_permitted && wait.is_zero();
-        let is_current = |known: &PreparedVersion| match known.report.stage {
-            HostStage::Waits => start < known.retry_at,
-            _ => !is_due || known.planned_at.elapsed() < PLAN_AGE_MAX,
-        };
-        let mut prepared = match known.filter(is_current) {
-            Some(known) => known,
-            None => {
-                let report = self.plan(node, &manifest).await;
-                PreparedVersion {
-                    known_since,
-                    planned_at: Instant::now(),
-                    retry_at: start + WAIT_DELAY.max(start.elapsed() * WAIT_REST_FACTOR).min(20 * WAIT_DELAY),
-                    report,
-                }
-            }
-        };
-        if is_due && prepared.report.stage == HostStage::Has {
-            match Box::pin(self.begin_trial(node, &manifest, &prepared.report, offer)).await {
-                Ok(true) => return (OfferReport { stage: HostStage::Takes, ..prepared.report }, None),
-                Ok(false) => {}
-                Err(why) => {
-                    (prepared.report, prepared.retry_at) =
-                        (OfferReport::waiting(manifest.number, &why), Instant::now() + 3 * WAIT_DELAY)
-                }
-            }
+    /// Reports, with this about a version that the host has not tried.
+    pub(super) async fn report_offer(&mut self, offer: Option<OfferReport>) {
+        let deploys = &self.control.deploys;
+        let before = std::mem::replace(&mut *locked(&deploys.offer), offer.clone());
+        if let Some(report) = offer.as_ref().filter(|report| report.stage == HostStage::Waits && offer != before) {
+            tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
         }
-        let next = match prepared.report.stage {
-            HostStage::Waits => Some(prepared.retry_at - Instant::now()),
-            _ => is_permitted.then(|| if is_due { WAIT_DELAY / 3 } else { wait }),
-        };
-        (self.prepared.entry(manifest.hash()).or_insert(prepared).report.clone(), next)
+        let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
+        let lacks_secret = self.control.exchange_report.graph_exchange().lacking_secret().is_some();
+        let is_reported = self.report(&node, site.id, Vec::new()).await;
+        self.retry_within(if is_reported { lacks_secret.then_some(LEFTOVER_INTERVAL) } else { Some(WAIT_DELAY / 3) });
     }
 
-    async fn plan(&self, node: &Node, manifest: &DeployManifest) -> OfferReport {
+    pub(super) async fn plan(&self, manifest: &DeployManifest) -> OfferReport {
         let plan = async {
+            let node = &self.control.deploys.mesh.node().ok_or("it takes no part in the mesh now")?;
             if let Some(why) = self.control.standstill() {
                 return Err(why);
             }
@@ -295,8 +262,12 @@ impl SiteFollower {
     /// Writes the report of this host, if it differs or there are conditions. Returns whether the store has it.
     pub(super) async fn report(&self, node: &Node, site: ContentHash, mut compare: Vec<Compare>) -> bool {
         let (deploys, name) = (&self.control.deploys, format!("h/{}", node.host.name));
-        let report =
-            deploys.state().report(site, locked(&deploys.offer).clone(), self.control.options().site.facts.labels);
+        let standing = HostStanding {
+            labels: self.control.options().site.facts.labels,
+            pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
+            lacks_secret: self.control.exchange_report.graph_exchange().lacking_secret(),
+        };
+        let report = deploys.state().report(site, locked(&deploys.offer).clone(), standing);
         let (stored, unchanged) = node.store.read(|keyspace| {
             let records = SiteRecords { keyspace, site };
             (records.get::<HostReport>(&name), records.unchanged(&name))
@@ -312,11 +283,9 @@ impl SiteFollower {
             .txn(Txn { compare, then: vec![put_record(site, &name, &report)], otherwise: Vec::new() }, REPORT_TIMEOUT)
             .await;
         if let Ok((revision, _)) = result {
-            let _applied_or_late = tokio::time::timeout(
-                REPORT_TIMEOUT,
-                node.store.changed_since(mgmt_store::Revision(revision.0.saturating_sub(1))),
-            )
-            .await;
+            let _applied_or_late =
+                tokio::time::timeout(REPORT_TIMEOUT, node.store.changed_since(Revision(revision.0.saturating_sub(1))))
+                    .await;
         }
         matches!(result, Ok((_, true)))
     }

@@ -8,18 +8,22 @@ use mgmt_base::failure::Failure;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::{Graph, Id};
 use mgmt_mesh::messages::printable;
-use mgmt_site::assemble::{self, GraphExchange};
+use mgmt_resources::safety::undo::NO_UNDO;
+use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
 
+use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::GraphChoice;
-use crate::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
-use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::host::labels::change_labels;
+use crate::deploy::host::logins::{closed_logins, removed_keys};
+use crate::deploy::messages::{ClosedLogin, HostPlan, PlannedLine, PlannedOutcome};
+use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::KINDS;
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::loading::open_site;
 use crate::run::plan::{PlannedResult, plan_running_graph};
-use crate::service::index::HostIndex;
+use crate::service::index::{HostIndex, IndexedResource};
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
 
@@ -48,6 +52,29 @@ fn without_word(text: &str, word: &str) -> String {
     result + &text[end..]
 }
 
+/// The restore point of a version keeps what is too large for the undo store.
+fn without_undo_remarks(drift: &str, has_restore_point: bool) -> String {
+    drift.split("; ").filter(|part| !has_restore_point || !part.contains(NO_UNDO)).collect::<Vec<_>>().join("; ")
+}
+
+fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult]) -> Vec<(String, ClosedLogin)> {
+    let mut closed = Vec::new();
+    for (vertex, result) in graph.vertices().iter().zip(results) {
+        let PlannedResult::WouldChange { change: Some(change), noop: false, .. } = result else { continue };
+        let [before, after] =
+            [&change.before, &change.after].map(|bytes| String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()));
+        let logins = match index.get(&vertex.id).and_then(|resource| resource.paths.first()) {
+            // The only file that an account shows is that of its keys.
+            _ if vertex.id.kind.as_str() == "user" => removed_keys(&before, &after),
+            Some(path) => closed_logins(path, &before, &after),
+            None => continue,
+        };
+        closed.extend(logins.into_iter().map(|login| (printable(&vertex.id.to_string()), login)));
+    }
+    closed.truncate(LINES_MAX);
+    closed
+}
+
 impl AgentControlHandler {
     /// Why this host changes nothing at all now.
     pub(super) fn standstill(&self) -> Option<String> {
@@ -68,12 +95,30 @@ impl AgentControlHandler {
 
     /// The plan for a version whose files are here.
     pub(super) async fn plan_version(&self, bundle: BundleId, guards: bool) -> Result<HostPlan, Failure> {
+        self.plan_files(Some(bundle), self.options(), guards).await
+    }
+
+    /// The plan for the graph that runs, with other labels.
+    pub(super) async fn plan_labels(&self, changes: &LabelChanges) -> Result<HostPlan, Failure> {
+        let (mut given, mut options) = (self.deploys.directory.labels()?.unwrap_or_default().labels, self.options());
+        change_labels(&mut given, changes);
+        options.site.facts.labels = self.deploys.own_labels.clone().into_iter().chain(given).collect();
+        self.plan_files(self.deploys.state().active().map(|manifest| manifest.files), options, false).await
+    }
+
+    /// Without files, it plans the host's own graph.
+    async fn plan_files(
+        &self,
+        bundle: Option<BundleId>,
+        mut options: AssembleOptions,
+        guards: bool,
+    ) -> Result<HostPlan, Failure> {
         let (_planning, directory) = (self.deploys.planning.lock().await, &self.deploys.directory);
         let unusable = |error| Failure::path("unpack the version in", &directory.path("scratch"), &error);
         let scratch = directory.scratch().map_err(unusable)?;
-        let (top, mut options) = (scratch.path().join("site"), self.options());
-        let choice =
-            GraphChoice::unpacked(block_in_place(|| self.deploys.blobs.unpack(bundle, &top)).map_err(unusable)?);
+        let top = scratch.path().join("site");
+        let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys.blobs.unpack(bundle, &top))).transpose();
+        let choice = unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.clone(), GraphChoice::unpacked);
         choice.point(&mut options);
         let known = self.deploys.exchange.status().exports.known;
         let assembled =
@@ -135,7 +180,9 @@ impl AgentControlHandler {
                     (PlannedOutcome::Unknown, format!("it waits for {reason}"))
                 }
                 PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => continue,
-                PlannedResult::WouldChange { drift, .. } => (PlannedOutcome::Changes, drift.clone()),
+                PlannedResult::WouldChange { drift, .. } => {
+                    (PlannedOutcome::Changes, without_undo_remarks(drift, is_new))
+                }
                 PlannedResult::Unknown { reason } => (PlannedOutcome::Unknown, reason.clone()),
                 PlannedResult::WouldFail { fault } => match fault.strip_prefix("held: ") {
                     Some(reason) => (PlannedOutcome::Held, reason.to_owned()),
@@ -168,7 +215,29 @@ impl AgentControlHandler {
             snapshot.quiet_since.is_some() && unwell.is_empty(),
             first_names(exchange.collected_kinds.iter().cloned()),
         );
-        HostPlan { errors: Vec::new(), lines, changes, group, waits, is_quiet, irreversible, shares, collects }
+        let plan =
+            HostPlan { lines, changes, group, waits, is_quiet, irreversible, shares, collects, ..HostPlan::default() };
+        let (released, closed_logins) = (self.released(index), closed_logins_of(graph, index, &results));
+        let (released_count, lacks_secret) = (released.len(), exchange.lacking_secret().as_deref().map(printable));
+        HostPlan { released: first_names(released), released_count, closed_logins, lacks_secret, ..plan }
+    }
+
+    /// The resources of the running graph whose paths, units, packages or accounts the new one does not manage.
+    fn released(&self, new: &HostIndex) -> Vec<String> {
+        let subjects: BTreeSet<_> = new.resources.iter().filter_map(IndexedResource::subject).collect();
+        let trees = new.resources.iter().filter(|resource| resource.members.is_some());
+        let trees: BTreeSet<_> = trees.flat_map(|resource| resource.paths.iter().map(|path| &**path)).collect();
+        let stays = |resource: &&IndexedResource| {
+            // Whether a purge removes the path, its own line says.
+            let is_left =
+                |path: &Path| path.symlink_metadata().is_ok() && !path.ancestors().any(|top| trees.contains(top));
+            // One line of a file does not stand for another.
+            let is_part = resource.thing.is_none() && ["line", "ini", "block"].contains(&resource.id.0.kind.as_str());
+            new.get(&resource.id.0).is_none_or(|same| same.subject() != resource.subject())
+                && (is_part || resource.subject().is_some_and(|subject| !subjects.contains(subject)))
+                && (resource.thing.is_some() || resource.paths.iter().any(|path| is_left(path)))
+        };
+        self.records.index().resources.iter().filter(stays).map(|resource| resource.id.0.to_string()).collect()
     }
 
     fn paused_change(&self, changed: &[&Id], index: &HostIndex) -> Option<String> {

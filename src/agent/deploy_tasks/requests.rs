@@ -17,6 +17,7 @@ use mgmt_store::client::ReadConsistency;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
+use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::locked;
 use crate::deploy::files::blobs::BlobPart;
 use crate::deploy::host::reach::witness;
@@ -26,7 +27,6 @@ use crate::deploy::messages::{FleetAnswer, FleetQuestion, FleetRequest, Operator
 use crate::deploy::peers::{call_hosts, call_leader, distribute_bundle, fetch_bundle, with_blobs};
 use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
-use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
 
@@ -38,10 +38,10 @@ fn unknown_request(error: &serde_json::Error) -> Failure {
     Failure::new(Exit::Outdated, format!("this mgmt does not support the request: {}", printable(&error.to_string())))
 }
 
-async fn catch_up(node: &Node) {
-    if let Err(error) = node.client.read(ReadConsistency::Linearizable(FRESH_READ_WAIT), |_| ()).await {
-        tracing::debug!(%error, "deploy: using the local state of the store");
-    }
+/// Returns whether a majority has confirmed the state of the store.
+async fn catch_up(node: &Node) -> bool {
+    let result = node.client.read(ReadConsistency::Linearizable(FRESH_READ_WAIT), |_| ()).await;
+    result.inspect_err(|error| tracing::debug!(%error, "deploy: using the local state of the store")).is_ok()
 }
 
 impl AgentControlHandler {
@@ -140,13 +140,13 @@ impl AgentControlHandler {
 }
 
 async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
-    let (presence, ()) = tokio::join!(HostPresence::ask(node), catch_up(node));
+    let (presence, is_confirmed) = tokio::join!(HostPresence::ask(node), catch_up(node));
     let presence = presence.unwrap_or_default();
     node.store.read(|keyspace| {
         let records = SiteRecords { keyspace, site };
         let mut permits = records.permits();
         let host = |(name, report): (String, HostReport)| {
-            let labels = report.labels.clone().into_iter().chain(token_labels(keyspace, &name)).collect();
+            let labels = records.labels(&name, &report);
             let silent_ms = presence.silent.get(&name).and_then(|silent| u64::try_from(silent.as_millis()).ok());
             let host = SiteHost {
                 permit: permits.remove(&name),
@@ -162,7 +162,8 @@ async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {
         } else {
             Default::default()
         };
-        SiteSnapshot { keys, manifests, turn: records.turn(), hosts: records.reports().into_iter().map(host).collect() }
+        let hosts = records.reports().into_iter().map(host).collect();
+        SiteSnapshot { keys, manifests, turn: records.turn(), hosts, is_unconfirmed: !is_confirmed }
     })
 }
 
@@ -175,13 +176,15 @@ async fn ask(
 ) -> BTreeMap<String, FleetAnswer> {
     let hosts = hosts.unwrap_or_else(|| {
         node.store.read(|keyspace| {
-            let reports: BTreeMap<_, _> =
-                all_sites(keyspace).into_iter().flat_map(|site| SiteRecords { keyspace, site }.reports()).collect();
-            let may_be_meant = |host: &String| match (reports.get(host), token_labels(keyspace, host)) {
-                (Some(report), labels) => {
-                    question.hosts().matches(host, &report.labels.clone().into_iter().chain(labels).collect())
-                }
-                (None, labels) => question.hosts().may_match(host, &labels),
+            let of_site = |records: SiteRecords<'_>| {
+                let reports = records.reports().into_iter();
+                reports.map(|(host, report)| (records.labels(&host, &report), host)).collect::<Vec<_>>()
+            };
+            let labels = all_sites(keyspace).into_iter().flat_map(|site| of_site(SiteRecords { keyspace, site }));
+            let labels: BTreeMap<_, _> = labels.map(|(labels, host)| (host, labels)).collect();
+            let may_be_meant = |host: &String| match labels.get(host) {
+                Some(labels) => question.hosts().matches(host, labels),
+                None => question.hosts().may_match(host, &token_labels(keyspace, host)),
             };
             keyspace.hosts().map(|(host, ..)| host.to_string()).filter(may_be_meant).collect()
         })

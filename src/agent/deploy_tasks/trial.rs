@@ -1,14 +1,13 @@
-//! Tries a version on this host, and goes back if it is not good.
+//! Runs the machine of this host's deploys, and carries out its actions on the disk and the engine. It decides nothing.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
-use mgmt_base::failure::Failure;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::report::VertexState;
-use mgmt_mesh::node::Node;
 use mgmt_resources::system::tools::Tool;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
@@ -16,23 +15,66 @@ use tokio::time::{Instant, sleep};
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::deploy::agent_state::locked;
 use crate::deploy::host::choice::SiteOffer;
-use crate::deploy::host::probation::{Probation, ProbationStep, ResourceHealth};
+use crate::deploy::host::directory::RESTORE_POINT;
+use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
+use crate::deploy::host::probation::ResourceHealth;
 use crate::deploy::host::reach::{find_witnesses, probe};
-use crate::deploy::host::state::{TrialBaseline, VersionTrial};
+use crate::deploy::host::state::{HostDeployState, StateChange, TrialBaseline, VersionTrial};
 use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
-use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::keys::KeyRight;
+use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
+use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
 
 use super::follower::SiteFollower;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A slow sample lengthens the delay before the next by this factor, up to this.
+const SAMPLE_REST: (u32, Duration) = (10, Duration::from_secs(1));
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a report has failed, the trial continues this long without one.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// How long going back waits for cancelled work, which may be that of a package tool, and then for the old graph.
 const CANCEL_WAIT: Duration = Duration::from_secs(600);
 const OLD_GRAPH_WAIT: Duration = Duration::from_secs(30);
+
+/// The host as the machine acts on it.
+struct TrialHost {
+    control: Arc<AgentControlHandler>,
+    follower: SiteFollower,
+    /// The number of repairs before the trial, if this process has begun it.
+    changes_before: Option<u64>,
+    /// The events of the engine, during a trial.
+    events: Option<tokio::sync::broadcast::Receiver<mgmt_base::event_log::EventRecord>>,
+    report_at: Instant,
+    sample_cost: Duration,
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
+    let (start, mut event, mut machine) = (Instant::now(), DeployEvent::Done, DeployMachine::new(&control.hostname));
+    let mut host = TrialHost {
+        control: Arc::clone(&control),
+        follower: SiteFollower::new(Arc::clone(&control)),
+        changes_before: None,
+        events: None,
+        report_at: start,
+        sample_cost: Duration::ZERO,
+    };
+    loop {
+        let state = if control.deploys.takes_versions { control.deploys.state() } else { HostDeployState::default() };
+        let actions = machine.handle(event, &state, DeployMoment { elapsed: start.elapsed(), unix_ms: unix_ms() });
+        event = DeployEvent::Done;
+        for action in actions {
+            event = Box::pin(host.perform(action)).await.unwrap_or_else(|failure| DeployEvent::Failed(failure.message));
+            if !matches!(event, DeployEvent::Done) {
+                break;
+            }
+        }
+    }
+}
 
 async fn run_checks(checks: &[String]) -> Result<(), String> {
     for check in checks {
@@ -50,171 +92,168 @@ async fn run_checks(checks: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-impl SiteFollower {
-    fn note(&self, text: String) {
+impl TrialHost {
+    async fn perform(&mut self, action: DeployAction) -> Result<DeployEvent, Failure> {
+        let control = Arc::clone(&self.control);
+        let (deploys, safety, directory) = (&control.deploys, &control.host.safety, &control.deploys.directory);
+        let on_disk = |change: &dyn Fn() -> std::io::Result<()>| {
+            block_in_place(change).map_err(|error| Failure::path("write", &directory.path(RESTORE_POINT), &error))
+        };
+        let trial = || deploys.state().trial.expect("the machine asks for this during a trial");
+        match action {
+            DeployAction::AwaitOffer(delay) => {
+                self.events = None;
+                return self.follower.await_offer(delay).await;
+            }
+            DeployAction::Report(offer) => self.follower.report_offer(offer).await,
+            DeployAction::Warn(why) => control.set_warning("deploy", Some(format!("deploy: {why}"))),
+            DeployAction::Plan(manifest) => return Ok(DeployEvent::Planned(self.follower.plan(&manifest).await)),
+            DeployAction::Claim(claim) => {
+                return self.claim(&claim.0, &claim.1, &claim.2).await.map(DeployEvent::Claimed);
+            }
+            DeployAction::Save(change) => deploys.save(&change).map(|()| self.announce(&change))?,
+            DeployAction::ShelveRestorePoint(version) => on_disk(&|| directory.shelve_restore_point(version))?,
+            DeployAction::DiscardRestorePoints => on_disk(&|| directory.discard_restore_points())?,
+            DeployAction::DiscardFiles if let Some(node) = deploys.mesh.node() => deploys.tidy(&node).await,
+            DeployAction::OpenRestorePoint => on_disk(&|| safety.restore_point.open(&directory.path(RESTORE_POINT)))?,
+            DeployAction::CloseRestorePoint => safety.restore_point.close(),
+            DeployAction::ArmRescue if let Some(rescue) = &deploys.rescue => rescue.arm().await?,
+            DeployAction::DisarmRescue if let Some(rescue) = &deploys.rescue => {
+                // The timer removes itself when it finds no trial.
+                rescue.disarm().await.unwrap_or_else(|failure| tracing::warn!("deploy: {}", failure.message));
+            }
+            DeployAction::DiscardFiles | DeployAction::ArmRescue | DeployAction::DisarmRescue => {}
+            DeployAction::LoadTrial => return Ok(self.load_trial(&trial().manifest).await),
+            DeployAction::Sample(delay) => {
+                return Ok(DeployEvent::Sampled(Box::new(self.sample(&trial(), delay).await)));
+            }
+            DeployAction::RetryFailed => {
+                let ignored = trial().baseline.ignored;
+                control.engine.recheck(|id, state| {
+                    matches!(state, VertexState::Failed | VertexState::Held) && !ignored.contains(&id.to_string())
+                });
+            }
+            DeployAction::RunChecks => {
+                return Ok(DeployEvent::Checked(self.run_checks(&trial().manifest, CheckTime::AfterChange).await));
+            }
+            DeployAction::ProbeReach => {
+                return Ok(DeployEvent::Probed(
+                    probe(deploys.mesh.node().as_deref(), &trial().baseline.witnesses).await,
+                ));
+            }
+            DeployAction::CheckProgram => {
+                let restarts = self.check_program().await;
+                let refusal = control.refusal().filter(|_| restarts == Ok(false));
+                return Ok(DeployEvent::ProgramChecked(refusal.map_or(restarts, Err)));
+            }
+            DeployAction::StopRepairs => self.stop_repairs(&trial()).await,
+            DeployAction::Restore => deploys.restore(&safety.paused_paths()).await?,
+            DeployAction::LoadEarlier => self.load_earlier().await?,
+            DeployAction::LoadOwnGraph => {
+                let loaded = deploys.switch(SiteSwitch::Load(None)).await;
+                loaded.err().iter().for_each(|why| tracing::debug!("deploy: the own graph does not run: {why}"));
+            }
+        }
+        Ok(DeployEvent::Done)
+    }
+
+    /// Writes a step that was made into the log and the history.
+    fn announce(&self, change: &StateChange) {
+        let state = self.control.deploys.state();
+        let Some(OfferReport { number, why, .. }) = &state.tried else { return };
+        let text = match change {
+            StateChange::Begin(begun) => {
+                let by = state.trust.iter().flat_map(|trust| trust.list().signers(&begun.0, KeyRight::Deploy));
+                let by = Some(by.collect::<Vec<_>>().join(" and ")).filter(|by| !by.is_empty());
+                let by = by.map_or(String::new(), |by| format!(" by {by}"));
+                format!("takes version {number}{by}: {}", begun.0.message).trim_end_matches(": ").to_owned()
+            }
+            StateChange::Confirm => match self.control.exchange_report.graph_exchange().lacking_secret() {
+                Some(lack) => format!("version {number} stays, and waits: {lack}"),
+                None => format!("version {number} is good"),
+            },
+            StateChange::FinishReturn => {
+                self.control.records.note_refusal("deploy", &format!("went back from version {number} {why}"));
+                return tracing::info!("deploy: version {number} is refused from now on");
+            }
+            _ => return,
+        };
         tracing::info!("deploy: {}", Escaped(&text));
         self.control.records.note("deploy", text);
     }
 
-    /// Makes the first change, after everything that going back needs is on disk. `false`: the permit has changed.
-    pub(super) async fn begin_trial(
+    async fn run_checks(&self, manifest: &DeployManifest, time: CheckTime) -> Result<(), String> {
+        let labels = self.control.options().site.facts.labels;
+        run_checks(&manifest.policy.checks_for(&self.control.hostname, &labels, time)).await
+    }
+
+    /// `None` if the permit has changed.
+    async fn claim(
         &self,
-        node: &Node,
-        manifest: &Signed<DeployManifest>,
+        manifest: &DeployManifest,
         report: &OfferReport,
         offer: &SiteOffer,
-    ) -> Result<bool, String> {
-        let (control, deploys, host) = (&self.control, &self.control.deploys, node.host.name.as_str());
-        run_checks(&manifest.policy.checks)
-            .await
-            .map_err(|why| format!("{why} already: repair that, or deploy with --no-checks"))?;
-        let witnesses = find_witnesses(node, &manifest.policy.reach).await;
+    ) -> Result<Option<TrialBaseline>, Failure> {
+        let (control, deploys, host) = (&self.control, &self.control.deploys, &self.control.hostname);
+        self.run_checks(manifest, CheckTime::BeforeChange).await.map_err(|why| {
+            let remedy = "repair that, give the check `before: false`, or deploy with --no-checks";
+            Failure::new(Exit::Failed, format!("{why} already: {remedy}"))
+        })?;
+        let Some(node) = deploys.mesh.node() else { return Ok(None) };
+        let witnesses = find_witnesses(&node, &manifest.policy.reach).await;
         let conditions = node.store.read(|keyspace| {
             let records = SiteRecords { keyspace, site: manifest.site };
             (SiteOffer::read(records, host) == *offer)
                 .then(|| vec![records.unchanged("turn"), records.unchanged(&format!("go/{host}"))])
         });
-        let Some(conditions) = conditions else { return Ok(false) };
+        let Some(conditions) = conditions else { return Ok(None) };
         *locked(&deploys.offer) = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
-        let is_claimed = self.report(node, manifest.site, conditions).await;
+        let is_claimed = self.follower.report(&node, manifest.site, conditions).await;
         *locked(&deploys.offer) = None;
-        if !is_claimed {
-            return Ok(false);
-        }
-        let unwell = control
-            .engine
-            .snapshot()
-            .vertices
-            .into_iter()
-            .filter(|vertex| !vertex.state.is_right() && vertex.state != VertexState::Busy);
-        let baseline = TrialBaseline { ignored: unwell.map(|vertex| vertex.id.to_string()).collect(), witnesses };
-        let (before, old_graph) = (deploys.directory.path("before"), control.engine.graph());
-        let prepare = async {
-            deploys.update(|state| state.way_back = None)?;
-            block_in_place(|| {
-                deploys.directory.discard("before").and_then(|()| control.host.safety.restore_point.open(&before))
-            })
-            .map_err(|error| Failure::path("write", &before, &error))?;
-            if let Some(rescue) = deploys.rescue.as_ref().filter(|_| report.changes > 0) {
-                rescue.arm().await?;
-            }
-            deploys.update(|state| state.begin(manifest.clone(), report.clone(), baseline, unix_ms()))
-        };
-        prepare.await.inspect_err(|_| control.host.safety.restore_point.close()).map_err(|failure| failure.message)?;
-        let by = deploys
-            .state()
-            .trust
-            .map(|trust| trust.list().signers(manifest, crate::deploy::signed::keys::KeyRight::Deploy).join(" and "));
-        let by = by.filter(|by| !by.is_empty()).map_or(String::new(), |by| format!(" by {by}"));
-        self.note(
-            format!("takes version {}{by}: {}", manifest.number, manifest.message).trim_end_matches(": ").to_owned(),
-        );
-        *locked(&self.changes_before) = Some(control.counters.changes());
-        let loaded = deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
+        let vertices = control.engine.snapshot().vertices.into_iter();
+        let unwell = vertices.filter(|vertex| !vertex.state.is_right() && vertex.state != VertexState::Busy);
+        Ok(is_claimed
+            .then(|| TrialBaseline { ignored: unwell.map(|vertex| vertex.id.to_string()).collect(), witnesses }))
+    }
+
+    async fn load_trial(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
+        let (control, old_graph) = (&self.control, self.control.engine.graph());
+        self.changes_before = Some(control.counters.changes());
+        let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
         let graph = control.engine.graph();
-        let changed = graph
-            .vertices()
-            .iter()
-            .zip(diff_graphs(&old_graph, &graph).vertices)
-            .filter(|(_, diff)| !matches!(diff, VertexDiff::Kept(_)));
-        let changed: BTreeSet<_> = changed.map(|(vertex, _)| vertex.id.to_string()).collect();
-        deploys.update_or_log(|state| {
-            state.trial.iter_mut().for_each(|trial| trial.baseline.ignored.retain(|id| !changed.contains(id)));
-            if let Err(why) = &loaded {
-                state.turn_back(why, unix_ms());
-            }
-        });
-        Ok(true)
-    }
-
-    /// Sees a trial through to its end, if there is one.
-    pub(super) async fn finish_trial(&self) {
-        let deploys = &self.control.deploys;
-        let Some(trial) = deploys.state().trial else { return };
-        *locked(&deploys.offer) = None;
-        let verdict = if trial.returns { None } else { Some(self.watch(&trial).await) };
-        match verdict {
-            Some(Ok(())) => {
-                self.control.host.safety.restore_point.close();
-                deploys.update_or_log(|state| state.confirm());
-                self.note(format!("version {} is good", trial.manifest.number));
-            }
-            verdict => {
-                deploys.update_or_log(|state| {
-                    verdict
-                        .iter()
-                        .filter_map(|verdict| verdict.as_ref().err())
-                        .for_each(|why| state.turn_back(why, unix_ms()))
-                });
-                self.go_back(&trial).await;
-            }
-        }
-        if let Some(rescue) = &deploys.rescue
-            && let Err(failure) = rescue.disarm().await
-        {
-            tracing::warn!("deploy: {}", failure.message);
+        let differences = graph.vertices().iter().zip(diff_graphs(&old_graph, &graph).vertices);
+        let changed = differences.filter(|(_, diff)| !matches!(diff, VertexDiff::Kept(_)));
+        DeployEvent::Loaded {
+            changed: changed.map(|(vertex, _)| vertex.id.to_string()).collect(),
+            problem: loaded.err(),
         }
     }
 
-    async fn watch(&self, trial: &VersionTrial) -> Result<(), String> {
-        let (control, deploys, manifest) = (&self.control, &self.control.deploys, &trial.manifest);
-        let (mut probation, mut events) = (Probation::new(&manifest.policy), control.events.follow(0).1);
-        let (mut start, mut report_at, changes_before) =
-            (Instant::now(), Instant::now(), locked(&self.changes_before).take());
-        loop {
-            let (node, round_start) = (deploys.mesh.node(), Instant::now());
-            if let Some((node, site)) = node.as_ref().zip(deploys.obedience()).filter(|_| round_start >= report_at) {
-                if let Some(by) =
-                    deploys.read_offer(node, &site).ok().and_then(|offer| offer.taken_back_by(&deploys.state()))
-                {
-                    return Err(format!("taken back by {by}"));
-                }
-                report_at = if self.report(node, site.id, Vec::new()).await {
-                    round_start
-                } else {
-                    Instant::now() + REPORT_INTERVAL
-                };
-            }
-            locked(&deploys.damage).clone().or_else(|| control.refusal()).map_or(Ok(()), Err)?;
-            let Some(health) = self.health(trial, changes_before) else {
-                // The time of an operator's pause does not count.
-                sleep(5 * SAMPLE_INTERVAL).await;
-                start += round_start.elapsed();
-                continue;
-            };
-            while let Ok(event) = events.try_recv() {
-                let has_stopped = event.resource.starts_with("svc[")
-                    && event.cause.as_deref() == Some("drift")
-                    && event.event == "changed";
-                if has_stopped && !trial.baseline.ignored.contains(&event.resource) {
-                    probation.record_failure(
-                        &event.resource,
-                        &format!("it had to be repaired again and again: {}", event.drift.unwrap_or_default()),
-                    );
-                }
-            }
-            let now = start.elapsed();
-            match probation.next(&health, now) {
-                ProbationStep::Wait => {
-                    sleep(SAMPLE_INTERVAL.max(round_start.elapsed() * 10).min(10 * SAMPLE_INTERVAL)).await
-                }
-                ProbationStep::Retry => control.engine.recheck(|id, state| {
-                    matches!(state, VertexState::Failed | VertexState::Held)
-                        && !trial.baseline.ignored.contains(&id.to_string())
-                }),
-                ProbationStep::RunChecks => probation.record_checks(now, run_checks(&manifest.policy.checks).await),
-                ProbationStep::ProbeReach => {
-                    probation.record_reach(now, probe(node.as_deref(), &trial.baseline.witnesses).await)
-                }
-                ProbationStep::GoBack(why) => return Err(why),
-                // With a new program or new settings, the trial continues after the restart.
-                ProbationStep::Good if self.check_program().await? => sleep(10 * SAMPLE_INTERVAL).await,
-                ProbationStep::Good => return control.refusal().map_or(Ok(()), Err),
-            }
-            if probation.is_settled() {
-                deploys.update_or_log(|state| state.set_stage(HostStage::Watched, ""));
+    async fn sample(&mut self, trial: &VersionTrial, delay: Duration) -> TrialSample {
+        if !delay.is_zero() {
+            sleep(delay.max((self.sample_cost * SAMPLE_REST.0).min(SAMPLE_REST.1))).await;
+        }
+        let (control, deploys, start) = (&self.control, &self.control.deploys, Instant::now());
+        let mut sample = TrialSample::default();
+        if let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()).filter(|_| start >= self.report_at) {
+            sample.offer = deploys.read_offer(&node, &site).ok();
+            if !self.follower.report(&node, site.id, Vec::new()).await {
+                self.report_at = Instant::now() + REPORT_INTERVAL;
             }
         }
+        sample.refusal = locked(&deploys.damage).clone().or_else(|| control.refusal());
+        sample.health = self.health(trial, self.changes_before);
+        let events = self.events.get_or_insert_with(|| control.events.follow(0).1);
+        while let Ok(event) = events.try_recv() {
+            let has_stopped = event.resource.starts_with("svc[")
+                && event.cause.as_deref() == Some("drift")
+                && event.event == "changed";
+            if has_stopped && !trial.baseline.ignored.contains(&event.resource) {
+                sample.stopped.push((event.resource, event.drift.unwrap_or_default()));
+            }
+        }
+        self.sample_cost = start.elapsed();
+        sample
     }
 
     /// Returns whether the service is about to start again. A program that is not usable is replaced by the old one.
@@ -278,40 +317,40 @@ impl SiteFollower {
             .is_ok()
     }
 
-    async fn go_back(&self, trial: &VersionTrial) {
-        let (control, deploys, safety) = (&self.control, &self.control.deploys, &self.control.host.safety);
+    async fn stop_repairs(&self, trial: &VersionTrial) {
+        let deploys = &self.control.deploys;
         let why = deploys.state().tried.map(|offer| offer.why).unwrap_or_default();
         tracing::error!("deploy: going back from version {} {}", trial.manifest.number, Escaped(&why));
+        *locked(&deploys.offer) = None;
         while self.is_all_paused() {
-            sleep(10 * SAMPLE_INTERVAL).await;
+            sleep(PAUSE_POLL_INTERVAL).await;
         }
         drop(deploys.switch(SiteSwitch::Clear).await);
         if let Some(node) = deploys.mesh.node() {
-            self.report(&node, trial.manifest.site, Vec::new()).await;
+            self.follower.report(&node, trial.manifest.site, Vec::new()).await;
         }
         self.wait_until_idle(CANCEL_WAIT).await;
-        safety.restore_point.close();
-        deploys.restore(&safety.paused_paths()).await;
+    }
+
+    async fn load_earlier(&self) -> Result<(), Failure> {
+        let (deploys, safety) = (&self.control.deploys, &self.control.host.safety);
         safety.set_repeats_no_commands(true);
         let old = deploys.state().runs.map(|manifest| (manifest.files, manifest.number));
         // The version may have changed the settings, which stop all repairs while they are wrong.
         for switch in [SiteSwitch::Load(old), SiteSwitch::CheckProgram] {
             if let Err(problem) = deploys.switch(switch).await {
-                deploys.update_or_log(|state| state.note_unrestored(&problem));
+                deploys.save(&StateChange::Remark(format!("not restored: {problem}")))?;
             }
         }
         self.wait_until_idle(OLD_GRAPH_WAIT).await;
         safety.set_repeats_no_commands(false);
-        deploys.update_or_log(|state| state.finish_return());
-        let text = format!("went back from version {} {why}", trial.manifest.number);
-        control.records.note_refusal("deploy", &text);
-        tracing::info!("deploy: version {} is refused from now on", trial.manifest.number);
+        Ok(())
     }
 
     async fn wait_until_idle(&self, limit: Duration) {
         let (deadline, engine) = (Instant::now() + limit, &self.control.engine);
         while (engine.convergence().0.is_none() || !engine.working().is_empty()) && Instant::now() < deadline {
-            sleep(SAMPLE_INTERVAL / 5).await;
+            sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 }

@@ -308,7 +308,7 @@ impl ExportCacheFile {
         }
         let has_room = may_append && written.length < written.length_max;
         let before = written.known.take().filter(|before| has_room && before.earlier == known.earlier);
-        // Somebody may have removed or replaced the file.
+        // Another program may have removed or replaced the file.
         let file = OpenOptions::new().append(true).open(&self.path).ok();
         let file = file.filter(|file| file.metadata().is_ok_and(|found| found.len() == written.length));
         let appended_sum = if let Some((before, mut file)) = before.zip(file) {

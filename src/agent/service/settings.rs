@@ -16,6 +16,8 @@ use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::obeyed_site::ObeyedSite;
+
 use super::history::files::HistoryLimits;
 use super::hooks::HookCommand;
 use super::trust::untrusted_file;
@@ -33,6 +35,8 @@ pub struct AgentSettings {
     pub hostname: Option<String>,
     /// Labels that sites and deploys select hosts by.
     pub labels: BTreeMap<String, String>,
+    /// The site whose versions this host takes, as for `mgmt obey`.
+    pub obey: Option<ObeyedSite>,
     /// Check only, and repair nothing.
     pub noop: bool,
     /// The keys below `mesh`.
@@ -87,8 +91,8 @@ pub struct MetricsKeys {
 impl AgentSettings {
     /// Whether they differ in something that an agent reads only at its start.
     pub fn need_restart_for(&self, new: &Self) -> bool {
-        (&self.graph, &self.hostname, &self.labels, self.noop, &self.mesh)
-            != (&new.graph, &new.hostname, &new.labels, new.noop, &new.mesh)
+        (&self.graph, &self.hostname, &self.labels, &self.obey, self.noop, &self.mesh)
+            != (&new.graph, &new.hostname, &new.labels, &new.obey, new.noop, &new.mesh)
     }
 }
 

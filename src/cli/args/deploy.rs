@@ -6,11 +6,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
 use mgmt_agent::deploy::signed::selector::HostSelector;
-use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::host_dir::HostDirArgs;
 
 use crate::cli::args::host::PauseTermsArgs;
 use crate::cli::args::mesh::{REACH, ViaArgs};
+use crate::cli::args::site::parse_assignment;
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
 
@@ -94,6 +95,9 @@ pub struct VersionArgs {
     /// Return when the mesh has accepted the version
     #[arg(long)]
     pub no_wait: bool,
+    /// Exit with 5 unless all hosts run the version; with --plan, unless all could take it now
+    #[arg(long, conflicts_with = "no_wait")]
+    pub require_all: bool,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -130,6 +134,9 @@ pub enum DeployCommand {
         /// Show each step until the deploy ends; exit with 5 if it stops
         #[arg(short, long)]
         follow: bool,
+        /// Exit with 5 unless the newest version is done, and all hosts run it
+        #[arg(long)]
+        require_all: bool,
         #[command(flatten)]
         query: SiteQueryArgs,
     },
@@ -156,7 +163,7 @@ pub enum DeployCommand {
     Stop(OperatorArgs),
     /// Continue a deploy that has stopped, without the hosts that have failed
     Continue(OperatorArgs),
-    /// Stop the newest deploy, and let the hosts that have its version go back
+    /// Stop the newest deploy, and let hosts go back from all versions that are not done
     Back(OperatorArgs),
     /// Deploy the files of an earlier version again, under a new number
     Rollback {
@@ -246,6 +253,34 @@ pub struct ObeyArgs {
     /// Host name and state directory.
     #[command(flatten)]
     pub host_dir: HostDirArgs,
+}
+
+/// The arguments of `mgmt label`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example: mgmt label web3 role=db canary-")]
+pub struct LabelArgs {
+    /// Names, patterns such as 'web*', or labels such as role=web, with commas between them
+    #[arg(value_name = "HOSTS")]
+    pub hosts: HostSelector,
+    /// NAME=VALUE sets a label, and NAME- removes it [default: show the labels]
+    #[arg(value_name = "CHANGE", value_parser = parse_label_change)]
+    pub changes: Vec<(String, Option<String>)>,
+    /// Show what each host would change, and stop there
+    #[arg(long, requires = "changes")]
+    pub plan: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
+    /// The agent, the site and the keys.
+    #[command(flatten)]
+    pub operator: OperatorArgs,
+}
+
+fn parse_label_change(text: &str) -> Result<(String, Option<String>), &'static str> {
+    match text.strip_suffix('-').filter(|name| !name.is_empty() && !name.contains('=')) {
+        Some(name) => Ok((name.trim().to_owned(), None)),
+        None => parse_assignment(text).map(|(name, value)| (name, Some(value))).or(Err("expected NAME=VALUE or NAME-")),
+    }
 }
 
 /// The arguments of `mgmt on`.

@@ -147,7 +147,7 @@ pub struct JoinArgs {
     pub patience: Duration,
     /// Take the versions of SITE, as `mgmt obey` does
     #[arg(long, value_name = "SITE")]
-    pub obey: Option<mgmt_agent::deploy::signed::site::ObeyedSite>,
+    pub obey: Option<mgmt_agent::obeyed_site::ObeyedSite>,
     /// The host that joins.
     #[command(flatten)]
     pub host_dir: HostDirArgs,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::blobs::BlobPart;
 use mgmt_agent::deploy::files::bundle::{BUNDLE_BYTES_MAX, BundleEntry, BundleList};
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::records::TurnState;
-use mgmt_agent::deploy::signed::hash::ContentHash;
-use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::manifest::{DeployManifest, LimitedCheck};
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::diff::format_diff;
@@ -97,7 +97,12 @@ pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
     };
     let state = |number| match snapshot.turn.state {
         _ if snapshot.turn.done == Some(number) => "done",
-        _ if snapshot.turn.number != number => "",
+        _ if snapshot.turn.number != number => match snapshot.turn.earlier.get(&number) {
+            Some(TurnState::Done) => "was done",
+            Some(TurnState::Stopped) => "stopped",
+            Some(TurnState::Open | TurnState::Halted) => "replaced",
+            None => "",
+        },
         TurnState::Stopped => "stopped",
         _ => "under way",
     };
@@ -132,6 +137,10 @@ pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
         .map(|()| Exit::Done)
 }
 
+fn limited_check(check: &LimitedCheck) -> String {
+    format!("{} (on {}{})", check.cmd, check.hosts, if check.before { "" } else { ", afterwards" })
+}
+
 pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, Failure> {
     let mut session = SiteSession::open(&query.operator, None)?;
     let (manifest, author) = session.version(number.unwrap_or(session.snapshot.turn.number))?;
@@ -161,7 +170,7 @@ pub(super) fn show(number: Option<u64>, query: &SiteQueryArgs) -> Result<Exit, F
         ("reach", some_of(&policy.reach)),
     ];
     let lists = [
-        ("checks", some_of(&policy.checks)),
+        ("checks", some_of(policy.checks.iter().cloned().chain(policy.limited_checks.iter().map(limited_check)))),
         ("undo", some_of(&policy.undo)),
         ("accepted removals", some_of(&manifest.removals)),
     ];

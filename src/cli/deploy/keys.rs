@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::messages::Publication;
 use mgmt_agent::deploy::signed::keys::{KEY_LIST_LIFE_S, KeyList, KeyRight, ListedKey};
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
@@ -158,7 +158,7 @@ fn change(args: &KeyChangeArgs, edit: impl FnOnce(&mut KeyList) -> Result<(), Fa
     session.known.keys.push(signed.clone());
     (session.known.site.lowest_keys, session.known.site.lowest_number) =
         (version, done.as_ref().map_or(0, |done| done.number));
-    session.known.save()?;
+    session.known.remember();
     let (deadline, was_under_way) = (Instant::now() + SPREAD_WAIT, session.snapshot.turn.state.is_under_way());
     while Instant::now() < deadline
         && session.snapshot.hosts.values().any(|host| host.report.keys < version && !is_off(host))

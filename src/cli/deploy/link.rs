@@ -39,6 +39,11 @@ impl AgentLink {
         self.via.is_some()
     }
 
+    /// The host of `--via`.
+    pub(super) fn destination(&self) -> Option<&str> {
+        self.via.as_ref().map(|(host, _)| host.as_str())
+    }
+
     pub(super) fn call<T: DeserializeOwned>(&mut self, request: &OperatorRequest) -> Result<T, Failure> {
         let answer = self.request(&ControlRequest::Fleet { question: to_json(request) })?;
         serde_json::from_value(answer).map_err(|_| {
@@ -80,6 +85,8 @@ impl AgentLink {
                 "-x",
                 "-o",
                 "ServerAliveInterval=5",
+                "-o",
+                "RemoteCommand=none",
                 "--",
                 host,
                 &format!("{command} deploy relay{options}"),

@@ -3,7 +3,8 @@
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::records::{HostStage, OfferReport};
-use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_agent::service::record::ServiceRecord;
 use mgmt_agent::service::versioned::save_versioned;
 use mgmt_base::control::status::DeployStatus;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
@@ -39,6 +40,15 @@ pub(in crate::cli) fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Resu
     let directory = DeployDirectory::new(&host_dir.path());
     if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = directory.obedience() {
         return Err(failure);
+    }
+    let settled = ServiceRecord::load(&host_dir.path())?.and_then(|record| record.settings.load().settings().obey);
+    if let Some(settled) = settled.filter(|settled| site.is_none_or(|site| site.id != settled.id)) {
+        let (host, remedy) =
+            (&host_dir.hostname, "change or remove `obey` there first: `mgmt agent --print-config` names the file");
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("the settings of {host} say that it obeys {}: {remedy}", settled.name),
+        ));
     }
     save_versioned(&directory.path("obey"), &site)?;
     let Ok(agent) = connect_to_agent(&HostDirArgs {

@@ -14,6 +14,7 @@ use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
 
 use super::asking::ask_hosts;
+use super::lockout::{login_lines, port_lines};
 use super::progress::is_off;
 use super::session::SiteSession;
 
@@ -46,7 +47,8 @@ pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
 impl FleetPlan {
     pub(super) fn ask(session: &mut SiteSession, command: Signed<OperatorCommand>) -> Result<Self, Failure> {
         session.refresh()?;
-        let (off, up): (Vec<_>, Vec<_>) = session.snapshot.hosts.iter().partition(|(_, host)| is_off(host));
+        let meant = session.snapshot.hosts.iter().filter(|(name, host)| command.hosts.matches(name, &host.labels));
+        let (off, up): (Vec<_>, Vec<_>) = meant.partition(|(_, host)| is_off(host));
         let mut plan = Self { silent: off.into_iter().map(|(name, _)| name.clone()).collect(), ..Self::default() };
         let (question, known) =
             (FleetQuestion::Command(command), up.into_iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>());
@@ -93,7 +95,7 @@ impl FleetPlan {
         let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
         let first = candidates.min_by_key(|(name, plan)| {
             (
-                plan.waits.is_some(),
+                plan.waits.is_some() || plan.lacks_secret.is_some(),
                 plan.changes == 0,
                 !plan.is_quiet,
                 std::cmp::Reverse(sizes[&plan.group]),
@@ -103,7 +105,25 @@ impl FleetPlan {
         first.map(|(name, _)| name.clone())
     }
 
-    pub(super) fn lines(&self) -> Vec<String> {
+    /// The hosts that could not take the version now, or would not be good with it.
+    pub(super) fn hindered(&self, accepts_removals: bool) -> BTreeSet<&String> {
+        let is_hindered = |plan: &HostPlan| {
+            let has = |outcome| plan.resources(outcome).next().is_some();
+            plan.waits.is_some()
+                || plan.lacks_secret.is_some()
+                || has(PlannedOutcome::Fails)
+                || (has(PlannedOutcome::Held) && !accepts_removals)
+        };
+        let planned = self.hosts.iter().filter(|(_, plan)| is_hindered(plan)).map(|(host, _)| host);
+        planned.chain(self.refused.keys()).chain(&self.silent).collect()
+    }
+
+    /// The number of all hosts that were asked.
+    pub(super) fn size(&self) -> usize {
+        self.hosts.keys().chain(self.refused.keys()).chain(&self.silent).collect::<BTreeSet<_>>().len()
+    }
+
+    pub(super) fn lines(&self, session: &SiteSession) -> Vec<String> {
         let mut groups = BTreeMap::<_, Vec<&String>>::new();
         self.hosts.iter().for_each(|(host, plan)| {
             groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors)).or_default().push(host)
@@ -132,13 +152,28 @@ impl FleetPlan {
                 plan_lines(plan).into_iter().filter(|_| number < DETAILED_GROUPS_MAX).map(|line| format!("  {line}")),
             );
         }
-        lines.extend(
-            self.hosts.iter().filter_map(|(host, plan)| Some(format!("{host} would wait: {}", plan.waits.as_ref()?))),
-        );
+        lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
+            Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
+        }));
         lines.extend(self.refused.iter().map(|(host, why)| format!("{host} has made no plan: {why}")));
         lines.extend((!self.silent.is_empty()).then(|| format!("no answer: {}", some_of(&self.silent))));
-        lines.extend(self.consequences());
-        lines
+        let ssh = [port_lines(&self.hosts), login_lines(&self.hosts, session)].concat();
+        [lines, self.released_lines(), self.consequences(), ssh].concat()
+    }
+
+    /// What an earlier version has made, and this one leaves behind.
+    fn released_lines(&self) -> Vec<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (host, plan) in self.hosts.iter().filter(|(_, plan)| plan.released_count > 0) {
+            groups.entry((&plan.released, plan.released_count)).or_default().push(host);
+        }
+        let remedy = (!groups.is_empty()).then(|| "  to remove one, deploy it with `state: absent`".to_owned());
+        let lines = groups.into_iter().map(|((names, count), hosts)| {
+            let more = count.checked_sub(names.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+            let names: Vec<_> = names.iter().cloned().chain(more).collect();
+            format!("no longer managed, and left on {}: {}", some_of(hosts), names.join(", "))
+        });
+        lines.take(DETAILED_GROUPS_MAX).chain(remedy).collect()
     }
 
     /// What the version does beyond the hosts of a wave, and beyond going back.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployWave, HostStage, OfferReport, TurnState};
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
+use mgmt_agent::deploy::signed::manifest::DeployPolicy;
 use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
-use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
@@ -28,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 const POLL_INTERVAL_PER_HOST: Duration = Duration::from_millis(2);
 /// How long watching continues without an agent, and how long it waits for hosts that go back.
 const PATIENCE: Duration = Duration::from_secs(60);
+const NO_MAJORITY: &str =
+    "no majority of the masters answers: this is the last known state, and no further host begins. See `mgmt doctor`";
 
 pub(super) fn is_off(host: &SiteHost) -> bool {
     host.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) >= OFF_AFTER)
@@ -41,9 +44,39 @@ fn runs(host: &SiteHost) -> Option<u64> {
     host.report.runs.map(|(number, _)| number)
 }
 
+/// A host that waits for a secret has taken the version, and is not right with it.
+fn is_good(host: &SiteHost, number: u64) -> bool {
+    runs(host) == Some(number) && offer_of(host, number).is_none_or(|offer| offer.stage != HostStage::Waits)
+}
+
 /// The hosts that run the newest version, and all hosts.
 pub(super) fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
-    (snapshot.hosts.values().filter(|host| runs(host) == Some(snapshot.turn.number)).count(), snapshot.hosts.len())
+    (snapshot.hosts.values().filter(|host| is_good(host, snapshot.turn.number)).count(), snapshot.hosts.len())
+}
+
+/// The last line of a deploy or a status: how many hosts do not run the newest version.
+fn print_missing(snapshot: &SiteSnapshot) -> Result<(), Failure> {
+    let ((good, hosts), number) = (good_hosts(snapshot), snapshot.turn.number);
+    let (missing, hosts) = (hosts - good, counted(hosts as u64, "host"));
+    match missing {
+        _ if number == 0 => Ok(()),
+        0 => Ok(()),
+        1 => print_line(format!("1 of {hosts} does not run {number}")),
+        _ => print_line(format!("{missing} of {hosts} do not run {number}")),
+    }
+}
+
+/// The exit code of `--require-all`.
+fn exit_for_all(snapshot: &SiteSnapshot) -> Exit {
+    let ((good, hosts), is_done) = (good_hosts(snapshot), snapshot.turn.state == TurnState::Done);
+    if is_done && good > 0 && good == hosts && !snapshot.is_unconfirmed { Exit::Done } else { Exit::DeployStopped }
+}
+
+/// What a command waits for and prints while it shows a deploy.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct FollowOptions {
+    pub(super) output: OutputArgs,
+    pub(super) requires_all: bool,
 }
 
 /// Why a host does not run the newest version, if there is more to say than that its turn has not come.
@@ -76,6 +109,10 @@ struct DeployRecord<'a> {
     wave: DeployWave,
     why: &'a str,
     done: Option<u64>,
+    /// The number of hosts that do not run it.
+    missing: usize,
+    /// Whether a majority of the masters has confirmed this state.
+    confirmed: bool,
     hosts: BTreeMap<&'a str, HostRecord<'a>>,
 }
 
@@ -101,20 +138,24 @@ fn print_data(session: &SiteSession, output: OutputArgs) -> Result<(), Failure> 
         wave: turn.wave,
         why: &turn.why,
         done: turn.done,
+        missing: session.snapshot.hosts.len() - good_hosts(&session.snapshot).0,
+        confirmed: !session.snapshot.is_unconfirmed,
         hosts: hosts.collect(),
     };
     output.print(&print::versioned(status), &mut std::io::stdout())
 }
 
-pub(super) fn status(query: &SiteQueryArgs, follows: bool) -> Result<Exit, Failure> {
+pub(super) fn status(query: &SiteQueryArgs, follows: bool, requires_all: bool) -> Result<Exit, Failure> {
     let mut session = SiteSession::open(&query.operator, None)?;
     let (snapshot, number) = (&session.snapshot, session.snapshot.turn.number);
+    let exit = if requires_all { exit_for_all(snapshot) } else { Exit::Done };
     if follows {
-        return follow(&mut session, number, query.output);
+        return follow(&mut session, number, FollowOptions { output: query.output, requires_all });
     } else if query.output.is_data() {
-        return print_data(&session, query.output).map(|()| Exit::Done);
+        return print_data(&session, query.output).map(|()| exit);
     }
     print_line(format!("{}: {}", session.known.site.name, headline(snapshot)))?;
+    snapshot.is_unconfirmed.then_some(NO_MAJORITY).into_iter().try_for_each(print_line)?;
     let mut versions = BTreeMap::<_, Vec<_>>::new();
     snapshot.hosts.iter().for_each(|(name, host)| versions.entry(runs(host)).or_default().push(name));
     for (version, hosts) in versions.into_iter().rev() {
@@ -136,7 +177,7 @@ pub(super) fn status(query: &SiteQueryArgs, follows: bool) -> Result<Exit, Failu
             .then(|| format!("still obeys list {} of the keys", host.report.keys));
         [remark(host), twin, keys].into_iter().flatten().try_for_each(|text| print_line(format!("{name} {text}")))?;
     }
-    Ok(Exit::Done)
+    print_missing(snapshot).map(|()| exit)
 }
 
 /// The last printed state of the deploy and of each host.
@@ -144,10 +185,14 @@ pub(super) fn status(query: &SiteQueryArgs, follows: bool) -> Result<Exit, Failu
 struct ShownProgress {
     turn: Option<(TurnState, DeployWave)>,
     hosts: BTreeMap<String, HostStage>,
+    is_unconfirmed: bool,
 }
 
 impl ShownProgress {
     fn update(&mut self, snapshot: &SiteSnapshot) -> Result<(), Failure> {
+        if !std::mem::replace(&mut self.is_unconfirmed, snapshot.is_unconfirmed) && snapshot.is_unconfirmed {
+            print_line(NO_MAJORITY)?;
+        }
         let (turn, mut changed) = (&snapshot.turn, BTreeMap::<_, Vec<_>>::new());
         for (name, offer) in snapshot.hosts.iter().filter_map(|(name, host)| Some((name, offer_of(host, turn.number)?)))
         {
@@ -181,8 +226,22 @@ impl ShownProgress {
     }
 }
 
+/// Whether a host is still on its way, this long after the deploy has ended.
+fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_all: bool) -> bool {
+    let (stage, is_recent) = (host.report.offer.as_ref().map(|offer| offer.stage), ended_for < PATIENCE);
+    let is_on_trial = matches!(stage, Some(HostStage::Takes | HostStage::Watched));
+    let catches_up = match offer_of(host, turn.number).map(|offer| offer.stage) {
+        Some(HostStage::Waits | HostStage::Good | HostStage::Back) => false,
+        _ if is_on_trial => ended_for < DeployPolicy::default().limit(),
+        _ => is_recent && runs(host) != Some(turn.number),
+    };
+    let goes_back =
+        stage == Some(HostStage::Returns) || (turn.back.is_some() && (is_on_trial || runs(host) > turn.done));
+    !is_off(host) && ((goes_back && is_recent) || (requires_all && turn.state == TurnState::Done && catches_up))
+}
+
 /// Shows a deploy until it has ended, and until the hosts that go back are back.
-pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs) -> Result<Exit, Failure> {
+pub(super) fn follow(session: &mut SiteSession, number: u64, options: FollowOptions) -> Result<Exit, Failure> {
     let runtime = mgmt_agent::run::runtime()?;
     let mut signals =
         runtime.block_on(async { ProcessSignals::listen() }).map_err(|error| Failure::new(Exit::Unavailable, error))?;
@@ -208,18 +267,13 @@ pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs)
             Ok(()) if turn.number < number && answered_at.elapsed() < PATIENCE => {}
             Ok(()) => {
                 answered_at = Instant::now();
-                if !output.is_data() {
+                if !options.output.is_data() {
                     shown.update(snapshot)?;
                 }
                 under_way_at = if turn.state.is_under_way() { answered_at } else { under_way_at };
-                let is_moving = |host: &SiteHost| match offer_of(host, number).map(|offer| offer.stage) {
-                    Some(HostStage::Takes | HostStage::Watched | HostStage::Good) => turn.back.is_some(),
-                    stage => stage == Some(HostStage::Returns),
-                };
-                let waits = snapshot.hosts.values().any(|host| is_moving(host) && !is_off(host))
-                    && under_way_at.elapsed() < PATIENCE;
-                if !turn.state.is_under_way() && !waits {
-                    return conclude(session, output);
+                let waits = |host| number > 0 && is_moving(host, turn, under_way_at.elapsed(), options.requires_all);
+                if !turn.state.is_under_way() && !snapshot.hosts.values().any(waits) {
+                    return conclude(session, options);
                 }
             }
         }
@@ -231,24 +285,26 @@ pub(super) fn follow(session: &mut SiteSession, number: u64, output: OutputArgs)
     }
 }
 
-fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> {
+fn conclude(session: &SiteSession, FollowOptions { output, requires_all }: FollowOptions) -> Result<Exit, Failure> {
     let (snapshot, turn) = (&session.snapshot, &session.snapshot.turn);
-    let exit = if turn.state == TurnState::Done { Exit::Done } else { Exit::DeployStopped };
+    let exit = if turn.state == TurnState::Done && !requires_all { Exit::Done } else { exit_for_all(snapshot) };
     if output.is_data() {
         return print_data(session, output).map(|()| exit);
     }
     print_line(headline(snapshot))?;
-    let others = || snapshot.hosts.iter().filter(|(_, host)| runs(host) != Some(turn.number));
+    let others = || snapshot.hosts.iter().filter(|(_, host)| !is_good(host, turn.number));
     if turn.state == TurnState::Done {
         return others()
             .filter(|_| turn.number > 0)
             .try_for_each(|(name, host)| {
                 print_line(format!("late: {name} {}", remark(host).unwrap_or_else(|| "takes it now".to_owned())))
             })
+            .and_then(|()| print_missing(snapshot))
             .map(|()| exit);
     }
     let untouched = others().filter(|(_, host)| {
-        offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
+        runs(host) != Some(turn.number)
+            && offer_of(host, turn.number).is_none_or(|offer| [HostStage::Has, HostStage::Waits].contains(&offer.stage))
     });
     if let count @ 1.. = untouched.count() {
         print_line(format!("{} never had it", counted(count as u64, "host")))?;
@@ -260,7 +316,7 @@ fn conclude(session: &SiteSession, output: OutputArgs) -> Result<Exit, Failure> 
             "`mgmt deploy back` takes this one from the hosts that have it; `mgmt deploy continue` gives it to the rest anyway",
         )?;
     }
-    Ok(exit)
+    print_missing(snapshot).map(|()| exit)
 }
 
 pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Result<Exit, Failure> {
@@ -272,19 +328,22 @@ pub(super) fn decide(operator: &OperatorArgs, decision: DeployDecision) -> Resul
     )?;
     session.publish(Publication::Decision(command))?;
     match decision {
-        DeployDecision::Continue => follow(&mut session, number, OutputArgs::default()),
+        DeployDecision::Continue => follow(&mut session, number, FollowOptions::default()),
         DeployDecision::Back => {
-            follow(&mut session, number, OutputArgs::default())?;
+            follow(&mut session, number, FollowOptions::default())?;
             let remaining: Vec<_> = session
                 .snapshot
                 .hosts
                 .iter()
-                .filter(|(_, host)| runs(host) == Some(number))
+                .filter(|(_, host)| runs(host) > session.snapshot.turn.done)
                 .map(|(name, _)| name)
                 .collect();
             let failure = Failure::new(
                 Exit::DeployStopped,
-                format!("{} will go back when the signed command arrives there", some_of(&remaining)),
+                format!(
+                    "a version that is not done still runs on {}: a host goes back when the signed command arrives there",
+                    some_of(&remaining)
+                ),
             );
             if remaining.is_empty() { Ok(Exit::Done) } else { Err(failure) }
         }

@@ -10,13 +10,15 @@ use mgmt_agent::deploy::messages::{OperatorRequest, Publication};
 use mgmt_agent::deploy::records::TurnState;
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::keys::KeyRight;
-use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy, parse_program_version};
+use mgmt_agent::deploy::signed::manifest::{
+    BundleId, DeployManifest, DeployPolicy, LimitedCheck, parse_program_version,
+};
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::unix_ms;
-use mgmt_site::deploy_settings::DeploySettings;
+use mgmt_site::deploy_settings::{DeploySettings, SiteCheck};
 use mgmt_site::document::{self, YamlValue};
 use mgmt_site::site_files::is_graph_member;
 use serde::Serialize;
@@ -27,7 +29,7 @@ use crate::cli::print;
 
 use super::history::changed_files;
 use super::plan::FleetPlan;
-use super::progress::{follow, good_hosts};
+use super::progress::{FollowOptions, follow, good_hosts};
 use super::session::SiteSession;
 
 /// A number above this is not from an honest count, and the next version does not follow it.
@@ -45,6 +47,8 @@ struct VersionDraft {
     agent: [u64; 3],
     policy: DeployPolicy,
     first: HostSelector,
+    /// Whether a graph file is sent without its folder.
+    is_alone: bool,
 }
 
 pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
@@ -54,12 +58,19 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
     let invalid = |key: &str, why: &str| Failure::new(Exit::Graph, format!("deploy: {key}: {why}"));
     let (usual, millis) =
         (DeployPolicy::default(), |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let (checks, limited): (Vec<_>, Vec<_>) =
+        settings.checks.into_iter().flatten().partition(|check| check.before && check.hosts.is_none());
+    let limited_check = |SiteCheck { cmd, hosts, before }| {
+        let hosts = hosts.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("checks: hosts", &why))?;
+        Ok(LimitedCheck { cmd, hosts, before })
+    };
     let policy = DeployPolicy {
         soak_ms: settings.soak.map_or(usual.soak_ms, millis),
         limit_ms: settings.limit.map_or(usual.limit_ms, millis),
         failures: settings.failures.unwrap_or_default(),
         reach: settings.reach.unwrap_or_default(),
-        checks: settings.checks.unwrap_or_default(),
+        checks: checks.into_iter().map(|check| check.cmd).collect(),
+        limited_checks: limited.into_iter().map(limited_check).collect::<Result<_, Failure>>()?,
         undo: settings.undo.unwrap_or_default(),
     };
     let draft = VersionDraft {
@@ -71,6 +82,7 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
             .ok_or_else(|| invalid("agent", "expected a version such as 0.1.0"))?,
         first: settings.first.as_deref().unwrap_or("*").parse().map_err(|why: String| invalid("first", &why))?,
         policy,
+        is_alone: args.root.is_none() && args.path.as_deref().is_some_and(|path| !path.is_dir()),
     };
     let draft = draft.with_options(&args.version)?;
     if !folder.untracked.is_empty() {
@@ -95,6 +107,7 @@ pub(super) fn rollback(number: u64, args: &VersionArgs) -> Result<Exit, Failure>
         agent: old.agent,
         policy: old.policy.clone(),
         first: HostSelector::default(),
+        is_alone: false,
     };
     release(session, &draft.with_options(args)?, None, args)
 }
@@ -153,7 +166,7 @@ impl VersionDraft {
             policy.reach.clone_from(&args.reach);
         }
         if args.no_checks || !args.check.is_empty() {
-            policy.checks.clone_from(&args.check);
+            (policy.checks, policy.limited_checks) = (args.check.clone(), Vec::new());
         }
         policy.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
         match args.message.len() {
@@ -182,9 +195,10 @@ fn release(
     folder.into_iter().try_for_each(|folder| upload(&mut session, &command, folder))?;
     session.link.call::<()>(&OperatorRequest::Distribute(command.clone()))?;
     let plan = FleetPlan::ask(&mut session, command.clone())?;
-    show_plan(&session, &plan, args, folder.is_some_and(|folder| folder.list.entries.len() == 1))?;
+    show_plan(&session, &plan, args, draft.is_alone)?;
+    warn_of_idle_checks(&session, &draft.policy);
     if args.plan {
-        return Ok(Exit::Done);
+        return conclude_plan(&plan, args);
     }
     let (first, held) = (plan.first_host(&session, &draft.first), plan.held());
     if first.is_none() && !(plan.hosts.is_empty() && plan.silent.is_empty() && plan.refused.is_empty()) {
@@ -263,7 +277,7 @@ fn publish(
         }
     }
     session.known.signed = manifest.number;
-    session.known.save()?;
+    session.known.remember();
     let (number, author) = (manifest.number, session.author(&manifest).unwrap_or_default());
     if !args.output.is_data() {
         print_line(format!(
@@ -273,7 +287,11 @@ fn publish(
     } else if args.no_wait {
         args.output.print(&print::versioned(BegunRecord { number, state: TurnState::Open }), &mut io::stdout())?;
     }
-    if args.no_wait { Ok(Exit::Done) } else { follow(&mut session, number, args.output) }
+    if args.no_wait {
+        Ok(Exit::Done)
+    } else {
+        follow(&mut session, number, FollowOptions { output: args.output, requires_all: args.require_all })
+    }
 }
 
 /// What `--no-wait --json` prints.
@@ -305,11 +323,11 @@ fn upload(session: &mut SiteSession, command: &Signed<OperatorCommand>, folder: 
 fn show_plan(session: &SiteSession, plan: &FleetPlan, args: &VersionArgs, is_single_file: bool) -> Result<(), Failure> {
     let invalid: Vec<_> = plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host).collect();
     if !args.output.is_data() {
-        plan.lines().into_iter().try_for_each(print_line)?;
+        plan.lines(session).into_iter().try_for_each(print_line)?;
     } else if args.plan || !invalid.is_empty() {
         args.output.print(&print::versioned(plan), &mut io::stdout())?;
     }
-    if plan.lines().is_empty() {
+    if plan.size() == 0 {
         tracing::warn!(
             "no host obeys {} yet. On a member, run: mgmt obey {}",
             session.known.site.name,
@@ -320,6 +338,25 @@ fn show_plan(session: &SiteSession, plan: &FleetPlan, args: &VersionArgs, is_sin
     let message =
         format!("nothing was deployed: the graph has errors on {}{hint}", counted(invalid.len() as u64, "host"));
     if invalid.is_empty() { Ok(()) } else { Err(Failure::new(Exit::Graph, message)) }
+}
+
+fn conclude_plan(plan: &FleetPlan, args: &VersionArgs) -> Result<Exit, Failure> {
+    let hindered = plan.hindered(args.accept_removals);
+    if !hindered.is_empty() && !args.output.is_data() {
+        let hosts = counted(plan.size() as u64, "host");
+        print_line(format!("{} of {hosts} would not run it now: {}", hindered.len(), some_of(&hindered)))?;
+    }
+    Ok(if args.require_all && (plan.size() == 0 || !hindered.is_empty()) { Exit::DeployStopped } else { Exit::Done })
+}
+
+/// A misspelled label would leave a version unchecked.
+fn warn_of_idle_checks(session: &SiteSession, policy: &DeployPolicy) {
+    for LimitedCheck { cmd, hosts, .. } in &policy.limited_checks {
+        if !session.snapshot.hosts.iter().any(|(name, host)| hosts.matches(name, &host.labels)) {
+            let warning = format!("no host runs the check `{cmd}`: none matches '{hosts}'");
+            tracing::warn!("{}", mgmt_base::diagnostic::Escaped(&warning));
+        }
+    }
 }
 
 /// Tells the second of two operators what the first one has changed.

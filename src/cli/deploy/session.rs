@@ -2,17 +2,18 @@
 //!
 //! The memory is `$XDG_CONFIG_HOME/mgmt/sites/NAME`. The id of the site comes from there, never from the mesh.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
 use mgmt_agent::deploy::signed::command::{OperatorAction, OperatorCommand};
-use mgmt_agent::deploy::signed::hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostSelector;
-use mgmt_agent::deploy::signed::site::{ObeyedSite, check_name};
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_agent::obeyed_site::{ObeyedSite, check_name};
 use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::cli::args::OperatorArgs;
 
 use super::link::AgentLink;
-use super::signing::{SigningKey, choose_keys, sign_with};
+use super::signing::{SigningKey, choose_keys, home_directory, sign_with};
 
 /// Commands warn this long before the keys end.
 const END_WARNING_S: u64 = 30 * 86_400;
@@ -40,16 +41,30 @@ pub(super) struct KnownSite {
     pub(super) identities: Vec<PathBuf>,
 }
 
-fn sites_directory() -> Result<PathBuf, Failure> {
+/// `None` for a user without a home, or with that of another user.
+fn sites_directory() -> Option<PathBuf> {
     let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let config = config.or_else(|| Some(std::env::home_dir()?.join(".config")));
-    Ok(config
-        .ok_or_else(|| Failure::new(Exit::CannotCreate, "there is no directory to remember sites in: set HOME"))?
-        .join("mgmt/sites"))
+    let directory = config.or_else(|| Some(home_directory()?.join(".config")))?.join("mgmt/sites");
+    let is_foreign =
+        |error: std::io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory);
+    (!directory.read_dir().is_err_and(is_foreign)).then_some(directory)
+}
+
+/// The site of `--site` and of the folder, which must agree. The one with an id says more.
+fn wanted_site<'a>(option: Option<&'a str>, named: Option<&'a str>) -> Result<Option<&'a str>, Failure> {
+    let Some((given, named)) = option.zip(named) else { return Ok(option.or(named)) };
+    let parts =
+        |site: &'a str| site.split(':').map(|part| part.split('@').next().filter(|_| part.len() > 64).unwrap_or(part));
+    if parts(given).zip(parts(named)).any(|(one, other)| one != other) {
+        let remedy = "leave out --site, or change `site` below `deploy` in the graph";
+        let message = format!("the graph is for the site {named}, and --site says {given}: {remedy}");
+        return Err(Failure::new(Exit::Usage, mgmt_base::diagnostic::Escaped(&message)));
+    }
+    Ok(Some(if given.contains(':') { given } else { named }))
 }
 
 pub(super) fn known_sites() -> Result<Vec<String>, Failure> {
-    let directory = sites_directory()?;
+    let Some(directory) = sites_directory() else { return Ok(Vec::new()) };
     let paths = mgmt_resources::system::files::paths_in(&directory)
         .map_err(|error| Failure::path("read", &directory, &error))?;
     Ok(paths
@@ -63,15 +78,28 @@ pub(super) fn known_sites() -> Result<Vec<String>, Failure> {
 impl KnownSite {
     pub(super) fn path(name: &str) -> Result<PathBuf, Failure> {
         check_name(name).map_err(|why| Failure::new(Exit::Usage, why))?;
-        Ok(sites_directory()?.join(name))
+        let remedy = "there is no directory to remember sites in: set HOME or XDG_CONFIG_HOME";
+        Ok(sites_directory().ok_or_else(|| Failure::new(Exit::CannotCreate, remedy))?.join(name))
     }
 
     pub(super) fn load(name: &str) -> Result<Option<Self>, Failure> {
+        if sites_directory().is_none() {
+            return Ok(None);
+        }
         load_versioned(&Self::path(name)?, "Remove it, and give the site once as --site NAME:SHA256:HASH")
     }
 
     pub(super) fn save(&self) -> Result<(), Failure> {
         save_versioned(&Self::path(&self.site.name)?, self)
+    }
+
+    /// Saves it if that is possible. The mesh has all that a command needs.
+    pub(super) fn remember(&self) {
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        if let Err(failure) = self.save() {
+            let loss = "so a master that hides a version or a list of keys would not be noticed";
+            WARNING.call_once(|| tracing::warn!("{} is not remembered, {loss}: {}", self.site.name, failure.message));
+        }
     }
 
     /// The site that is named, or else the only known one, or else the one that this machine obeys.
@@ -120,13 +148,15 @@ pub(super) struct SiteSession {
     pub(super) trust: SiteTrust,
     pub(super) snapshot: SiteSnapshot,
     identities: Vec<PathBuf>,
+    /// Their keys, from the first signature on. A pipe can be read only once.
+    given_keys: Vec<SigningKey>,
 }
 
 impl SiteSession {
     /// Connects, and brings the lists of keys on both sides up to date. `named` is the site that a folder names.
     pub(super) fn open(args: &OperatorArgs, named: Option<&str>) -> Result<Self, Failure> {
         let mut link = AgentLink::new(args);
-        let mut known = KnownSite::find(args.via.site.as_deref().or(named), &mut link)?;
+        let mut known = KnownSite::find(wanted_site(args.via.site.as_deref(), named)?, &mut link)?;
         let (before, id, name) = (known.clone(), known.site.id, known.site.name.clone());
         let snapshot: SiteSnapshot = link.call(&OperatorRequest::Site { site: id, texts: true })?;
         let alarm = |why: String| {
@@ -157,7 +187,8 @@ impl SiteSession {
                 mgmt_base::time::rfc3339_of_ms(trust.list().ends * 1000)
             );
         }
-        let mut session = Self { link, known, trust, snapshot, identities: args.identity.clone() };
+        let mut session =
+            Self { link, known, trust, snapshot, identities: args.identity.clone(), given_keys: Vec::new() };
         session.known.site.lowest_keys = session.trust.list().version;
         // A key that was removed may have signed any number.
         let lowest =
@@ -171,7 +202,7 @@ impl SiteSession {
             );
         }
         if session.known != before {
-            session.known.save()?;
+            session.known.remember();
         }
         Ok(session)
     }
@@ -228,6 +259,12 @@ impl SiteSession {
         self.trust.check_manifest(&manifest, 0).is_ok().then_some(manifest)
     }
 
+    /// The keys that the operator has at hand.
+    pub(super) fn own_keys(&self) -> Vec<SigningKey> {
+        let remembered = self.known.identities.iter().filter_map(|path| SigningKey::of_file(path).ok());
+        self.given_keys.iter().cloned().chain(remembered).chain(SigningKey::usual()).collect()
+    }
+
     /// Signs with enough keys of each list, and remembers their files.
     pub(super) fn sign<T: SignedKind>(
         &mut self,
@@ -235,15 +272,16 @@ impl SiteSession {
         lists: &[(&KeyList, usize)],
         right: KeyRight,
     ) -> Result<Signed<T>, Failure> {
-        let given = self.identities.iter().map(|path| SigningKey::of_file(path)).collect::<Result<Vec<_>, _>>()?;
-        let remembered = self.known.identities.iter().filter_map(|path| SigningKey::of_file(path).ok());
-        let available = if given.is_empty() { remembered.chain(SigningKey::usual()).collect() } else { given };
+        if self.given_keys.is_empty() {
+            self.given_keys = self.identities.iter().map(|path| SigningKey::of_file(path)).collect::<Result<_, _>>()?;
+        }
+        let available = if self.given_keys.is_empty() { self.own_keys() } else { self.given_keys.clone() };
         let keys = choose_keys(&available, lists, right)?;
         let signed = sign_with(value, &keys)?;
-        let files: Vec<_> = keys.into_iter().filter_map(|key| key.file).collect();
+        let files: Vec<_> = keys.into_iter().filter_map(|key| key.file).filter(|file| file.is_file()).collect();
         if !files.iter().all(|file| self.known.identities.contains(file)) {
             self.known.identities = files;
-            self.known.save()?;
+            self.known.remember();
         }
         Ok(signed)
     }

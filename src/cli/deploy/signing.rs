@@ -1,14 +1,19 @@
-//! Finds the SSH keys of the operator, and has `ssh-keygen` sign with them. It asks for passphrases and touches itself.
+//! Finds the SSH keys of the operator, and signs with them. `ssh-keygen` does that for all but plain ed25519 keys, and
+//! asks for passphrases and touches itself.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::rc::Rc;
 
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
-use mgmt_agent::deploy::signed::text::{OperatorKey, Signed, SignedKind};
+use mgmt_agent::deploy::signed::text::{OperatorKey, PrivateKeyFile, Signed, SignedKind};
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_resources::system::accounts::Accounts;
 use mgmt_site::document;
+
+const KEY_BYTES_MAX: u64 = 64 << 10;
 
 /// A key that can sign here.
 #[derive(Debug, Clone)]
@@ -16,6 +21,20 @@ pub(super) struct SigningKey {
     pub(super) key: OperatorKey,
     /// Its private file if that is there, or else its public one. `None` if only `ssh-agent` knows it.
     pub(super) file: Option<PathBuf>,
+    /// That file, if it has no `.pub` file beside it.
+    private: Option<Rc<PrivateKeyFile>>,
+}
+
+/// `HOME`, or else what the account files say.
+pub(super) fn home_directory() -> Option<PathBuf> {
+    let own = || Some(Accounts::new().user(&rustix::process::getuid().as_raw().to_string()).ok()?.home);
+    std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()).or_else(own)
+}
+
+fn read_private_key(path: &Path) -> std::io::Result<Option<PrivateKeyFile>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(KEY_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(document::decode(&bytes).ok().and_then(|text| PrivateKeyFile::parse(&text)))
 }
 
 /// Reads a file with one public key, and returns its comment too.
@@ -36,12 +55,27 @@ impl SigningKey {
         let path = std::path::absolute(path).map_err(|error| Failure::new(Exit::Usage, error))?;
         let is_public = path.extension().is_some_and(|ending| ending == "pub");
         let public = if is_public { path.clone() } else { path.with_added_extension("pub") };
-        Ok(Self { key: read_public_key(&public)?.0, file: Some(path) })
+        if is_public || public.exists() {
+            return Ok(Self { key: read_public_key(&public)?.0, file: Some(path), private: None });
+        }
+        let refusal = |why: &dyn std::fmt::Display| {
+            Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", Printable(&path.to_string_lossy())))
+        };
+        let private = read_private_key(&path).map_err(|error| refusal(&error))?;
+        // A key in the older PEM format does not show its public half.
+        let derive = || Command::new("ssh-keygen").arg("-yf").arg(&path).stderr(Stdio::inherit()).output();
+        let line = match private.as_ref().map(PrivateKeyFile::public_line).ok_or_else(derive) {
+            Ok(line) => line,
+            Err(Ok(output)) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
+            Err(_) => return Err(refusal(&"it is no private SSH key, and has no .pub file beside it")),
+        };
+        let key = OperatorKey::parse(line.trim()).map_err(|why| refusal(&why))?.0;
+        Ok(Self { key, file: Some(path), private: private.map(Rc::new) })
     }
 
     /// The keys in `~/.ssh` and in `ssh-agent`.
     pub(super) fn usual() -> Vec<Self> {
-        let files = std::env::home_dir()
+        let files = home_directory()
             .and_then(|home| mgmt_resources::system::files::paths_in(&home.join(".ssh")).ok())
             .unwrap_or_default();
         let files = files
@@ -55,12 +89,24 @@ impl SigningKey {
             .unwrap_or_default();
         let of_agent = String::from_utf8_lossy(&listed)
             .lines()
-            .filter_map(|line| Some(Self { key: OperatorKey::parse(line).ok()?.0, file: None }))
+            .filter_map(|line| Some(Self { key: OperatorKey::parse(line).ok()?.0, file: None, private: None }))
             .collect::<Vec<_>>();
         of_agent.into_iter().chain(files.filter_map(|path| Self::of_file(&path).ok())).collect()
     }
 
     fn sign(&self, namespace: &str, text: &str) -> Result<String, String> {
+        let read = || {
+            let file = self.file.as_deref()?;
+            let is_public = file.extension().is_some_and(|ending| ending == "pub");
+            read_private_key(&if is_public { file.with_extension("") } else { file.to_owned() }).ok()?.map(Rc::new)
+        };
+        let is_own = |private: &Rc<PrivateKeyFile>| {
+            OperatorKey::parse(&private.public_line()).is_ok_and(|own| own.0 == self.key)
+        };
+        let private = self.private.clone().or_else(read).filter(is_own);
+        if let Some(signature) = private.and_then(|private| private.sign(namespace, text)) {
+            return Ok(signature);
+        }
         let run = || {
             let mut public = tempfile::NamedTempFile::new()?;
             writeln!(public, "{}", String::from(self.key.clone()))?;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
-use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_agent::deploy::signed::selector::{HostLabels, label_list};
 use mgmt_agent::service::record::ServiceRecord;
 use mgmt_agent::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
 use mgmt_base::diagnostic::Escaped;
@@ -104,6 +104,9 @@ impl ServiceView {
             options.facts.labels.clone_from(&settings.labels);
             options.facts.host_key = options.facts.host_key.take().or_else(|| record.host_key.clone());
             options.set.splice(..0, record.set.iter().cloned());
+        }
+        if !self.token_labels.is_empty() {
+            tracing::info!("the mesh has given this host labels: {}", Escaped(&label_list(&self.token_labels)));
         }
         options.facts.labels.extend(self.token_labels.clone().into_iter().chain(given));
     }

@@ -69,8 +69,8 @@ fn key_schema(key: &str) -> Value {
         "with" => or_expression(json!({"type": ["object", "null"]})),
         "layers" => list_of(object(authoring::LAYERS.keys)),
         "deploy" => object(authoring::DEPLOY.keys),
-        "first" | "checks" | "undo" => parameter(ParamType::Texts),
-        "reach" | "soak" | "limit" | "failures" => json!({}),
+        "first" | "undo" => parameter(ParamType::Texts),
+        "checks" | "reach" | "soak" | "limit" | "failures" => json!({}),
         "use" => list_of(object(authoring::MODULES.keys)),
         "edges" => list_of(object(format::EDGE_KEY_DOCS.iter().chain(authoring::LOOPS.keys))),
         "collect" => {

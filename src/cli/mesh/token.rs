@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use mgmt_agent::deploy::signed::site::ObeyedSite;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::control::admin::{NewToken, TokenList, TokenRevoked};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlRequest, connect_to_agent};

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::service::index::IndexedResource;
 use mgmt_agent::service::limits::RetentionLimits;
 use mgmt_agent::service::pauses::{BootMoment, HostPause};
@@ -35,9 +36,11 @@ pub(in crate::cli) fn run(args: &UndoArgs, style: ResultStyle) -> Result<Exit, F
     let path = normalize_path(&std::path::absolute(&args.path).map_err(|error| Failure::new(Exit::Usage, error))?);
     let (store, real) = (UndoStore::in_directory(&host.directory), &mut RealPaths::default());
     store.set_limits(RetentionLimits::load(&host.directory).undo);
-    let versions = store.prune(mgmt_engine::Clock::wall()).and_then(|()| store.versions());
+    let leftovers = DeployDirectory::new(&host.directory).leftovers();
+    let versions = store.prune(Clock::wall()).and_then(|()| Ok([store.versions()?, leftovers.versions()?].concat()));
     let mut versions = versions.map_err(|error| Failure::path("read the undo store in", &host.directory, &error))?;
     versions.retain(|version| is_within(&version.path, &path, real));
+    versions.sort_by_key(|version| version.replaced_at);
     if args.list {
         list(&versions, args)?;
     } else if args.output.is_data() {

@@ -93,7 +93,7 @@ impl JoinInstruction {
     /// Asks the mesh what the token does for this host.
     ///
     /// # Errors
-    /// The token is refused, no master answers in time, or the host is a member by this very token.
+    /// The token is refused, or no master answers in time.
     pub async fn confirm(&self, settings: &MeshSettings, timeout: Duration) -> Result<TokenEffect, Failure> {
         let failure =
             |exit, why: &dyn std::fmt::Display| Failure::new(exit, format!("{} cannot join: {why}", settings.host));
@@ -119,11 +119,6 @@ impl JoinInstruction {
             || !old.certificate.is_valid_at(unix_ms() / 1000)
         {
             return Ok(TokenEffect::NewCertificate(Box::new(new)));
-        }
-        if self.was_used(&settings.state) {
-            let why =
-                format!("{} is already a member of cluster {}: its agent needs no new token", host.name, host.cluster);
-            return Err(Failure::new(Exit::CannotCreate, why));
         }
         Ok(TokenEffect::Nothing)
     }

@@ -16,9 +16,13 @@ use mgmt_engine::graph::id::Id;
 use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, is_within};
 
-use crate::assemble::automatic::linked_paths::real_paths_of;
-
 use lines::LineIndex;
+
+/// Resolves paths with the symbolic links of this host and those that the graph creates.
+pub(super) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> RealPaths {
+    let links = relations.into_iter().filter_map(|found| Some((found.links_to.as_ref()?, found.owns.as_ref()?)));
+    RealPaths::with_planned_links(links.map(|(target, path)| (path.clone(), target.clone())).collect())
+}
 
 /// Each table leads to numbers in `owners`. Paths are sorted as bytes, because splitting them would dominate the cost.
 #[derive(Default)]

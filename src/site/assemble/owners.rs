@@ -17,7 +17,7 @@ use mgmt_engine::graph::Graph;
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, split_path};
 
-use crate::assemble::automatic::linked_paths::real_paths_of;
+use crate::assemble::claims::real_paths_of;
 use crate::assemble::model::VertexTable;
 
 /// Reports each vertex that manages what already belongs to an earlier vertex, or contradicts it.

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::blobs::{BlobPart, BlobStore};
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::host::choice::{SiteOffer, time_to_wait};
 use mgmt_agent::deploy::host::state::HostDeployState;
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, TurnState, follow_key_lists};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
-use mgmt_agent::deploy::signed::hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest};
 use mgmt_agent::deploy::signed::selector::HostSelector;
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 

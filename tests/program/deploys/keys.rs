@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostPermit, SiteRecords, TurnState, put_record};
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::SignedText;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_mesh::MeshSettings;
 use mgmt_mesh::control::one_shot::{one_shot_flags, run_as_member};
 use mgmt_mesh::node::Node;

@@ -1,11 +1,11 @@
 //! Keys and signed texts from a seed.
 
-use mgmt_agent::deploy::signed::hash::ContentHash;
+use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight, ListedKey};
 use mgmt_agent::deploy::signed::manifest::{BundleId, DeployManifest, DeployPolicy};
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{OperatorKey, Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use ssh_key::private::Ed25519Keypair;
 use ssh_key::{HashAlg, LineEnding, PrivateKey};
 

@@ -13,9 +13,9 @@ use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_ro
 use mgmt_agent::deploy::records::{DeployTurn, HostPermit, HostReport, HostStage, OfferReport, TurnState};
 use mgmt_agent::deploy::signed::command::DeployDecision;
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
-use mgmt_agent::deploy::signed::site::ObeyedSite;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 

@@ -9,9 +9,11 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
     (
         "src/agent",
         &[
+            (&["content_hash"], ImportAbove),
+            (&["obeyed_site"], ImportAbove),
             (&["exchange", "kinds", "progress", "service"], ImportAbove),
             (&["settings", "upgrade"], ImportAbove),
-            (&["deploy"], ImportOnly(&["exchange", "service", "settings"])),
+            (&["deploy"], ImportOnly(&["content_hash", "exchange", "obeyed_site", "service", "settings"])),
             (&["run"], ImportAbove),
             (&["deploy_tasks"], ImportAbove),
         ],

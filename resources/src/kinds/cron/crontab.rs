@@ -92,7 +92,8 @@ impl Resource for Crontab {
         let Some(version) = self.new_version().await? else { return Ok(Applied::Unchanged) };
         let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
         let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
-        self.host.safety.restore_point.keep_paths(files.clone().map(|path| (path.clone(), PathChange::Entry)))?;
+        let untouched =
+            self.host.safety.restore_point.keep_paths(files.clone().map(|path| (path.clone(), PathChange::Entry)))?;
         let undo = UndoChange::for_repair(self.host.safety.undo.as_ref().filter(|_| !self.sensitive), context.cause);
         files.filter(|path| !is_directory(path)).for_each(|path| undo.keep_copy(path));
         undo.finish_in_batch(&self.host.fsync).await;
@@ -101,6 +102,7 @@ impl Resource for Crontab {
             return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))));
         }
         output.require_success("crontab")?;
+        self.host.safety.restore_point.note_left(untouched, None);
         Ok(Applied::changed(version.change))
     }
 }

@@ -152,9 +152,11 @@ impl fmt::Display for FileDrift {
             write!(f, "{separator}{step}")?;
             separator = ", ";
         }
-        match self.steps.len().saturating_sub(MEMBERS_SHOWN_MAX) {
-            0 => f.write_str(&self.remark),
-            more => write!(f, " and {more} more{}", self.remark),
+        let hidden = self.steps.get(MEMBERS_SHOWN_MAX..).unwrap_or_default();
+        match (hidden.len(), hidden.iter().filter(|step| matches!(step.action, TreeAction::Remove)).count()) {
+            (0, _) => f.write_str(&self.remark),
+            (more, 0) => write!(f, " and {more} more{}", self.remark),
+            (more, deleted) => write!(f, " and {more} more, of which {deleted} will be deleted{}", self.remark),
         }
     }
 }

@@ -47,14 +47,17 @@ pub(super) async fn apply_repair(
     drift: &FileDrift,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    if host.safety.restore_point.is_open() {
-        host.safety.restore_point.keep_paths(changed_paths(drift))?;
-    }
+    let restore_point = &host.safety.restore_point;
+    let mut untouched = restore_point.is_open().then(|| restore_point.keep_paths(changed_paths(drift))).transpose()?;
     let store = host.safety.undo.as_ref();
     let mut may_make_room = true;
     loop {
         let undo = UndoChange::for_repair(store.filter(|_| !drift.desired.sensitive), context.cause);
         let result = try_repair(host, drift, &undo, context).await;
+        if let Some(paths) = untouched.take_if(|_| result.is_ok()) {
+            let is_written = matches!(drift.repair, FileRepair::Write { .. });
+            restore_point.note_left(paths, is_written.then(|| (&*drift.desired.path, written_bytes(drift))));
+        }
         undo.finish_in_batch(&host.fsync).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
         let store = store.filter(|_| is_full && std::mem::take(&mut may_make_room));

@@ -67,7 +67,7 @@ impl fmt::Display for TreeStep {
             TreeAction::Directory(_) | TreeAction::Copy { replaces: None, .. } => "missing",
             TreeAction::Copy { .. } | TreeAction::Link(_) => "differs",
             TreeAction::SetAttributes(_) => "has another owner, group or mode",
-            TreeAction::Remove => "is not managed",
+            TreeAction::Remove => "will be deleted",
         };
         write!(f, "{} {state}", self.path.display())
     }

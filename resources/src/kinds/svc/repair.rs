@@ -120,8 +120,9 @@ impl Svc {
         let unit = self.checked_unit().await?;
         let name = &unit.id;
         let link = self.files.mask_link(name);
-        self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
+        let untouched = self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
         let masked = self.manager().change_links_and_reload(&unit, LinkChange::Mask).await;
+        self.host.safety.restore_point.note_left(untouched, None);
         masked.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
         // The file of a transient unit has priority over the link.
         match self.manager().read_unit(name).await?.file_state.as_str() {

@@ -7,6 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
+use mgmt_engine::resource::ContentChange;
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, fsync, mkdirat, openat, renameat,
     unlinkat,
@@ -37,6 +38,14 @@ struct PresentKeys {
     text: Vec<u8>,
     /// Whether directory and file belong to the user alone.
     is_private: bool,
+}
+
+/// The file of keys before and after a repair, for a plan. Without `keys`, the user is removed.
+pub(super) fn planned_change(user: &AccountUser, keys: Option<&AuthorizedKeys>) -> Option<ContentChange> {
+    // The check reports a file that cannot be read.
+    let before = read(user).ok()?.1.text;
+    let after = if let Some(keys) = keys { Some(keys.new_text(&before)?.0) } else { None };
+    (!before.is_empty()).then_some(ContentChange { before: Some(before), after, hidden: true })
 }
 
 /// Describes how the keys differ from the wanted ones.

@@ -1,46 +1,96 @@
 //! Brings back what a restore point has recorded. It can be repeated after a crash, and needs no running agent.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
-use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid};
-use rustix::io::Errno;
 
-use crate::safety::restore_point::LIST_FILE;
-use crate::safety::restore_point::entry::{EarlierState, EarlierUnit, read_list};
-use crate::safety::undo::change::UndoChange;
-use crate::safety::undo::{KeptVersion, open_parent};
+use super::LIST_FILE;
+use super::entry::{EarlierState, EarlierUnit, read_list};
+use super::leftovers::set_aside;
+use super::paths::PathRestorer;
 use crate::system::blocking::run_blocking;
-use crate::system::files::ignore_missing;
 use crate::system::tools::Tool;
 
 /// Longer than systemd waits for a unit to stop and to start.
 const TOOL_TIMEOUT: Duration = Duration::from_secs(200);
+/// The states of a unit file that a repair can change.
+const LINKED_STATES: [&str; 7] =
+    ["enabled", "enabled-runtime", "disabled", "linked", "linked-runtime", "masked", "masked-runtime"];
 
-/// Restores everything but the paths at or below `paused`. Returns what could not be restored.
+/// What going back has achieved.
+#[derive(Debug, Default)]
+pub struct RestoreOutcome {
+    /// What is not as it was.
+    pub problems: Vec<Fault>,
+    /// The paths at which the work of other programs was in the way. [`RestoreLeftovers`](super::RestoreLeftovers) has it.
+    pub kept: BTreeSet<PathBuf>,
+    /// `None` if the list cannot be read.
+    entries: Option<Vec<EarlierState>>,
+    /// The numbers of the entries to try again.
+    failed: BTreeSet<usize>,
+}
+
+impl RestoreOutcome {
+    /// Moves the restore point to the leftovers if it is still needed.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn keep_unrestored(&self, directory: &Path) -> io::Result<()> {
+        match &self.entries {
+            Some(_) if self.failed.is_empty() => Ok(()),
+            entries => set_aside(directory, entries.as_deref().unwrap_or_default(), &self.failed),
+        }
+    }
+}
+
+/// Restores everything but the paths at or below `paused`.
 ///
 /// New units stop while their files are there. Old ones are refreshed when their files are back.
-pub async fn restore(directory: &Path, paused: &[PathBuf]) -> Vec<Fault> {
+pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
+    let unreadable =
+        |error| RestoreOutcome { problems: vec![Fault::path("read", directory, error)], ..RestoreOutcome::default() };
     let entries = match read_list(&directory.join(LIST_FILE)) {
         Ok((entries, _)) => entries,
-        Err(error) => return vec![Fault::path("read", directory, error)],
+        Err(error) => return unreadable(error),
     };
     let units =
         || entries.iter().filter_map(|entry| if let EarlierState::Unit(unit) = entry { Some(unit) } else { None });
-    let mut results = Vec::new();
+    let (mut results, mut failed) = (Vec::new(), BTreeSet::new());
     for unit in units().rev() {
         results.push(withdraw_unit(unit).await);
     }
-    for entry in entries.iter().rev() {
+    let mut restorer = match PathRestorer::new(directory, &entries) {
+        Ok(restorer) => restorer,
+        Err(error) => return unreadable(error),
+    };
+    for (number, entry) in entries.iter().enumerate().rev() {
         let path = entry.subject().1;
-        results.push(match paused.iter().any(|top| path.starts_with(top)) {
-            true => Err(Fault::path("restore", &path, "it is paused")),
-            false => restore_entry(entry, directory).await,
-        });
+        let mut result = match entry {
+            _ if paused.iter().any(|top| path.starts_with(top)) => Err(Fault::path("restore", &path, "it is paused")),
+            EarlierState::Unmounted(_) => unmount(&path).await.map(|()| Vec::new()),
+            EarlierState::Mounted(_, arguments) => mount(&path, arguments).await,
+            EarlierState::Sysctl(_, value) => set_sysctl(&path, value).map_err(|e| Fault::path("restore", &path, e)),
+            _ => {
+                let own = entry.clone();
+                let result;
+                (result, restorer) = match run_blocking(move || (restorer.restore(&own), restorer)).await {
+                    Ok(ended) => ended,
+                    Err(fault) => return RestoreOutcome { problems: vec![fault], ..RestoreOutcome::default() },
+                };
+                result.map_err(|error| Fault::path("restore", &path, error))
+            }
+        };
+        // A new directory with the members of other programs stays for good.
+        let has_retry = matches!(entry, EarlierState::Copy(..) | EarlierState::Attributes(..))
+            || (matches!(entry, EarlierState::Absent(_)) && !path.is_dir());
+        failed.extend((result.is_err() && has_retry).then_some(number));
+        if let Some(names) = result.as_ref().ok().filter(|names| !names.is_empty()) {
+            result = Err(Fault::new(format!("{} is back, but differs in: {}", path.display(), names.join(", "))));
+        }
+        results.push(result.map(drop));
     }
     for session in [false, true] {
         if let Some(unit) = units().find(|unit| unit.session == session) {
@@ -50,7 +100,8 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> Vec<Fault> {
     for unit in units() {
         results.push(revive_unit(unit, entries.contains(&EarlierState::Restarted(unit.name.clone()))).await);
     }
-    results.into_iter().filter_map(Result::err).collect()
+    let problems = results.into_iter().filter_map(Result::err).collect();
+    RestoreOutcome { problems, kept: restorer.kept.take(), entries: Some(entries), failed }
 }
 
 fn systemctl(unit: &EarlierUnit) -> Tool {
@@ -88,84 +139,55 @@ async fn revive_unit(unit: &EarlierUnit, was_restarted: bool) -> Result<(), Faul
     if unit.was_running {
         command_unit(unit, if was_restarted { "restart" } else { "reload-or-restart" }).await?;
     }
-    Ok(())
-}
-
-async fn restore_entry(entry: &EarlierState, directory: &Path) -> Result<(), Fault> {
-    let is_mounted =
-        async |path| Ok::<_, Fault>(Tool::new("mountpoint").arg("--").arg(path).run().await?.status.success());
-    match entry {
-        EarlierState::Unmounted(path) if is_mounted(path).await? => {
-            Tool::new("umount").arg("--").arg(path).within(TOOL_TIMEOUT).run_successfully().await.map(drop)
+    match unit_property(unit, "UnitFileState").await? {
+        state if state != unit.file_state && LINKED_STATES.contains(&&*unit.file_state) => {
+            Err(Fault::new(format!("{} was {}, and is {state:?} now", unit.name, unit.file_state)))
         }
-        EarlierState::Mounted(path, arguments) => {
-            let remount = is_mounted(path).await?.then_some(["-o", "remount"]).into_iter().flatten();
-            Tool::new("mount")
-                .args(remount)
-                .args(arguments)
-                .arg(path)
-                .within(TOOL_TIMEOUT)
-                .run_successfully()
-                .await
-                .map(drop)
-        }
-        _ => {
-            let (entry, directory) = (entry.clone(), directory.to_owned());
-            run_blocking(move || {
-                restore_path(&entry, &directory).map_err(|error| Fault::path("restore", &entry.subject().1, error))
-            })
-            .await?
-        }
+        _ => Ok(()),
     }
 }
 
-fn restore_path(entry: &EarlierState, directory: &Path) -> io::Result<()> {
-    match entry {
-        EarlierState::Absent(path) => ignore_missing(remove_entry(path)),
-        EarlierState::WithoutTree(path) => ignore_missing(
-            open_parent(path).and_then(|(parent, name)| std::fs::remove_dir_all(descriptor_path(&parent).join(name))),
-        ),
-        EarlierState::Copy(path, number) => {
-            let version = KeptVersion {
-                replaced_at: UNIX_EPOCH,
-                path: path.clone(),
-                stored: directory.join(number.to_string()),
-                strayed_at: None,
-            };
-            version.restore(&UndoChange::begin(None))
-        }
-        EarlierState::Attributes(path, attributes) => ignore_missing(set_attributes(path, *attributes)),
-        EarlierState::Sysctl(path, value) => std::fs::write(path, format!("{value}\n")),
-        EarlierState::Unmounted(_) | EarlierState::Mounted(..) | EarlierState::Unit(_) | EarlierState::Restarted(_) => {
-            Ok(())
-        }
+fn set_sysctl(path: &Path, value: &str) -> io::Result<Vec<String>> {
+    std::fs::write(path, format!("{value}\n"))?;
+    let is_back = std::fs::read_to_string(path)?.split_whitespace().eq(value.split_whitespace());
+    Ok(Vec::from_iter((!is_back).then(|| "value".to_owned())))
+}
+
+/// The options of the file system at the path; `None` if it is no mount point.
+async fn mount_options(path: &Path) -> Result<Option<String>, Fault> {
+    let output = Tool::new("findmnt").args(["-n", "-o", "OPTIONS", "--mountpoint"]).arg(path).run().await?;
+    Ok(output.stdout.lines().last().map(|line| line.trim().to_owned()))
+}
+
+async fn unmount(path: &Path) -> Result<(), Fault> {
+    match mount_options(path).await? {
+        Some(_) => Tool::new("umount").arg("--").arg(path).within(TOOL_TIMEOUT).run_successfully().await.map(drop),
+        None => Ok(()),
     }
 }
 
-fn descriptor_path(descriptor: &OwnedFd) -> PathBuf {
-    format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into()
+/// Returns the options that differ afterwards.
+async fn mount(path: &Path, arguments: &[String]) -> Result<Vec<String>, Fault> {
+    let is_mounted = mount_options(path).await?.is_some();
+    let tool = || Tool::new("mount").args(is_mounted.then_some(["-o", "remount"]).into_iter().flatten());
+    if let Err(fault) = tool().args(arguments).arg(path).within(TOOL_TIMEOUT).run_successfully().await {
+        // The kernel shows no credentials, nor the type of a helper. The line of fstab, which is back, has them.
+        tool().arg("--target").arg(path).within(TOOL_TIMEOUT).run_successfully().await.map_err(|_| fault)?;
+    }
+    let wanted = arguments.iter().skip_while(|word| *word != "-o").nth(1).map_or("", String::as_str);
+    Ok(other_options(wanted, &mount_options(path).await?.unwrap_or_default()))
 }
 
-/// Removes a file, or an empty directory. Members that other programs have put into a new directory are their data.
-fn remove_entry(path: &Path) -> io::Result<()> {
-    let (parent, name) = match open_parent(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
-        result => result?,
+fn other_options(wanted: &str, present: &str) -> Vec<String> {
+    let [wanted, present] = [wanted, present].map(|options| options.split(',').collect::<BTreeSet<_>>());
+    // These are instructions to `mount`, which the kernel does not show as they were given.
+    let is_shown = |option: &&&str| match option.split('=').next() {
+        Some("bind" | "loop" | "offset" | "sizelimit") => false,
+        Some("size") => !wanted.contains("size=50%"),
+        Some("rw") => !wanted.contains("ro"),
+        _ => true,
     };
-    match fs::unlinkat(&parent, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => fs::unlinkat(&parent, name, AtFlags::REMOVEDIR)?,
-        Err(Errno::NOTDIR) => return Ok(()),
-        result => result?,
-    }
-    Ok(fs::fsync(fs::openat(&parent, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
-}
-
-fn set_attributes(path: &Path, [user, group, mode]: [u32; 3]) -> io::Result<()> {
-    let (parent, name) = open_parent(path)?;
-    let entry = fs::openat(&parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-    fs::chownat(&entry, "", Some(Uid::from_raw(user)), Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
-    if FileType::from_raw_mode(fs::fstat(&entry)?.st_mode) == FileType::Symlink {
-        return Ok(());
-    }
-    std::fs::set_permissions(descriptor_path(&entry), std::fs::Permissions::from_mode(mode))
+    // A bind mount shows the options of its file system too.
+    let added = present.difference(&wanted).filter(|_| !wanted.contains("bind"));
+    wanted.difference(&present).chain(added).filter(is_shown).map(|option| format!("the option {option}")).collect()
 }

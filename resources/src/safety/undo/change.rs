@@ -21,7 +21,7 @@ use super::prune::PARTIAL_ENDING;
 use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, open_parent, remove_stored};
 use crate::system::checksum::short_digest;
 use crate::system::files::fsync::FsyncBatcher;
-use crate::system::files::{create_private_directories, if_present};
+use crate::system::files::{create_private_directories, if_present, sync_directory};
 
 /// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
 const KEPT_NAME_BYTES_MAX: usize = 215;
@@ -32,7 +32,7 @@ const SINGLE_SYNCS_MAX: usize = 16;
 #[derive(Debug)]
 pub struct UndoChange<'a> {
     store: Option<&'a UndoStore>,
-    pub(super) micros: u128,
+    pub(in crate::safety) micros: u128,
     repairs_drift: bool,
     files: AtomicU64,
     bytes: AtomicU64,
@@ -176,11 +176,7 @@ impl<'a> UndoChange<'a> {
 
     /// The directory that the folder of the version stands for, and the name of the version in it.
     fn version_name<'p>(&self, path: &'p Path, stat: &Stat) -> (&'p Path, OsString) {
-        let (origin, mut name) = match path.parent().zip(path.file_name()) {
-            Some((parent, name)) if name.len() <= KEPT_NAME_BYTES_MAX => (parent, name.to_owned()),
-            _ => (path, OsString::new()),
-        };
-        name.push(format!("~{}", self.micros));
+        let (origin, mut name) = version_name(path, self.micros);
         if self.repairs_drift {
             // Unlike the time of the contents, no program can set this one.
             name.push(format!("+{}{:06}", stat.st_ctime.unsigned_abs(), stat.st_ctime_nsec / 1000));
@@ -243,6 +239,27 @@ impl<'a> UndoChange<'a> {
     }
 }
 
+fn version_name(path: &Path, micros: u128) -> (&Path, OsString) {
+    let (origin, mut name) = match path.parent().zip(path.file_name()) {
+        Some((parent, name)) if name.len() <= KEPT_NAME_BYTES_MAX => (parent, name.to_owned()),
+        _ => (path, OsString::new()),
+    };
+    name.push(format!("~{micros}"));
+    (origin, name)
+}
+
+impl UndoStore {
+    /// Creates the folder for a version that the caller puts there itself, and returns the path of the version.
+    pub(in crate::safety) fn place_of(&self, path: &Path, micros: u128) -> io::Result<PathBuf> {
+        let (origin, name) = version_name(path, micros);
+        let folder = self.directory.join(short_digest(origin.as_os_str().as_bytes()));
+        if create_folder(&folder, origin)? {
+            folder.ancestors().take(3).try_for_each(sync_directory)?;
+        }
+        Ok(folder.join(name))
+    }
+}
+
 fn copies_of(versions: &[NewVersion]) -> Vec<PathBuf> {
     versions.iter().filter(|version| version.form != VersionForm::Complete).map(NewVersion::partial).collect()
 }
@@ -281,6 +298,18 @@ impl KeptVersion {
     /// Its directory is missing or behind a link of another user, a directory with members is in the way, or the disk
     /// fails.
     pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
+        let result =
+            self.put_back(None, |directory, name, replace| change.replacing(directory, name, &self.path, replace));
+        change.finish();
+        result
+    }
+
+    /// Prepares a copy, or a hard link to `original`. `around` gets the present entry, and the step that replaces it.
+    pub(in crate::safety) fn put_back(
+        &self,
+        original: Option<&Path>,
+        around: impl FnOnce(BorrowedFd<'_>, &Path, &dyn Fn() -> io::Result<()>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let (directory, name) = open_parent(&self.path)?;
         let directory = directory.as_fd();
         let present = if_present(fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))?;
@@ -290,22 +319,24 @@ impl KeptVersion {
             return Ok(());
         }
         // Purges leave such a name alone.
-        let temporary = PathBuf::from(format!(".mgmt~{}-{}", std::process::id(), change.micros));
-        let copy = copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?;
+        let temporary = PathBuf::from(format!(".mgmt~{}-{}", std::process::id(), UndoChange::begin(None).micros));
+        let copy = match original.is_some_and(|file| linkat(CWD, file, directory, &temporary, AtFlags::empty()).is_ok())
+        {
+            true => None,
+            false => copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?,
+        };
         let removal = |is_directory| if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        let result = copy.map_or(Ok(()), fs::fsync).and_then(|()| {
-            change.replacing(directory, name, &self.path, || {
-                if is_directory == Some(!was_directory) {
-                    fs::unlinkat(directory, name, removal(!was_directory))?;
-                }
-                fs::renameat(directory, &temporary, directory, name)
-            })
-        });
+        let replace = || {
+            if is_directory == Some(!was_directory) {
+                fs::unlinkat(directory, name, removal(!was_directory))?;
+            }
+            Ok(fs::renameat(directory, &temporary, directory, name)?)
+        };
+        let result = copy.map_or(Ok(()), |copy| copy.sync_all()).and_then(|()| around(directory, name, &replace));
         if result.is_err() {
             fs::unlinkat(directory, &temporary, removal(was_directory))?;
         }
         result?;
-        change.finish();
         Ok(fs::fsync(fs::openat(directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
     }
 }

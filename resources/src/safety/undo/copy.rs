@@ -1,13 +1,14 @@
 //! Copies a file, a symbolic link or an empty directory with its owner, mode, times and extended attributes. The ACL
 //! and the SELinux label are such attributes.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid, XattrFlags};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, SeekFrom, Uid, XattrFlags};
 use rustix::io::Errno;
 
 /// The kernel's limit for the list of attributes, and for each value.
@@ -46,12 +47,41 @@ pub(in crate::safety) fn copy_entry(
         return copy_attributes(&original, &metadata, &copy).map(|()| Some(copy));
     }
     let mut copy = open(to, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-    let result = io::copy(&mut (&original).take(bytes_max), &mut copy)
-        .and_then(|_| copy_attributes(&original, &metadata, &copy));
+    let contents = match metadata.blocks() * 512 < metadata.len() {
+        true => copy_with_holes(&original, &mut copy, metadata.len().min(bytes_max)),
+        false => io::copy(&mut (&original).take(bytes_max), &mut copy).map(drop),
+    };
+    let result = contents.and_then(|()| copy_attributes(&original, &metadata, &copy));
     if result.is_err() {
         fs::unlinkat(to.0, to.1, AtFlags::empty())?;
     }
     result.map(|()| Some(copy))
+}
+
+fn copy_with_holes(original: &File, copy: &mut File, length: u64) -> io::Result<()> {
+    let mut offset = 0;
+    while offset < length {
+        let start = match fs::seek(original, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => break,
+            result => result?,
+        };
+        offset = fs::seek(original, SeekFrom::Hole(start))?.min(length);
+        [original, copy].into_iter().try_for_each(|file| fs::seek(file, SeekFrom::Start(start)).map(drop))?;
+        io::copy(&mut original.take(offset.saturating_sub(start)), copy)?;
+    }
+    copy.set_len(length)
+}
+
+/// The extended attributes of an entry, by name. Follows no link at its name.
+pub(in crate::safety) fn extended_attributes(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let mut buffer = vec![0_u8; ATTRIBUTE_BYTES_MAX];
+    let length = if_supported(fs::llistxattr(path, &mut buffer[..]))?;
+    let names = buffer[..length].to_vec();
+    let read = |name: &[u8]| {
+        let length = if_supported(fs::lgetxattr(path, name, &mut buffer[..]))?;
+        Ok((name.to_vec(), buffer[..length].to_vec()))
+    };
+    names.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(read).collect()
 }
 
 fn copy_attributes(original: &File, metadata: &std::fs::Metadata, copy: &File) -> io::Result<()> {
@@ -59,6 +89,9 @@ fn copy_attributes(original: &File, metadata: &std::fs::Metadata, copy: &File) -
     std::os::unix::fs::fchown(copy, Some(metadata.uid()), Some(metadata.gid()))?;
     // The copy may have inherited an ACL from its directory.
     if_supported(fs::fremovexattr(copy, "system.posix_acl_access"))?;
+    if metadata.is_dir() {
+        if_supported(fs::fremovexattr(copy, "system.posix_acl_default"))?;
+    }
     let mut buffer = vec![0_u8; ATTRIBUTE_BYTES_MAX];
     let length = if_supported(fs::flistxattr(original, &mut buffer[..]))?;
     let names = buffer[..length].to_vec();

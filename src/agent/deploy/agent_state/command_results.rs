@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use crate::content_hash::ContentHash;
 use crate::deploy::messages::FleetAnswer;
-use crate::deploy::signed::hash::ContentHash;
 
 pub(crate) struct CommandResult {
     pub(crate) time_ms: u64,

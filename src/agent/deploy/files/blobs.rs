@@ -17,7 +17,7 @@ use mgmt_engine::Clock;
 use mgmt_resources::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
 use serde::{Deserialize, Serialize};
 
-use crate::deploy::signed::hash::ContentHash;
+use crate::content_hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
 
 use super::bundle::{BUNDLE_LIST_BYTES_MAX, BundleEntry, BundleList};

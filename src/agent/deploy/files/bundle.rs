@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::deploy::signed::hash::ContentHash;
+use crate::content_hash::ContentHash;
 
 /// The size of all files of a version.
 pub const BUNDLE_BYTES_MAX: u64 = 16 << 20;

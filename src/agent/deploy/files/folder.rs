@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::{if_present, paths_in};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
-use crate::deploy::signed::hash::ContentHash;
+use super::git::{GitState, is_lfs_pointer};
+use super::private_keys::is_private_key;
+use crate::content_hash::ContentHash;
 use crate::deploy::signed::manifest::BundleId;
 
 use super::bundle::{
@@ -19,7 +20,6 @@ use super::bundle::{
     stays_inside,
 };
 
-const PRIVATE_KEY_NAMES: [&str; 6] = ["id_rsa", "id_dsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk"];
 /// The directories of version control systems.
 const SKIPPED_NAMES: [&str; 4] = [".git", ".hg", ".svn", ".jj"];
 
@@ -71,7 +71,7 @@ impl SiteFolder {
             let remedy = "name the folder of the site, or its graph file together with --root FOLDER";
             return Err(refusal(path, format!("it has no {USUAL_GRAPH_FILE}, so it is no site: {remedy}")));
         }
-        let git = if taken.is_dir() { GitState::read(taken)? } else { None };
+        let git = if taken.is_dir() { GitState::read(taken).map_err(|why| refusal(taken, why))? } else { None };
         reader.tracked = git.as_ref().map(|git| {
             git.tracked
                 .iter()
@@ -175,6 +175,8 @@ impl FolderReader<'_> {
                         BUNDLE_BYTES_MAX >> 20
                     ),
                 ));
+            } else if is_lfs_pointer(&bytes) {
+                return Err(refusal(path, "it is the pointer of Git LFS, not the file: run `git lfs pull`"));
             } else if is_private_key(path, &bytes) {
                 return Err(refusal(
                     path,
@@ -193,63 +195,5 @@ impl FolderReader<'_> {
         self.size += size;
         self.entries.insert(name, BundleEntry::File { hash, size, executable });
         self.contents.insert(hash, bytes);
-    }
-}
-
-/// By its name, or by a line that starts a key and is followed by data. A template for such a file has no data.
-fn is_private_key(path: &Path, bytes: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(bytes);
-    let lines = || text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-    let starts_key = |line: &str| line.starts_with("-----BEGIN ") && line.ends_with("PRIVATE KEY-----");
-    let is_data = |line: &str| {
-        line.len() >= 40 && line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
-    };
-    path.file_name().is_some_and(|name| PRIVATE_KEY_NAMES.iter().any(|known| name == *known))
-        || lines()
-            .zip(lines().skip(1))
-            .any(|(line, next)| starts_key(line) && (is_data(next) || next.starts_with("Proc-Type:")))
-        || lines().any(|line| line.starts_with("AGE-SECRET-KEY-1") && line.len() > 60)
-}
-
-#[derive(Default)]
-struct GitState {
-    tracked: Vec<String>,
-    untracked: Vec<String>,
-    commit: String,
-    dirty: bool,
-}
-
-impl GitState {
-    /// `None` outside of a working tree, and in a directory of which git tracks nothing and that it ignores.
-    fn read(directory: &Path) -> Result<Option<Self>, Failure> {
-        if !directory.ancestors().any(|above| above.join(".git").exists()) {
-            return Ok(None);
-        }
-        let git = |arguments: &[&str]| {
-            let output = Command::new("git").arg("-C").arg(directory).args(arguments).stdin(Stdio::null()).output();
-            let output = output.map_err(|error| {
-                refusal(directory, format!("it is in a git working tree, and git does not run: {error}"))
-            })?;
-            match output.status.success() {
-                true => Ok(String::from_utf8_lossy(&output.stdout)
-                    .split_terminator('\0')
-                    .map(str::to_owned)
-                    .collect::<Vec<_>>()),
-                false => Err(refusal(
-                    directory,
-                    format!("git fails there: {}", String::from_utf8_lossy(&output.stderr).trim()),
-                )),
-            }
-        };
-        let tracked = git(&["ls-files", "-z", "--recurse-submodules"])?;
-        let untracked = git(&["ls-files", "-z", "--others", "--exclude-standard", "--directory"])?;
-        if tracked.is_empty() && untracked.is_empty() {
-            return Ok(None);
-        }
-        let dirty = !git(&["status", "-z", "--untracked-files=no", "."])?.is_empty();
-        // A new repository has no commit.
-        let commit = git(&["rev-parse", "--short=12", "HEAD"])
-            .map_or_else(|_| String::new(), |lines| lines.concat().trim().to_owned());
-        Ok(Some(Self { tracked, untracked, commit, dirty }))
     }
 }

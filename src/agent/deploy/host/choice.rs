@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use mgmt_consensus::mutant::{self, Mutant};
+
 use crate::deploy::records::{DeployTurn, HostPermit, SiteRecords, TurnState};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
 use crate::deploy::signed::manifest::{DeployManifest, parse_program_version};
-use crate::deploy::signed::site::ObeyedSite;
 use crate::deploy::signed::text::{Signed, SignedText};
+use crate::obeyed_site::ObeyedSite;
 
 use super::state::HostDeployState;
 
@@ -62,12 +64,22 @@ impl SiteOffer {
         done.filter(|_| !has_permit).into_iter().chain(newest).filter_map(offered).collect()
     }
 
-    /// The operator whose signed command takes back the version that the host tries or has just confirmed.
+    /// The operator whose signed command takes back the version that the host tries or has confirmed. A command about
+    /// the newest version also takes back the earlier ones that are not done.
     pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {
         let version = state.active().filter(|_| state.trial.is_some() || state.way_back.is_some())?;
         let command = Signed::<OperatorCommand>::try_from(self.turn.back.clone()?).ok()?;
-        let is_meant = matches!(command.action, OperatorAction::Decide { manifest, decision: DeployDecision::Back, .. } if manifest == version.hash());
-        state.trust.as_ref().filter(|_| is_meant)?.check_lasting_command(&command).ok()
+        let OperatorAction::Decide { manifest, decision: DeployDecision::Back, .. } = command.action else {
+            return None;
+        };
+        let newest = self.newest.clone().and_then(|text| Signed::<DeployManifest>::try_from(text).ok());
+        let is_covered = newest.is_some_and(|newest| {
+            (newest.hash(), newest.site) == (manifest, version.site)
+                && newest.rank() > version.rank()
+                && Some(version.number) > self.turn.done
+                && !mutant::is(Mutant::BackOnlyFromNewest)
+        });
+        state.trust.as_ref().filter(|_| manifest == version.hash() || is_covered)?.check_lasting_command(&command).ok()
     }
 
     /// A warning if the site's keys have signed another version with the number of the one that runs.

@@ -3,44 +3,40 @@
 //! | name | holds |
 //! | --- | --- |
 //! | `obey` | the site that the host obeys |
-//! | `labels` | the labels from its token |
+//! | `labels` | the labels that it was given |
 //! | `state` | its memory of deploys |
 //! | `files/` | the files of versions, by hash |
 //! | `site/` | the version that runs, unpacked again at each start |
 //! | `before/` | the restore point of the last deploy |
-//! | `unrestored/` | the last restore point of which a part could not be restored |
+//! | `before-HASH/` | those of earlier versions that are not done |
+//! | `kept/` | what other programs had written where going back had to restore |
+//! | `unrestored-TIME/` | a restore point of which a part could not be restored |
 //! | `rescue` | the program that ran before a version on trial |
 //! | `scratch/` | versions while they are planned or unpacked |
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
-use mgmt_resources::safety::restore_point::restore;
-use mgmt_resources::system::files::{create_private_directories, ignore_missing, sync_directory};
+use mgmt_resources::safety::restore_point::{RestoreLeftovers, restore};
+use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
 use mgmt_resources::system::tools::Tool;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::{Deserialize, Serialize};
 
+use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
-use crate::deploy::signed::selector::HostLabels;
-use crate::deploy::signed::site::ObeyedSite;
+use crate::obeyed_site::ObeyedSite;
 use crate::service::versioned::load_versioned;
 
-use super::state::HostDeployState;
+use super::labels::PinnedLabels;
+use super::state::{HostDeployState, StateChange};
 
+/// The restore point of the version that was tried last.
+pub const RESTORE_POINT: &str = "before";
 const UNDO_COMMAND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
-
-/// The labels of a token, as the host has found them when it joined. A master cannot change them afterwards.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PinnedLabels {
-    /// The identity with which the host has joined.
-    pub peer: String,
-    /// The labels.
-    pub labels: HostLabels,
-}
 
 /// The folder of one host.
 #[derive(Debug, Clone)]
@@ -91,10 +87,7 @@ impl DeployDirectory {
     }
 
     /// Removes a directory with its members, so that a crash leaves all of it or nothing.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub fn discard(&self, name: &str) -> io::Result<()> {
+    fn discard(&self, name: &str) -> io::Result<()> {
         if !self.path(name).exists() {
             return Ok(());
         }
@@ -128,29 +121,57 @@ impl DeployDirectory {
         Ok(site.join(graph.strip_prefix(&new).expect("the graph is in its version")))
     }
 
-    /// Restores what the version on trial has changed, runs its `undo` commands, and notes what has failed.
+    /// What going back has left to a person.
+    pub fn leftovers(&self) -> RestoreLeftovers {
+        RestoreLeftovers(self.0.clone())
+    }
+
+    fn shelved_name(version: ContentHash) -> String {
+        format!("{RESTORE_POINT}-{:.16}", version.to_string())
+    }
+
+    /// Keeps the last restore point as that of this version, and makes room for the next.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn shelve_restore_point(&self, version: ContentHash) -> io::Result<()> {
+        let shelved = self.path(&Self::shelved_name(version));
+        if shelved.exists() {
+            // It is that of a trial which has not begun.
+            return self.discard(RESTORE_POINT);
+        }
+        ignore_missing(std::fs::rename(self.path(RESTORE_POINT), shelved)).and_then(|()| sync_directory(&self.0))
+    }
+
+    /// Removes all restore points.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn discard_restore_points(&self) -> io::Result<()> {
+        let paths = paths_in(&self.0)?;
+        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        names.filter(|name| name.starts_with(RESTORE_POINT)).try_for_each(|name| self.discard(name))
+    }
+
+    /// Restores what the version on trial has changed, and runs its `undo` commands. Returns the remarks on that.
     /// The restore point is gone afterwards, so that a second call does nothing.
-    pub async fn restore(&self, state: &mut HostDeployState, paused: &[PathBuf]) {
-        let Some(trial) = state.trial.as_ref().filter(|_| self.path("before").exists()) else { return };
-        let mut problems: Vec<_> =
-            restore(&self.path("before"), paused).await.iter().map(ToString::to_string).collect();
+    pub async fn restore(&self, state: &HostDeployState, paused: &[PathBuf]) -> Vec<StateChange> {
+        let Some(trial) = &state.trial else { return Vec::new() };
+        let names = [Self::shelved_name(trial.manifest.hash()), RESTORE_POINT.to_owned()];
+        let Some(name) = names.iter().find(|name| self.path(name).exists()) else { return Vec::new() };
+        let outcome = restore(&self.path(name), paused).await;
+        let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
         for command in &trial.manifest.policy.undo {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;
             problems.extend(result.err().map(|fault| format!("`{command}`: {fault}")));
         }
-        for problem in &problems {
-            tracing::error!("deploy: not restored: {}", mgmt_base::diagnostic::Escaped(problem));
-        }
-        // After a failure its copies may be the only ones, so they stay until the next one.
-        let result = match problems.is_empty() {
-            true => self.discard("before"),
-            false => {
-                self.discard("unrestored").and_then(|()| std::fs::rename(self.path("before"), self.path("unrestored")))
-            }
-        };
-        problems.extend(result.err().map(|error| format!("cannot remove {}: {error}", self.path("before").display())));
-        if !problems.is_empty() {
-            state.note_unrestored(&some_of(problems));
-        }
+        let result = outcome.keep_unrestored(&self.path(name)).and_then(|()| self.discard(name));
+        problems.extend(result.err().map(|error| format!("cannot put {} away: {error}", self.path(name).display())));
+        problems.iter().for_each(|problem| tracing::error!("deploy: not restored: {}", Escaped(problem)));
+        outcome.kept.iter().for_each(|path| tracing::warn!("deploy: kept for `mgmt undo`: {path:?}"));
+        let kept = some_of(outcome.kept.iter().map(|path| path.display()));
+        let remarks = [("not restored", some_of(problems)), ("written by others, and kept for `mgmt undo`", kept)];
+        let remarks = remarks.into_iter().filter(|(_, items)| !items.is_empty());
+        remarks.map(|(title, items)| StateChange::Remark(format!("{title}: {items}"))).collect()
     }
 }

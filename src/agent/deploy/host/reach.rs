@@ -5,17 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
 use mgmt_mesh::node::Node;
+use mgmt_resources::system::files::paths_in;
+use mgmt_resources::system::tools::Tool;
 use tokio::net::TcpStream;
 
 use crate::deploy::leader::task::HostPresence;
-use crate::deploy::messages::{FleetRequest, ReachResult};
+use crate::deploy::messages::{FleetRequest, ReachResult, SshPorts};
 use crate::deploy::peers::call_hosts;
 use crate::deploy::signed::manifest::POLICY_ITEMS_MAX;
 
@@ -26,25 +29,68 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const WITNESSES_MAX: usize = 3;
 /// The addresses of a host that are tried, and the third hosts.
 const TRIED_MAX: usize = 3;
-const SSH_PORTS_MAX: usize = 4;
+const SSH_PORTS_MAX: usize = 8;
+const SSH_SERVERS: [&str; 2] = ["sshd", "dropbear"];
 const SSH_PORT: u16 = 22;
 /// A host that has been silent for longer is no witness.
 const WITNESS_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The ports of the SSH server of this host.
-fn ssh_ports() -> BTreeSet<u16> {
-    let drop_ins = mgmt_resources::system::files::paths_in("/etc/ssh/sshd_config.d".as_ref()).unwrap_or_default();
-    let text: String = drop_ins
-        .into_iter()
-        .chain(["/etc/ssh/sshd_config".into()])
-        .flat_map(std::fs::read_to_string)
-        .map(|text| text + "\n")
-        .collect();
-    let port = |line: &str| {
-        let (key, value) = line.trim().split_once([' ', '\t', '='])?;
-        value.trim().parse().ok().filter(|_| key.eq_ignore_ascii_case("port"))
+/// The ports of the listening sockets in a table of `/proc/net`, by the names of their descriptors. Those on loopback
+/// are of no use to other hosts.
+fn listeners(table: &str) -> impl Iterator<Item = (String, u16)> {
+    const LISTENS: &str = "0A";
+    table.lines().filter_map(|line| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let ((address, port), inode) = (fields.get(1)?.split_once(':')?, fields.get(9)?);
+        let word = |digits: &[u8]| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().map(u32::to_ne_bytes);
+        let bytes = address.as_bytes().chunks(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+        let address = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+        let address = address.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
+        let port = u16::from_str_radix(port, 16).ok()?;
+        (fields[3] == LISTENS && !address.to_canonical().is_loopback()).then(|| (format!("socket:[{inode}]"), port))
+    })
+}
+
+/// The ports on which the processes of an SSH server listen. Those of sessions are forwarded ones, and do not count.
+fn server_ports() -> BTreeSet<u16> {
+    // A process may end at any time, and those of other users cannot be read.
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    let tables = ["tcp", "tcp6"].map(|name| read(&Path::new("/proc/net").join(name)));
+    let sockets: BTreeMap<_, _> = tables.iter().flat_map(|table| listeners(table)).collect();
+    let is_server = |process: &Path| SSH_SERVERS.contains(&read(&process.join("comm")).trim());
+    let is_session = |process: &Path| {
+        let status = read(&process.join("status"));
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+        parent.is_some_and(|parent| is_server(&Path::new("/proc").join(parent.trim())))
     };
-    [SSH_PORT].into_iter().chain(text.lines().filter_map(port)).take(SSH_PORTS_MAX).collect()
+    let mut servers = if sockets.is_empty() { Vec::new() } else { paths_in(Path::new("/proc")).unwrap_or_default() };
+    servers.retain(|process| is_server(process) && !is_session(process));
+    let descriptors = servers.iter().flat_map(|process| paths_in(&process.join("fd")).unwrap_or_default());
+    descriptors.filter_map(|descriptor| sockets.get(descriptor.read_link().ok()?.to_str()?).copied()).collect()
+}
+
+/// The ports on which the SSH server of this host listens, or systemd for it.
+async fn listening_ports() -> BTreeSet<u16> {
+    let mut ports = tokio::task::block_in_place(server_ports);
+    if Path::new("/run/systemd/system").exists() {
+        let arguments = ["list-sockets", "--no-legend", "--full", "ssh*.socket", "dropbear*.socket"];
+        match Tool::new("systemctl").args(arguments).within(ANSWER_TIMEOUT).run_successfully().await {
+            Ok(output) => {
+                let addresses = output.stdout.lines().filter_map(|line| line.split(' ').next()?.parse().ok());
+                let outside = addresses.filter(|address: &SocketAddr| !address.ip().is_loopback());
+                ports.extend(outside.map(|address| address.port()));
+            }
+            Err(fault) => tracing::warn!("deploy: cannot ask systemd for the sockets of SSH: {fault}"),
+        }
+    }
+    ports.into_iter().take(SSH_PORTS_MAX - 1).collect()
+}
+
+/// The ports that a trial would guard now.
+pub async fn ssh_ports(node: &Node) -> SshPorts {
+    let listening = listening_ports().await;
+    let witnesses = if listening.is_empty() { BTreeMap::new() } else { find_witnesses(node, &[]).await };
+    SshPorts { listening, guarded: witnesses.into_values().flat_map(|result| result.ports).collect() }
 }
 
 /// Chooses witnesses, and records what they reach before a change. Members of the Raft group come first.
@@ -55,7 +101,9 @@ pub async fn find_witnesses(node: &Node, ports: &[u16]) -> BTreeMap<String, Reac
     let mut hosts: Vec<_> = presence.silent.iter().filter(is_candidate).map(|(host, _)| host.as_str()).collect();
     hosts.sort_by_key(|host| !presence.masters.contains(*host));
     hosts.truncate(WITNESSES_MAX);
-    ask(node, |host| hosts.contains(&host), ssh_ports().into_iter().chain(ports.iter().copied()).collect()).await
+    // The usual port is tried in any case: another program may serve it.
+    let ports = listening_ports().await.into_iter().chain([SSH_PORT]).chain(ports.iter().copied()).collect();
+    ask(node, |host| hosts.contains(&host), ports).await
 }
 
 async fn ask(node: &Node, is_witness: impl Fn(&str) -> bool, ports: BTreeSet<u16>) -> BTreeMap<String, ReachResult> {

@@ -16,6 +16,7 @@ use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
 use mgmt_resources::system::selinux;
 use mgmt_resources::system::tools::Tool;
 
+use super::state::StateChange;
 use crate::service::pauses::{HostPause, PauseFile};
 use crate::service::program::RUNNING_PROGRAM;
 
@@ -186,9 +187,11 @@ impl RescuedService {
         let stopped = systemctl(&["stop", "--", &self.unit]).await;
         let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
         let mut state = directory.state()?;
-        state.turn_back("its agent did not start", unix_ms());
+        state.apply(&StateChange::TurnBack("its agent did not start".to_owned()), unix_ms());
         save_versioned(&directory.path("state"), &state)?;
-        directory.restore(&mut state, &pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await;
+        for remark in directory.restore(&state, &pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await {
+            state.apply(&remark, unix_ms());
+        }
         save_versioned(&directory.path("state"), &state)?;
         self.restore_program()?;
         drop(lock);

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_mesh::messages::printable;
 use serde::{Deserialize, Serialize};
 
+use super::labels::PinnedLabels;
+use crate::content_hash::ContentHash;
 use crate::deploy::messages::ReachResult;
 use crate::deploy::records::{HostReport, HostStage, OfferReport};
-use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
@@ -15,6 +17,10 @@ use crate::deploy::signed::trust::SiteTrust;
 
 /// Beyond this number of refused versions, all up to the oldest of them are refused.
 const REFUSED_MAX: usize = 64;
+/// A host can go back from this many versions in a row that are not done.
+const WAYS_BACK_MAX: usize = 8;
+/// A version with which the agent has to start more often than this is not good.
+const TRIAL_STARTS_MAX: u32 = 3;
 
 /// How a host was before its first change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,10 +47,57 @@ pub struct VersionTrial {
 }
 
 /// The version before the one that runs, while the way back is kept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WayBack {
     /// `None` for the host's own graph.
     pub runs: Option<Signed<DeployManifest>>,
+    /// If that one is not done either: the versions before it, the newest last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<Option<Signed<DeployManifest>>>,
+}
+
+/// A step from one stage to the next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StateChange {
+    /// The agent has started.
+    CountStart,
+    /// The trial of a version begins, of which the host has reported this.
+    Begin(Box<(Signed<DeployManifest>, OfferReport, TrialBaseline)>),
+    /// The version changes these resources, so their earlier failures are no excuse.
+    Count(BTreeSet<String>),
+    /// The changes are made, and the soak runs.
+    Settle,
+    /// The version on trial is good.
+    Confirm,
+    /// The host begins to go back, for this reason.
+    TurnBack(String),
+    /// Adds to that reason.
+    Remark(String),
+    /// The host is back, and refuses the version from now on.
+    FinishReturn,
+    /// The version that runs is done.
+    DropWayBack,
+    /// The host obeys no site any more.
+    Forget,
+}
+
+impl StateChange {
+    /// Whether the next step needs it on disk. All others are made anyway: a full disk must not keep a host from
+    /// going back.
+    pub const fn must_be_saved(&self) -> bool {
+        matches!(self, Self::Begin(_) | Self::DropWayBack)
+    }
+}
+
+/// What a host says about itself besides its memory.
+#[derive(Debug, Clone, Default)]
+pub struct HostStanding {
+    /// All its labels.
+    pub labels: HostLabels,
+    /// Those that it was given, and its identity.
+    pub pinned: PinnedLabels,
+    /// A resource of its graph that waits for a secret.
+    pub lacks_secret: Option<String>,
 }
 
 /// The memory of a host. It is on disk before each step that it describes.
@@ -82,7 +135,7 @@ impl HostDeployState {
 
     /// The files that must stay on disk.
     pub fn bundles(&self) -> impl Iterator<Item = BundleId> {
-        let earlier = self.way_back.iter().flat_map(|way| &way.runs);
+        let earlier = self.way_back.iter().flat_map(|way| way.earlier.iter().chain([&way.runs]).flatten());
         self.runs
             .iter()
             .chain(self.trial.iter().map(|trial| &trial.manifest))
@@ -97,32 +150,52 @@ impl HostDeployState {
         }
     }
 
-    /// Begins the trial of a version, of which it has reported this.
-    pub fn begin(
-        &mut self,
-        manifest: Signed<DeployManifest>,
-        offer: OfferReport,
-        baseline: TrialBaseline,
-        now_ms: u64,
-    ) {
-        self.trial = Some(VersionTrial { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
-        (self.way_back, self.tried) = (None, Some(OfferReport { stage: HostStage::Takes, ..offer }));
+    /// Makes a step.
+    pub fn apply(&mut self, change: &StateChange, now_ms: u64) {
+        match change {
+            StateChange::CountStart => {
+                self.trial.iter_mut().for_each(|trial| trial.starts += 1);
+                if self.trial.as_ref().is_some_and(|trial| trial.starts > TRIAL_STARTS_MAX) {
+                    self.turn_back(&format!("its agent has started {} times", TRIAL_STARTS_MAX + 1), now_ms);
+                }
+            }
+            StateChange::Begin(begun) => {
+                let (manifest, offer, baseline) = (**begun).clone();
+                self.trial = Some(VersionTrial { manifest, began_ms: now_ms, baseline, starts: 0, returns: false });
+                self.tried = Some(OfferReport { stage: HostStage::Takes, ..offer });
+            }
+            StateChange::Count(changed) => {
+                self.trial.iter_mut().for_each(|trial| trial.baseline.ignored.retain(|id| !changed.contains(id)));
+            }
+            StateChange::Settle => self.set_stage(HostStage::Watched, ""),
+            StateChange::Confirm => self.confirm(),
+            StateChange::TurnBack(why) => self.turn_back(why, now_ms),
+            StateChange::Remark(text) => {
+                self.tried.iter_mut().for_each(|offer| offer.why += &format!("; {}", printable(text)));
+            }
+            StateChange::FinishReturn => self.finish_return(),
+            StateChange::DropWayBack => self.way_back = None,
+            StateChange::Forget => *self = Self::default(),
+        }
     }
 
-    /// The version on trial is good.
-    pub fn confirm(&mut self) {
+    fn confirm(&mut self) {
         let Some(trial) = self.trial.take() else { return };
         self.refused.retain(|rank| *rank > trial.manifest.rank());
-        self.way_back = Some(WayBack { runs: self.runs.replace(trial.manifest) });
+        let mut earlier = self.way_back.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
+        earlier.drain(..earlier.len().saturating_sub(WAYS_BACK_MAX - 1));
+        self.way_back = Some(WayBack { runs: self.runs.replace(trial.manifest), earlier });
         self.set_stage(HostStage::Good, "");
     }
 
     /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
-    pub fn turn_back(&mut self, why: &str, now_ms: u64) {
+    fn turn_back(&mut self, why: &str, now_ms: u64) {
         if self.trial.is_none()
-            && let Some(way) = self.way_back.take()
-            && let Some(manifest) = std::mem::replace(&mut self.runs, way.runs)
+            && let Some(WayBack { runs, mut earlier }) = self.way_back.take()
+            && let Some(manifest) = std::mem::replace(&mut self.runs, runs)
         {
+            self.way_back = earlier.pop().map(|runs| WayBack { runs, earlier });
+            self.tried.iter_mut().for_each(|offer| offer.number = manifest.number);
             self.trial = Some(VersionTrial {
                 manifest,
                 began_ms: now_ms,
@@ -141,13 +214,7 @@ impl HostDeployState {
         }
     }
 
-    /// Adds to the reason for going back what could not be restored.
-    pub fn note_unrestored(&mut self, problem: &str) {
-        self.tried.iter_mut().for_each(|offer| offer.why += &format!("; not restored: {}", printable(problem)));
-    }
-
-    /// The host is back, and refuses the version from now on.
-    pub fn finish_return(&mut self) {
+    fn finish_return(&mut self) {
         self.refused.extend(self.trial.take().map(|trial| trial.manifest.rank()));
         if self.refused.len() > REFUSED_MAX {
             self.refused_up_to = self.refused.pop_first();
@@ -156,20 +223,29 @@ impl HostDeployState {
     }
 
     /// Sets the stage of the version that was tried last.
-    pub fn set_stage(&mut self, stage: HostStage, why: &str) {
+    fn set_stage(&mut self, stage: HostStage, why: &str) {
         self.tried.iter_mut().for_each(|offer| (offer.stage, offer.why) = (stage, printable(why)));
     }
 
     /// The report for a site, with what the host says about a version that it has not tried.
-    pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, labels: HostLabels) -> HostReport {
+    pub fn report(&self, site: ContentHash, offer: Option<OfferReport>, standing: HostStanding) -> HostReport {
         // A forged version with the same number must not hide how the trial of the real one has ended.
         let is_tried = |number| self.tried.as_ref().is_some_and(|tried| tried.number == number);
         let offer = offer.filter(|offer| offer.stage != HostStage::Waits || !is_tried(offer.number));
+        let (runs, mut offer) =
+            (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.tried.clone()));
+        // The host keeps the version, because going back would not bring the secret either.
+        if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Good)
+            && let Some(why) = standing.lacks_secret.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
+        {
+            (good.stage, good.why) = (HostStage::Waits, printable(&why));
+        }
         HostReport {
-            runs: self.runs.as_ref().filter(|runs| runs.site == site).map(|runs| (runs.number, runs.hash())),
-            offer: offer.or_else(|| self.tried.clone()),
+            runs: runs.map(|runs| (runs.number, runs.hash())),
+            offer,
             keys: self.trust.as_ref().map_or(0, |trust| trust.list().version),
-            labels,
+            labels: standing.labels,
+            member: Some((standing.pinned.peer, standing.pinned.labels)),
         }
     }
 }

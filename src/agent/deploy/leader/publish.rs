@@ -13,13 +13,14 @@ use mgmt_store::command::{Txn, TxnOp};
 use mgmt_store::model::limits::LEVEL_DEPLOYS;
 use mgmt_store::{Keyspace, PeerRole, StoreCallError};
 
+use crate::content_hash::ContentHash;
 use crate::deploy::messages::Publication;
 use crate::deploy::peers::STORE_TIMEOUT;
 use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, follow_key_lists, put_record, site_key};
 use crate::deploy::signed::command::{DeployDecision, OperatorAction, OperatorCommand};
-use crate::deploy::signed::hash::ContentHash;
 use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
 use crate::deploy::signed::trust::SiteTrust;
 
@@ -29,6 +30,8 @@ use super::task::{HostPresence, step_transaction};
 const SITES_MAX: usize = 16;
 /// The newest manifests that stay in the store, besides that of the version that is done.
 const MANIFESTS_KEPT: usize = 20;
+/// The signed commands that are kept for the labels of one host. One goes when later ones have changed all its labels.
+const LABEL_COMMANDS_MAX: usize = 32;
 /// A transaction fails if the leader has decided a step meanwhile.
 const ATTEMPTS_MAX: usize = 10;
 
@@ -68,6 +71,7 @@ pub async fn publish(node: &Node, site: ContentHash, publication: &Publication, 
                 Publication::Keys(list) => keys_transaction(records, trust.ok(), list, role),
                 Publication::Version { manifest, instead } => version_transaction(records, &trust?, manifest, *instead),
                 Publication::Decision(command) => decision_transaction(records, &trust?, command, &presence),
+                Publication::Labels(command) => labels_transaction(records, &trust?, command),
             }
         })?;
         let Some(txn) = txn else { return Ok(()) };
@@ -137,11 +141,14 @@ fn version_transaction(
     let mut then: Vec<_> =
         surplus.map(|number| TxnOp::Delete { key: site_key(records.site, &format!("m/{number}")) }).collect();
     let done = turn.done.filter(|done| *done != manifest.number);
+    let mut earlier = turn.earlier.clone();
+    earlier.extend(done.map(|done| (done, TurnState::Done)).into_iter().chain([(turn.number, turn.state)]));
+    earlier.retain(|number, _| manifests.contains_key(number) && *number != manifest.number);
     then.push(put_record(records.site, &format!("m/{}", manifest.number), manifest));
     then.push(put_record(
         records.site,
         "turn",
-        &DeployTurn { number: manifest.number, state: TurnState::Open, done, ..DeployTurn::default() },
+        &DeployTurn { number: manifest.number, state: TurnState::Open, done, earlier, ..DeployTurn::default() },
     ));
     Ok(Some(Txn {
         compare: vec![records.unchanged("turn"), records.unchanged(&format!("keys/{}", manifest.keys + 1))],
@@ -176,4 +183,42 @@ fn decision_transaction(
         apply_decision(&manifest, &turn, &hosts, decision, &by).map_err(|why| Failure::new(Exit::Failed, why))?;
     step.turn.back = (decision == DeployDecision::Back).then(|| command.clone().into());
     Ok(Some(step_transaction(records, &step)))
+}
+
+fn labels_transaction(
+    records: SiteRecords<'_>,
+    trust: &SiteTrust,
+    command: &Signed<OperatorCommand>,
+) -> Result<Option<Txn>, Failure> {
+    trust.check_command(command, unix_ms()).map_err(not_allowed)?;
+    let names = |command: &OperatorCommand| match &command.action {
+        OperatorAction::Label { changes, plan: false } => changes.keys().cloned().collect(),
+        _ => Vec::new(),
+    };
+    if names(command).is_empty() {
+        return Err(Failure::new(Exit::Usage, "the signed command changes no label"));
+    }
+    let mut txn = Txn::default();
+    for host in records.reports().into_keys().filter(|host| command.hosts.matches(host, &HostLabels::new())) {
+        let mut commands = records.label_commands(&host);
+        if commands.iter().any(|stored| stored.hash() == command.hash()) {
+            continue;
+        } else if commands.iter().any(|stored| stored.time_ms >= command.time_ms) {
+            let why = format!("the labels of {host} have a later change: compare the clocks, and try again");
+            return Err(Failure::new(Exit::TryAgain, why));
+        }
+        commands.push(command.clone());
+        let mut changed_later = BTreeSet::new();
+        commands.reverse();
+        commands
+            .retain(|stored| names(stored).into_iter().filter(|name| changed_later.insert(name.clone())).count() > 0);
+        commands.reverse();
+        if commands.len() > LABEL_COMMANDS_MAX {
+            let why = format!("{host} has {LABEL_COMMANDS_MAX} changes of labels: name all its labels in one command");
+            return Err(Failure::new(Exit::Failed, why));
+        }
+        txn.compare.push(records.unchanged(&format!("labels/{host}")));
+        txn.then.push(put_record(records.site, &format!("labels/{host}"), &commands));
+    }
+    Ok((!txn.then.is_empty()).then_some(txn))
 }

@@ -211,9 +211,11 @@ impl<'r> Rollout<'r> {
                 Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Halted, why),
                 Some((host, HostProgress::Late(why))) => {
                     let own = host.offer(self.manifest.number).filter(|offer| !offer.why.is_empty());
+                    let has_taken = host.report.runs.is_some_and(|(number, _)| number == self.manifest.number);
+                    let state = if has_taken { "has taken it, and waits" } else { "did not begin" };
                     return (
                         TurnState::Stopped,
-                        own.map_or(why, |offer| format!("{} did not begin: {}", host.name, offer.why)),
+                        own.map_or(why, |offer| format!("{} {state}: {}", host.name, offer.why)),
                     );
                 }
                 Some((_, HostProgress::Good | HostProgress::Failed(_))) | None => {

@@ -9,9 +9,10 @@ use mgmt_store::command::Txn;
 use mgmt_store::{Space, StoreCallError};
 use tokio::time::{Instant, sleep};
 
+use crate::content_hash::ContentHash;
 use crate::deploy::peers::{STORE_TIMEOUT, changed_below};
 use crate::deploy::records::{DeployTurn, SiteRecords, TurnState, all_sites, put_record};
-use crate::deploy::signed::hash::ContentHash;
+use crate::deploy::signed::keys::KeyList;
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::text::Signed;
 
@@ -170,9 +171,13 @@ async fn step(
         (step.turn != turn || !step.permits.is_empty()).then(|| (step_transaction(records, &step), step.turn))
     });
     let Some((txn, turn)) = decided else { return Ok(()) };
+    let keys = node.store.read(|keyspace| SiteRecords { keyspace, site }.get::<Signed<KeyList>>("keys/1"));
+    let name = keys.map_or_else(|| site.to_string(), |list| list.name.clone());
     match (node.client.txn(txn, STORE_TIMEOUT).await?.1, turn.state) {
-        (true, TurnState::Done) => tracing::info!("deploy: {} is done", turn.number),
-        (true, TurnState::Stopped) => tracing::warn!("deploy: {} stopped: {}", turn.number, Escaped(&turn.why)),
+        (true, TurnState::Done) => tracing::info!("deploy: {} of {} is done", turn.number, Escaped(&name)),
+        (true, TurnState::Stopped) => {
+            tracing::warn!("deploy: {} of {} stopped: {}", turn.number, Escaped(&name), Escaped(&turn.why))
+        }
         _ => {}
     }
     Ok(())

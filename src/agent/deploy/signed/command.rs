@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::hash::ContentHash;
 use super::keys::KeyRight;
 use super::manifest::BundleId;
 use super::selector::HostSelector;
 use super::text::SignedKind;
+use crate::content_hash::ContentHash;
 
 /// A signed command counts for this long after its time, and before it on a host whose clock is late.
 pub const COMMAND_LIFE_MS: u64 = 600_000;
@@ -40,7 +40,12 @@ pub enum OperatorAction {
     Resume { targets: Vec<String> },
     /// Decide about the deploy of this manifest. `decisions` counts earlier ones, so that none can be repeated.
     Decide { manifest: ContentHash, decisions: u32, decision: DeployDecision },
+    /// Set or remove labels, or only plan the running graph with them.
+    Label { changes: LabelChanges, plan: bool },
 }
+
+/// New values of labels, by name. `None` removes a label.
+pub type LabelChanges = std::collections::BTreeMap<String, Option<String>>;
 
 /// What a person decides about a deploy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +64,8 @@ impl OperatorAction {
     pub const fn authority(&self) -> (KeyRight, bool) {
         match self {
             Self::Plan { files: Some(_), guards } => (KeyRight::Deploy, *guards),
+            // Labels choose what runs.
+            Self::Label { plan, .. } => (KeyRight::Deploy, !*plan),
             Self::Decide { .. } => (KeyRight::Deploy, false),
             Self::Plan { files: None, .. } | Self::Pause { .. } | Self::Resume { .. } => (KeyRight::Command, false),
         }

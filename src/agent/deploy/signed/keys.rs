@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::hash::ContentHash;
-use super::site::check_name;
 use super::text::{OperatorKey, SIGNATURES_MAX, Signed, SignedKind};
+use crate::content_hash::ContentHash;
+use crate::obeyed_site::check_name;
 
 /// How long a list is valid: a year.
 pub const KEY_LIST_LIFE_S: u64 = 366 * 86_400;

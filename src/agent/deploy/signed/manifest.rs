@@ -1,11 +1,12 @@
 //! The manifest: one version of a site, with the rules of its deploy.
 
+use super::selector::{HostLabels, HostSelector};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::hash::ContentHash;
 use super::text::SignedKind;
+use crate::content_hash::ContentHash;
 
 /// The most ports of `reach`, and the most commands of `checks` and of `undo`.
 pub const POLICY_ITEMS_MAX: usize = 8;
@@ -37,6 +38,30 @@ pub struct DeployPolicy {
     pub checks: Vec<String>,
     /// Shell commands that run when a host has gone back.
     pub undo: Vec<String>,
+    /// Further checks. They stand apart, so that older hosts can take the versions that have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limited_checks: Vec<LimitedCheck>,
+}
+
+/// A check that is for some hosts, or counts only after the change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LimitedCheck {
+    /// The shell command.
+    pub cmd: String,
+    /// The hosts that run it.
+    pub hosts: HostSelector,
+    /// Whether it must pass before the change too.
+    pub before: bool,
+}
+
+/// When checks run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckTime {
+    /// Before the host takes the version.
+    BeforeChange,
+    /// During its trial.
+    AfterChange,
 }
 
 impl Default for DeployPolicy {
@@ -48,6 +73,7 @@ impl Default for DeployPolicy {
             reach: Vec::new(),
             checks: Vec::new(),
             undo: Vec::new(),
+            limited_checks: Vec::new(),
         }
     }
 }
@@ -63,6 +89,14 @@ impl DeployPolicy {
         Duration::from_millis(self.limit_ms)
     }
 
+    /// The commands that this host runs.
+    pub fn checks_for(&self, host: &str, labels: &HostLabels, time: CheckTime) -> Vec<String> {
+        let is_due = |check: &&LimitedCheck| {
+            (check.before || time == CheckTime::AfterChange) && check.hosts.matches(host, labels)
+        };
+        self.checks.iter().chain(self.limited_checks.iter().filter(is_due).map(|check| &check.cmd)).cloned().collect()
+    }
+
     /// Checks the limits.
     ///
     /// # Errors
@@ -70,7 +104,10 @@ impl DeployPolicy {
     pub fn validate(&self) -> Result<(), String> {
         if self.limit_ms > TIME_MS_MAX || self.soak_ms >= self.limit_ms {
             Err("`limit` must be longer than `soak`, and 24 hours at most".to_owned())
-        } else if [self.reach.len(), self.checks.len(), self.undo.len()].iter().any(|count| *count > POLICY_ITEMS_MAX) {
+        } else if [self.reach.len(), self.checks.len() + self.limited_checks.len(), self.undo.len()]
+            .iter()
+            .any(|count| *count > POLICY_ITEMS_MAX)
+        {
             Err(format!("`reach`, `checks` and `undo` have at most {POLICY_ITEMS_MAX} items each"))
         } else {
             Ok(())

@@ -13,6 +13,12 @@ const SELECTOR_BYTES_MAX: usize = 1024;
 /// The labels of a host, by name.
 pub type HostLabels = BTreeMap<String, String>;
 
+/// Labels as a person reads them.
+pub fn label_list(labels: &HostLabels) -> String {
+    let pairs: Vec<_> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    if pairs.is_empty() { "none".to_owned() } else { pairs.join(", ") }
+}
+
 /// Terms with commas between them. Names are alternatives, and so are the values of one label. All else must hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -4,17 +4,20 @@ use std::ops::Deref;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use ssh_key::{Algorithm, EcdsaCurve, HashAlg, PublicKey, SshSig};
+use ssh_key::{Algorithm, EcdsaCurve, HashAlg, LineEnding, PrivateKey, PublicKey, SshSig};
 
 use mgmt_mesh::messages::printable;
 
-use super::hash::ContentHash;
+use crate::content_hash::ContentHash;
 
 /// The longest text.
 pub const SIGNED_TEXT_BYTES_MAX: usize = 16 << 10;
 /// The most signatures of one text, and the longest one.
 pub const SIGNATURES_MAX: usize = 8;
 const SIGNATURE_BYTES_MAX: usize = 4 << 10;
+
+/// The library verifies no signature of a longer key.
+const RSA_BITS: std::ops::RangeInclusive<u32> = 2048..=8192;
 
 /// A kind of text that operators sign.
 pub trait SignedKind: Serialize + DeserializeOwned {
@@ -125,10 +128,10 @@ impl OperatorKey {
             | Algorithm::SkEd25519
             | Algorithm::SkEcdsaSha2NistP256
             | Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 } => {}
-            Algorithm::Rsa { .. } if key.key_data().rsa().is_some_and(|key| key.key_size() >= 2048) => {}
+            Algorithm::Rsa { .. } if key.key_data().rsa().is_some_and(|key| RSA_BITS.contains(&key.key_size())) => {}
             _ => {
                 return Err(
-                    "its type is not supported: use ed25519, ed25519-sk, ecdsa-sk, ecdsa of 256 bits, or RSA of 2048 bits or more",
+                    "its type is not supported: use ed25519, ed25519-sk, ecdsa-sk, ecdsa of 256 bits, or RSA of 2048 to 8192 bits",
                 );
             }
         }
@@ -138,6 +141,34 @@ impl OperatorKey {
     /// The fingerprint, as `ssh-keygen -l` prints it.
     pub fn fingerprint(&self) -> String {
         self.0.fingerprint(HashAlg::Sha256).to_string()
+    }
+}
+
+/// A private key in the format of OpenSSH. Its public half is readable without the passphrase.
+pub struct PrivateKeyFile(PrivateKey);
+
+impl PrivateKeyFile {
+    /// Also takes the line ends and indentation that a key gets in the variables of a CI system.
+    pub fn parse(text: &str) -> Option<Self> {
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        PrivateKey::from_openssh(lines.flat_map(|line| [line, "\n"]).collect::<String>()).ok().map(Self)
+    }
+
+    /// The line that its `.pub` file would have.
+    pub fn public_line(&self) -> String {
+        self.0.public_key().to_openssh().expect("a key that was parsed can be written")
+    }
+
+    /// The signature, if this is an ed25519 key without a passphrase. Others are left to `ssh-keygen`.
+    pub fn sign(&self, namespace: &str, text: &str) -> Option<String> {
+        let key = Some(&self.0).filter(|key| key.algorithm() == Algorithm::Ed25519 && !key.is_encrypted())?;
+        key.sign(namespace, HashAlg::Sha512, text.as_bytes()).ok()?.to_pem(LineEnding::LF).ok()
+    }
+}
+
+impl std::fmt::Debug for PrivateKeyFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PrivateKeyFile")
     }
 }
 

@@ -6,10 +6,10 @@ use mgmt_base::plural::counted;
 use mgmt_base::time::rfc3339_of_ms;
 
 use super::command::{COMMAND_LIFE_MS, OperatorCommand};
-use super::hash::ContentHash;
 use super::keys::{KeyList, KeyRight};
 use super::manifest::DeployManifest;
 use super::text::{Signed, SignedKind};
+use crate::content_hash::ContentHash;
 
 /// A list of keys to which a chain of signatures leads from the first list of its site.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,6 +52,9 @@ impl AgentControlHandler {
         }
         let mut notes = locked(&self.graph_warnings).clone();
         notes.extend(objections.notes);
+        let (unrestored, kept) = self.deploys.leftover_remarks();
+        warnings.extend(unrestored);
+        notes.extend(kept);
         notes.extend(self.host.safety.undo.as_ref().and_then(|store| store.shortage_warning()));
         (warnings, notes)
     }

@@ -8,6 +8,7 @@ use mgmt_site::assemble::convert::{self, ValueError};
 use mgmt_site::document::YamlNode;
 use serde_json::{Value, json};
 
+use crate::obeyed_site::ObeyedSite;
 use crate::service::metrics::parse_metrics_address;
 
 /// Relative paths start at `directory`.
@@ -22,6 +23,7 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "noop" | "mesh.new_cluster" | "mesh.leave_on_exit" | "mesh.mesh_converged" | "mesh.no_network" => {
             json!(convert::boolean(node)?)
         }
+        "obey" => json!(text()?.parse::<ObeyedSite>().map_err(invalid)?),
         "removals" => json!(convert::removal_limit(node)?),
         "undo.versions" | "undo.files" | "undo.days" | "history.days" => json!(convert::count(node)?),
         "undo.file_size" | "undo.size" | "history.size" => json!(

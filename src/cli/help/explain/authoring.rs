@@ -69,7 +69,7 @@ pub const DEPLOY: ProseTopic = ProseTopic {
     names: &["deploy", "deploys"],
     paragraphs: &[
         "deploy: how `mgmt deploy` tries a version of this site. It counts in the graph file that is deployed, not in \
-         modules, and takes no expressions. Options of `mgmt deploy` win.",
+         modules, and takes no expressions. Options of `mgmt deploy` win, but --site must agree with `site`.",
     ],
     keys: &[
         key_doc("site", "", "The name of the site. A folder that names it cannot go to another one by mistake."),
@@ -78,7 +78,12 @@ pub const DEPLOY: ProseTopic = ProseTopic {
         key_doc("limit", "30m", "A host that is not good after this time goes back."),
         key_doc("failures", "0", "How many hosts may fail before the deploy stops."),
         key_doc("reach", "", "TCP ports, besides that of SSH, which other hosts must still reach."),
-        key_doc("checks", "", "Shell commands that must pass on each host, before and after the change."),
+        key_doc(
+            "checks",
+            "",
+            "Shell commands that must pass on each host, before and after the change. A map has `cmd`, `hosts` to \
+             choose hosts, and `before: false` for a check that counts only afterwards.",
+        ),
         key_doc("undo", "", "Shell commands that run on a host when its old files are back."),
         key_doc("agent", "", "The oldest version of mgmt that may take it."),
     ],
@@ -90,6 +95,9 @@ pub const DEPLOY: ProseTopic = ProseTopic {
   - 443
   checks:
   - test -s /etc/hosts
+  - cmd: curl -fs localhost/health
+    hosts: role=web
+    before: false
 resources:
   noop:
   - name: ready

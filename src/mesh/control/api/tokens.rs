@@ -7,9 +7,8 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use mgmt_consensus::pki::token::JoinToken;
-use mgmt_store::Key;
 use mgmt_store::model::record;
-use mgmt_store::{CommandBody, PeerRole, StoreHandle};
+use mgmt_store::{CommandBody, Key, Keyspace, PeerRole, Space, StoreHandle};
 
 use crate::control::api::cluster::parse_host;
 use crate::control::api::errors::{self, ADMIN_TIMEOUT};
@@ -37,7 +36,7 @@ pub async fn create(
         .ok_or_else(|| Failure::new(Exit::Usage, format!("'{role}' is not a role: use agent, master or admin")))?;
     let only_host = only_host.map(parse_host).transpose()?;
     let token = draw_token(node)?;
-    let now_ms = unix_ms().max(node.store.read(mgmt_store::Keyspace::now_ms));
+    let now_ms = unix_ms().max(node.store.read(Keyspace::now_ms));
     let expires_ms = now_ms.saturating_add(ttl_s.saturating_mul(1000));
     let record = record::TokenRecord {
         public_key: token.public_key(),
@@ -71,8 +70,11 @@ pub async fn create(
 pub(super) async fn add_labels(
     node: &Node,
     token: NewToken,
-    labels: BTreeMap<String, String>,
+    mut labels: BTreeMap<String, String>,
 ) -> Result<NewToken, Failure> {
+    if let Some(host) = token.host.as_ref().filter(|_| labels.is_empty()) {
+        labels = node.store.read(|keyspace| inherited_labels(keyspace, host)).unwrap_or_default();
+    }
     if !labels.is_empty() {
         let key = Key::parse(&format!("{}{}", Key::TOKEN_LABELS, token.id));
         let key = key.expect("the id of a token is a name");
@@ -80,6 +82,14 @@ pub(super) async fn add_labels(
         result.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
     }
     Ok(NewToken { labels: Some(labels), ..token })
+}
+
+/// The labels of a host's last token. One that obeys a site has a report, from which its successor takes newer ones.
+fn inherited_labels(keyspace: &Keyspace, host: &str) -> Option<BTreeMap<String, String>> {
+    let report = format!("/h/{host}");
+    let has_report = keyspace.prefix(Space::Deploys.prefix()).any(|(key, _)| key.as_str().ends_with(&report));
+    let entry = keyspace.get(&format!("{}{host}", Key::HOST_LABELS)).filter(|_| !has_report)?;
+    serde_json::from_slice(&entry.value).ok()
 }
 
 fn draw_token(node: &Node) -> Result<JoinToken, Failure> {

@@ -8,11 +8,7 @@ use foldhash::{HashMap, HashMapExt as _};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, is_normalized, split_path};
 
-/// Resolves paths with the symbolic links of this host and those that the graph creates.
-pub(crate) fn real_paths_of<'a>(relations: impl IntoIterator<Item = &'a ResourceRelations>) -> RealPaths {
-    let links = relations.into_iter().filter_map(|found| Some((found.links_to.as_ref()?, found.owns.as_ref()?)));
-    RealPaths::with_planned_links(links.map(|(target, path)| (path.clone(), target.clone())).collect())
-}
+use crate::assemble::claims::real_paths_of;
 
 /// Adds a second key for each path that leads through a link.
 pub(crate) fn add_real_paths(relations: &mut [ResourceRelations]) {

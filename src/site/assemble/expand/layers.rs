@@ -182,7 +182,7 @@ impl Expander<'_> {
             Err(SecretError::NoKey { names }) => {
                 let reason = match site.other_host {
                     Some(_) => format!("the secret {shown}, which is not opened here: add --identity KEY"),
-                    None => format!("the secret {shown}, which this host cannot open: run `mgmt secret rekey`"),
+                    None => format!("the secret {shown}{}", crate::exports::NOT_FOR_THIS_HOST),
                 };
                 Ok(Err((names, Unavailable::Waiting(reason.into()))))
             }

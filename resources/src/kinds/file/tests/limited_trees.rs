@@ -38,7 +38,7 @@ fn ignored_names_are_not_copied_purged_changed_or_entered() {
 fn a_purge_keeps_the_directories_above_an_ignored_name() {
     let bench = bench_with("to/d/e/x.keep to/d/e/y to/d/f/z to/g/h/i");
     let drift = bench.converge(&[TO, RECURSE, PURGE, ("ignore", "*.keep")]).0;
-    assert_eq!(drift, "d/e/y is not managed, d/f is not managed, g is not managed");
+    assert_eq!(drift, "d/e/y will be deleted, d/f will be deleted, g will be deleted");
     assert_eq!(bench.tree("to"), "d d/e d/e/x.keep");
 }
 

@@ -51,7 +51,7 @@ fn a_link_to_a_directory_serves_as_that_directory() {
     assert_eq!(bench.mode("run"), 0o750);
     bench.write("from/new", "x");
     let tree = [("path", "var-run/"), ("source", "from/"), ("recurse", "true"), ("purge", "true"), ("force", "true")];
-    assert_eq!(bench.converge(&tree).0, "new missing, old is not managed");
+    assert_eq!(bench.converge(&tree).0, "new missing, old will be deleted");
     assert_eq!((bench.tree("run"), bench.path("var-run").is_symlink()), ("new".to_owned(), true));
     fs::remove_dir_all(bench.path("run")).unwrap();
     assert!(bench.check(&directory).contains("there is a symbolic link where a directory is wanted"));

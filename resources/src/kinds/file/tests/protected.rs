@@ -17,7 +17,7 @@ fn protected_paths_and_their_parents_are_never_removed() {
     symlink("var", bench.path("alias")).unwrap();
     assert!(bench.check(&removal("alias/lib/")).contains("must stay"), "another name of the path changes nothing");
     let purge = [("path", "var/"), ("recurse", "true"), ("purge", "true")];
-    assert_eq!(bench.converge(&purge).0, "lib/other is not managed");
+    assert_eq!(bench.converge(&purge).0, "lib/other will be deleted");
     assert_eq!(bench.tree("var"), "lib lib/state lib/state/log");
 }
 

@@ -74,7 +74,7 @@ fn purge_removes_members_that_neither_source_nor_graph_has() {
     bench.write("to/gone/x/y", "x");
     bench.graph_paths.owned.insert(bench.path("to/deep/kept"));
     let result = bench.converge(&with(&[("purge", "true")]));
-    assert_eq!(result.0, "a missing, b is not managed, deep/lost is not managed and 1 more");
+    assert_eq!(result.0, "a missing, b will be deleted, deep/lost will be deleted and 1 more");
     assert_eq!(bench.tree("to"), "a deep deep/kept");
 }
 
@@ -140,7 +140,7 @@ fn members_that_another_resource_copies_are_not_purged() {
         bench.graph_paths.owned.insert(bench.path(tree));
         bench.graph_paths.filled.insert(bench.path(tree), bench.path("elsewhere"));
     }
-    assert_eq!(bench.converge(&with(&[("purge", "true")])).0, "lost is not managed");
+    assert_eq!(bench.converge(&with(&[("purge", "true")])).0, "lost will be deleted");
     assert_eq!(bench.tree("to"), "both both/theirs only only/theirs");
     let inner = bench.built(&[("path", "to/only/"), ("source", "from/"), ("recurse", "true")]).unwrap();
     assert_eq!(inner.relations.copies_from, Some(bench.path("from")));
@@ -163,7 +163,7 @@ fn purge_keeps_what_other_resources_use_or_provide() {
         ..ResourceRelations::default()
     };
     bench.graph_paths.add(&relations);
-    assert_eq!(bench.converge(&PURGED).0, "deep/lost is not managed, lost is not managed");
+    assert_eq!(bench.converge(&PURGED).0, "deep/lost will be deleted, lost will be deleted");
     assert_eq!(bench.tree("d"), "app app/a app/a/b deep deep/marker edited home home/work home/work/x");
 }
 
@@ -181,7 +181,7 @@ fn purge_recognises_paths_behind_links() {
     bench.graph_paths.links.insert(bench.path("soon"), "d/v3".into());
     bench.graph_paths.owned.insert(bench.path("soon/conf"));
     bench.write("d/v3/conf", "x");
-    assert_eq!(bench.converge(&PURGED).0, "v1/lost is not managed, v2 is not managed");
+    assert_eq!(bench.converge(&PURGED).0, "v1/lost will be deleted, v2 will be deleted");
     assert_eq!(bench.tree("d"), "current link real v1 v1/conf v3 v3/conf");
 }
 
@@ -190,7 +190,7 @@ fn a_purge_inside_of_a_used_directory_still_removes() {
     let mut bench = Bench::new();
     bench.write("d/lost", "x");
     bench.graph_paths.used.extend([bench.path("d"), bench.path("")]);
-    assert_eq!(bench.converge(&PURGED).0, "lost is not managed");
+    assert_eq!(bench.converge(&PURGED).0, "lost will be deleted");
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl PlannedPurge<'_> {
             }
             _ => None,
         };
-        let remark = (unkept > 0).then(|| format!("{unkept} of the removals cannot be undone"));
+        let remark = (unkept > 0).then(|| format!("{unkept} of the removals {}", crate::safety::undo::NO_UNDO));
         if let Some(why) = why {
             let (plural, remark) =
                 (if items.len() == 1 { "" } else { "s" }, remark.map_or(String::new(), |remark| format!("; {remark}")));

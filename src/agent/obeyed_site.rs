@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::hash::ContentHash;
+use crate::content_hash::ContentHash;
 
 const NAME_BYTES_MAX: usize = 64;
 

@@ -1,0 +1,274 @@
+//! The order in which a host plans, saves, switches and goes back. Pure: events in, actions out.
+//!
+//! The agent and the simulation both run it. They carry out the actions of a list in their order. The first one that
+//! yields an event ends the list, and a list without one yields [`DeployEvent::Done`].
+//!
+//! The host may crash between any two actions, and the machine then starts again from the saved state alone. So:
+//!
+//! - The restore point and the rescue exist before the trial is saved, and that before the first change.
+//! - The decision to go back is saved before anything is restored. Restoring can be repeated.
+//! - Nothing repairs while files are restored.
+//! - A restore point goes only when the saved state no longer needs it.
+
+mod actions;
+mod watch;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use mgmt_consensus::mutant::{self, Mutant};
+
+use crate::content_hash::ContentHash;
+use crate::deploy::records::{HostStage, OfferReport};
+use crate::deploy::signed::manifest::DeployManifest;
+use crate::deploy::signed::text::Signed;
+use crate::obeyed_site::ObeyedSite;
+
+use super::choice::{OfferedVersion, SiteOffer, time_to_wait};
+use super::state::{HostDeployState, StateChange, TrialBaseline};
+
+pub use actions::{DeployAction, DeployEvent, DeployMoment, TrialSample};
+use watch::TrialWatch;
+
+/// The delay before a version that waits is planned again: at least the first, and the second as a multiple of the
+/// work.
+pub const WAIT_DELAY: Duration = Duration::from_secs(3);
+const WAIT_REST_FACTOR: u32 = 50;
+/// A plan that is older than this is made again before the version is taken.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A version that this host has planned.
+#[derive(Debug)]
+struct PreparedVersion {
+    known_since: Duration,
+    planned_at: Duration,
+    retry_at: Duration,
+    report: OfferReport,
+}
+
+/// The work on one offer.
+#[derive(Debug)]
+struct OfferRound {
+    offer: SiteOffer,
+    /// The versions that are left.
+    versions: VecDeque<OfferedVersion>,
+    /// The report on the last one that was dealt with.
+    last: Option<OfferReport>,
+    /// When to deal with the offer again if it does not change.
+    delay: Option<Duration>,
+}
+
+/// A version of a round that an action is about.
+#[derive(Debug)]
+struct Candidate {
+    round: OfferRound,
+    manifest: Signed<DeployManifest>,
+    is_permitted: bool,
+    since: Duration,
+}
+
+#[derive(Debug, Default)]
+enum Phase {
+    /// The saved state says what comes next.
+    #[default]
+    Between,
+    Planning(Box<Candidate>),
+    /// From the claim to the first change.
+    Beginning(Box<Candidate>),
+    Watching(Box<TrialWatch>),
+}
+
+/// The deploys of one agent, from its start.
+#[derive(Debug)]
+pub struct DeployMachine {
+    host: String,
+    phase: Phase,
+    prepared: BTreeMap<ContentHash, PreparedVersion>,
+    /// The last report on a version that the host has not tried.
+    reported: Option<OfferReport>,
+}
+
+impl DeployMachine {
+    /// What an agent does before its engine starts, when it has saved [`StateChange::CountStart`].
+    pub fn before_start(state: &HostDeployState) -> Option<DeployAction> {
+        match state.trial.as_ref()?.returns {
+            true => Some(DeployAction::Restore),
+            false => (!mutant::is(Mutant::RestorePointNotReopened)).then_some(DeployAction::OpenRestorePoint),
+        }
+    }
+
+    /// The machine of this host. Its first event is [`DeployEvent::Done`].
+    pub fn new(host: &str) -> Self {
+        Self { host: host.to_owned(), phase: Phase::Between, prepared: BTreeMap::new(), reported: None }
+    }
+
+    /// Returns the next actions. `state` has all changes that earlier actions have saved.
+    pub fn handle(&mut self, event: DeployEvent, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
+        match (std::mem::take(&mut self.phase), event) {
+            (Phase::Watching(mut watch), event) => {
+                let actions = watch.handle(event, state, now.elapsed);
+                if !watch.has_ended() {
+                    self.phase = Phase::Watching(watch);
+                }
+                actions
+            }
+            (Phase::Planning(candidate), DeployEvent::Planned(report)) => self.planned(candidate, report, now),
+            (Phase::Beginning(candidate), DeployEvent::Claimed(Some(baseline))) => {
+                self.begin(candidate, baseline, state)
+            }
+            (Phase::Beginning(candidate), DeployEvent::Claimed(None)) => self.pass(*candidate, now),
+            (Phase::Beginning(candidate), DeployEvent::Failed(why)) => {
+                if let Some(prepared) = self.prepared.get_mut(&candidate.manifest.hash()) {
+                    prepared.report = OfferReport::waiting(candidate.manifest.number, &why);
+                    prepared.retry_at = now.elapsed + 3 * WAIT_DELAY;
+                }
+                [DeployAction::CloseRestorePoint, DeployAction::DisarmRescue]
+                    .into_iter()
+                    .chain(self.pass(*candidate, now))
+                    .collect()
+            }
+            (Phase::Beginning(_), DeployEvent::Loaded { changed, problem }) => {
+                let changes = [Some(StateChange::Count(changed)), problem.map(StateChange::TurnBack)];
+                changes.into_iter().flatten().map(DeployAction::Save).collect()
+            }
+            (_, DeployEvent::Offer(offered)) => self.open_round(&offered.0, offered.1, state, now),
+            (_, DeployEvent::NoSite) => {
+                self.reported = None;
+                let forget = [DeployAction::Save(StateChange::Forget), DeployAction::DiscardRestorePoints];
+                forget.into_iter().chain(state.runs.is_some().then_some(DeployAction::LoadOwnGraph)).collect()
+            }
+            (_, DeployEvent::Failed(why)) => vec![DeployAction::Warn(why), DeployAction::AwaitOffer(Some(WAIT_DELAY))],
+            _ => self.resume(state, now),
+        }
+    }
+
+    fn resume(&mut self, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
+        let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
+        self.reported = None;
+        if !trial.returns {
+            self.phase = Phase::Watching(Box::new(TrialWatch::new(&trial.manifest.policy, now.elapsed)));
+            return vec![DeployAction::Sample(Duration::ZERO)];
+        }
+        let stop_repairs = (!mutant::is(Mutant::RestoredWhileRepairing)).then_some(DeployAction::StopRepairs);
+        let rest = [
+            DeployAction::CloseRestorePoint,
+            DeployAction::Restore,
+            DeployAction::LoadEarlier,
+            DeployAction::Save(StateChange::FinishReturn),
+            DeployAction::DisarmRescue,
+        ];
+        stop_repairs.into_iter().chain(rest).collect()
+    }
+
+    fn open_round(
+        &mut self,
+        site: &ObeyedSite,
+        offer: SiteOffer,
+        state: &HostDeployState,
+        now: DeployMoment,
+    ) -> Vec<DeployAction> {
+        if let Some(by) = offer.taken_back_by(state) {
+            return vec![DeployAction::Save(StateChange::TurnBack(format!("taken back by {by}")))];
+        } else if state.way_back.is_some() && offer.turn.done == state.runs.as_ref().map(|runs| runs.number) {
+            return vec![
+                DeployAction::Save(StateChange::DropWayBack),
+                DeployAction::DiscardRestorePoints,
+                DeployAction::DiscardFiles,
+            ];
+        }
+        let versions = offer.versions(state, site, now.unix_ms);
+        self.prepared.retain(|hash, _| {
+            versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
+        });
+        self.continue_round(OfferRound { offer, versions: versions.into(), last: None, delay: None }, now)
+    }
+
+    fn continue_round(&mut self, mut round: OfferRound, now: DeployMoment) -> Vec<DeployAction> {
+        while let Some(OfferedVersion { number, manifest, is_permitted }) = round.versions.pop_front() {
+            match manifest {
+                Ok(manifest) => {
+                    return self
+                        .consider(Box::new(Candidate { round, manifest, is_permitted, since: now.elapsed }), now);
+                }
+                Err(why) => round.last = Some(OfferReport::waiting(number, &format!("refused: {why}"))),
+            }
+        }
+        // The reason why a host did not take a stopped version stays.
+        let stays = |report: &OfferReport| report.number == round.offer.turn.number && report.stage == HostStage::Waits;
+        self.reported = round.last.or(self.reported.take().filter(stays));
+        vec![DeployAction::Report(self.reported.clone()), DeployAction::AwaitOffer(round.delay)]
+    }
+
+    /// How long the host must still wait for a version; `None` without a permit.
+    fn wait_for(&self, candidate: &Candidate, now: DeployMoment) -> Option<Duration> {
+        let known_since = self.prepared.get(&candidate.manifest.hash()).map_or(now.elapsed, |known| known.known_since);
+        let known_for = now.elapsed.saturating_sub(known_since);
+        candidate.is_permitted.then(|| time_to_wait(&candidate.manifest, &self.host, known_for, now.unix_ms))
+    }
+
+    fn consider(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
+        let is_due = self.wait_for(&candidate, now) == Some(Duration::ZERO);
+        let is_current = |known: &PreparedVersion| match known.report.stage {
+            HostStage::Waits => now.elapsed < known.retry_at,
+            _ => !is_due || now.elapsed < known.planned_at + PLAN_AGE_MAX,
+        };
+        if self.prepared.get(&candidate.manifest.hash()).is_some_and(is_current) {
+            return self.claim(candidate, now);
+        }
+        let plan = DeployAction::Plan(Box::new(candidate.manifest.clone()));
+        self.phase = Phase::Planning(candidate);
+        vec![plan]
+    }
+
+    fn planned(&mut self, candidate: Box<Candidate>, report: OfferReport, now: DeployMoment) -> Vec<DeployAction> {
+        let (hash, since) = (candidate.manifest.hash(), candidate.since);
+        let rest = (now.elapsed.saturating_sub(since) * WAIT_REST_FACTOR).clamp(WAIT_DELAY, 20 * WAIT_DELAY);
+        let known_since = self.prepared.get(&hash).map_or(since, |known| known.known_since);
+        self.prepared
+            .insert(hash, PreparedVersion { known_since, planned_at: now.elapsed, retry_at: since + rest, report });
+        self.claim(candidate, now)
+    }
+
+    /// Claims the permit for a version that is planned, if its time has come.
+    fn claim(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
+        let report = &self.prepared[&candidate.manifest.hash()].report;
+        if report.stage != HostStage::Has || self.wait_for(&candidate, now) != Some(Duration::ZERO) {
+            return self.pass(*candidate, now);
+        }
+        let claim = Box::new((candidate.manifest.clone(), report.clone(), candidate.round.offer.clone()));
+        self.phase = Phase::Beginning(candidate);
+        vec![DeployAction::Claim(claim)]
+    }
+
+    /// Goes on to the next version of the round.
+    fn pass(&mut self, candidate: Candidate, now: DeployMoment) -> Vec<DeployAction> {
+        let prepared = &self.prepared[&candidate.manifest.hash()];
+        let delay = match prepared.report.stage {
+            HostStage::Waits => Some(prepared.retry_at.saturating_sub(now.elapsed)),
+            _ => self.wait_for(&candidate, now).map(|wait| if wait.is_zero() { WAIT_DELAY / 3 } else { wait }),
+        };
+        let delay = candidate.round.delay.into_iter().chain(delay).min();
+        self.continue_round(OfferRound { last: Some(prepared.report.clone()), delay, ..candidate.round }, now)
+    }
+
+    fn begin(
+        &mut self,
+        candidate: Box<Candidate>,
+        baseline: TrialBaseline,
+        state: &HostDeployState,
+    ) -> Vec<DeployAction> {
+        let (manifest, report) = (candidate.manifest.clone(), self.prepared[&candidate.manifest.hash()].report.clone());
+        self.phase = Phase::Beginning(candidate);
+        let make_room = match state.runs.as_ref().filter(|_| state.way_back.is_some()) {
+            Some(runs) => DeployAction::ShelveRestorePoint(runs.hash()),
+            None => DeployAction::DiscardRestorePoints,
+        };
+        let rescue = (report.changes > 0).then_some(DeployAction::ArmRescue);
+        let begin = DeployAction::Save(StateChange::Begin(Box::new((manifest, report, baseline))));
+        [make_room, DeployAction::OpenRestorePoint]
+            .into_iter()
+            .chain(rescue)
+            .chain([begin, DeployAction::LoadTrial])
+            .collect()
+    }
+}

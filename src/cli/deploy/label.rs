@@ -1,0 +1,123 @@
+//! `mgmt label`: shows the labels of hosts, and changes them by a signed command.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mgmt_agent::deploy::host::labels::change_labels;
+use mgmt_agent::deploy::messages::{Publication, SiteHost};
+use mgmt_agent::deploy::signed::command::{LabelChanges, OperatorAction};
+use mgmt_agent::deploy::signed::selector::{HostSelector, label_list};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::{counted, some_of};
+use tokio::time::Instant;
+
+use crate::cli::args::LabelArgs;
+use crate::cli::operate::dialog::{confirm, print_line};
+
+use super::plan::FleetPlan;
+use super::progress::is_off;
+use super::session::SiteSession;
+
+const CHANGES_BYTES_MAX: usize = 2048;
+/// The names in one signed command. A choice of hosts has a limit.
+const NAMES_BYTES_MAX: usize = 1000;
+const REPORT_WAIT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
+    let changes: LabelChanges = args.changes.iter().cloned().collect();
+    let size = |(name, value): (&String, &Option<String>)| name.len() + value.as_ref().map_or(0, String::len) + 8;
+    if changes.len() < args.changes.len() {
+        return Err(Failure::new(Exit::Usage, "a label is named twice: it has one value"));
+    } else if changes.iter().map(size).sum::<usize>() > CHANGES_BYTES_MAX {
+        return Err(Failure::new(Exit::Usage, format!("the changes have at most {CHANGES_BYTES_MAX} bytes")));
+    }
+    let mut session = SiteSession::open(&args.operator, None)?;
+    let mut hosts = session.snapshot.hosts.clone();
+    hosts.retain(|name, host| args.hosts.matches(name, &host.labels));
+    if hosts.is_empty() {
+        let (site, remedy) = (&session.known.site.name, "`mgmt label '*'` lists the hosts that do");
+        return Err(Failure::new(Exit::Failed, format!("no host of '{}' obeys {site}: {remedy}", args.hosts)));
+    }
+    print_labels(&hosts, &changes)?;
+    if changes.is_empty() {
+        return Ok(Exit::Done);
+    }
+    show_plan(&mut session, &args.hosts, &changes)?;
+    if args.plan {
+        return Ok(Exit::Done);
+    }
+    let count = counted(hosts.len() as u64, "host");
+    confirm(&format!("Change the labels of {count} at once, without a trial?"), args.yes)?;
+    // By their names, because the change may alter which hosts a label selects.
+    let names: Vec<_> = hosts.into_keys().collect();
+    let longest = names.iter().map(String::len).max().unwrap_or(0);
+    for chunk in names.chunks(NAMES_BYTES_MAX / (longest + 1)) {
+        let selector = chunk.join(",").parse().map_err(|why: String| Failure::new(Exit::Failed, why))?;
+        let command =
+            session.sign_command(selector, OperatorAction::Label { changes: changes.clone(), plan: false })?;
+        session.publish(Publication::Labels(command))?;
+    }
+    await_reports(&mut session, &names, &changes)
+}
+
+fn print_labels(hosts: &BTreeMap<String, SiteHost>, changes: &LabelChanges) -> Result<(), Failure> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    hosts.iter().for_each(|(name, host)| groups.entry(&host.labels).or_default().push(name.as_str()));
+    groups.into_iter().try_for_each(|(before, names)| {
+        let mut after = before.clone();
+        change_labels(&mut after, changes);
+        let change = if after == *before { String::new() } else { format!(" -> {}", label_list(&after)) };
+        print_line(format!("{}: {}{change}", names.join(", "), label_list(before)))
+    })
+}
+
+/// Fails if a host could not run its graph afterwards, or would not obey.
+fn show_plan(session: &mut SiteSession, hosts: &HostSelector, changes: &LabelChanges) -> Result<(), Failure> {
+    let command =
+        session.sign_command(hosts.clone(), OperatorAction::Label { changes: changes.clone(), plan: true })?;
+    let plan = FleetPlan::ask(session, command)?;
+    plan.lines(session).into_iter().try_for_each(print_line)?;
+    let invalid = some_of(plan.hosts.iter().filter(|(_, plan)| !plan.errors.is_empty()).map(|(host, _)| host));
+    if !invalid.is_empty() {
+        Err(Failure::new(Exit::Graph, format!("no label was changed: the graph would have errors on {invalid}")))
+    } else if !plan.refused.is_empty() {
+        let hosts = some_of(plan.refused.keys());
+        Err(Failure::new(Exit::Failed, format!("no label was changed: {hosts} made no plan")))
+    } else {
+        Ok(())
+    }
+}
+
+fn await_reports(session: &mut SiteSession, names: &[String], changes: &LabelChanges) -> Result<Exit, Failure> {
+    let has_obeyed = |host: &SiteHost| {
+        let given = host.report.member.as_ref().map(|(_, labels)| labels);
+        given.is_some_and(|given| changes.iter().all(|(name, value)| given.get(name) == value.as_ref()))
+    };
+    let deadline = Instant::now() + REPORT_WAIT;
+    let (off, late) = loop {
+        session.refresh()?;
+        let hosts = names.iter().filter_map(|name| Some((name, session.snapshot.hosts.get(name)?)));
+        let (off, late): (Vec<_>, Vec<_>) =
+            hosts.filter(|(_, host)| !has_obeyed(host)).partition(|(_, host)| is_off(host));
+        if late.is_empty() || Instant::now() >= deadline {
+            break [off, late].map(|hosts| hosts.into_iter().map(|(name, _)| name.clone()).collect::<Vec<_>>()).into();
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    let (off, late): (Vec<String>, Vec<String>) = (off, late);
+    for (name, host) in session.snapshot.hosts.iter().filter(|(name, host)| names.contains(name) && has_obeyed(host)) {
+        let stays = changes.iter().filter(|(label, value)| value.is_none() && host.report.labels.contains_key(*label));
+        let stays = some_of(stays.map(|(label, _)| label));
+        if !stays.is_empty() {
+            print_line(format!("{name} still has {stays} from its own settings: remove that on the host"))?;
+        }
+    }
+    let confirmed = names.len() - off.len() - late.len();
+    print_line(format!("{confirmed} of {} with the new labels", counted(names.len() as u64, "host")))?;
+    if !off.is_empty() {
+        print_line(format!("off, and changed on return: {}", some_of(off)))?;
+    }
+    let stored = format!("the change is stored, but not confirmed by {}: a trial delays it", some_of(&late));
+    if late.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::TryAgain, stored)) }
+}

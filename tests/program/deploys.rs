@@ -4,9 +4,13 @@
 mod bad_input;
 mod forgeries;
 mod keys;
+mod labels;
 mod local_fleet;
 mod questions;
 mod seeds;
 mod signers;
+mod simulated_disk;
+mod simulated_host;
 mod simulation;
 mod stories;
+mod strictness;

@@ -125,10 +125,7 @@ impl RestorePoint {
     ///
     /// # Errors
     /// A path cannot be copied. It must not change then.
-    pub fn keep_paths(
-        &self,
-        paths: impl IntoIterator<Item = (PathBuf, PathChange)>,
-    ) -> Result<UntouchedPaths, Fault> {
+    pub fn keep_paths(&self, paths: impl IntoIterator<Item = (PathBuf, PathChange)>) -> Result<UntouchedPaths, Fault> {
         let mut untouched = Vec::new();
         self.append(|list, entries| {
             for (path, change) in paths {

@@ -131,3 +131,53 @@ fn a_broken_service_and_a_closed_firewall_go_back() {
     deploy(laptop, &[("site.conf", &SERVER.replace("one", "two"))]).expect_code(0);
     assert_eq!(web1.sh("curl -s localhost:8080"), "two");
 }
+
+/// Appends numbered lines to the files that exist, as a daemon does, and logs each line that it has written.
+const WRITER: &str = "n=0
+while :; do
+  for file in /srv/orders.db /srv/spool/queue /srv/app.conf; do
+    n=$((n + 1))
+    echo line $n | dd of=$file conv=nocreat,notrunc oflag=append status=none 2>/dev/null && echo line $n >>/var/tmp/written
+  done
+  test -d /srv/spool && touch /srv/spool/queue
+  sleep 0.1
+done
+";
+
+#[test]
+fn failing_trials_lose_no_byte_of_a_program_that_writes() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    let site = deployed_site();
+    let (web1, laptop) = (&site["web1"], &site["web2"]);
+    web1.write("/var/tmp/writer", WRITER);
+    web1.write("/srv/app.service", "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n");
+    web1.sh(
+        "echo old >/srv/app.conf; systemctl enable --now /srv/app.service; systemd-run -u writer sh /var/tmp/writer",
+    );
+    let graph = SITE.replace("  svc:\n", "  svc:\n  - {name: app, state: stopped, startup: disabled, hosts: [web1]}\n")
+        + "  - {name: /srv/orders.db, state: exists, mode: '0600'}
+  - {name: /srv/spool/, state: exists}
+  - {name: /srv/app.conf, mode: '0600'}
+";
+    for crashes in [false, true] {
+        let ended = std::thread::scope(|scope| {
+            let deploying = scope.spawn(|| deploy(laptop, &[("graph.yaml", &graph), ("site.conf", "serwer {}\n")]));
+            if crashes {
+                web1.wait_for("cat /srv/orders.db", "line");
+                web1.sh("systemctl kill -s KILL --kill-whom=main mgmt");
+            }
+            deploying.join().unwrap().expect_code(5).out
+        });
+        assert!(ended.contains("kept for `mgmt undo`") && ended.contains("/srv/orders.db"), "{ended}");
+        let state = "test -e /srv/orders.db || echo $(systemctl is-active app; systemctl is-enabled app; stat -c %a /srv/app.conf)";
+        web1.wait_for(state, "active enabled 644");
+        web1.wait_until_right();
+    }
+    web1.sh("systemctl stop writer");
+    let listed: serde_json::Value = serde_json::from_str(&web1.sh("mgmt undo --list --json /srv/orders.db")).unwrap();
+    let copies = listed["versions"].as_array().unwrap().iter().map(|version| version["copy"].as_str().unwrap());
+    let found = web1.sh(&format!("cat /srv/app.conf /srv/spool/queue {}", copies.collect::<Vec<_>>().join(" ")));
+    let (found, written) = (found.lines().collect::<std::collections::BTreeSet<_>>(), web1.sh("cat /var/tmp/written"));
+    assert!(written.lines().count() > 30, "{written}");
+    assert_eq!(written.lines().find(|line| !found.contains(line)), None);
+}

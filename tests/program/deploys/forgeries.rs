@@ -70,7 +70,7 @@ fn no_forgery_succeeds() {
     let (runs, next) = (sign(&manifest(&trust, 57), &[2]), manifest(&trust, 58));
     let mut state = HostDeployState::default();
     (state.trust, state.runs, state.way_back) =
-        (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::WayBack { runs: None }));
+        (Some(trust.clone()), Some(runs.clone()), Some(mgmt_agent::deploy::host::state::WayBack::default()));
     let command = |site, action| OperatorCommand { site, time_ms: START_MS, hosts: HostSelector::default(), action };
     let decision = |manifest, decision| command(site.id, OperatorAction::Decide { manifest, decisions: 0, decision });
     let (back, third) = (decision(runs.hash(), DeployDecision::Back), key_list("prod", Some(trust.list()), &[2, 9]));

@@ -1,26 +1,32 @@
-//! The decisions of the leader and the states of hosts, a second at a time, with crashes, partitions and lies.
+//! The decisions of the leader and the machines of hosts, a second at a time, with crashes, partitions and lies.
 //!
 //! The laws: a host takes only newer versions that were signed for its site; never more than a quarter of a group is on
-//! trial, nor two masters; a version that breaks every host reaches no more than may fail; every deploy ends; and when
-//! the faults are over, every host has the newest version that is done.
+//! trial, nor two masters; a version that breaks every host reaches no more than may fail; every deploy ends; going back
+//! is exact and loses no line; no host is good without its secret; `deploy back` leaves no version that is not done; and
+//! when the faults are over, every host has its labels and the newest version that is done.
 
-use std::collections::BTreeMap;
+use std::panic::catch_unwind;
 use std::time::Duration;
 
-use mgmt_agent::deploy::host::choice::{OfferedVersion, SiteOffer, time_to_wait};
-use mgmt_agent::deploy::host::state::{HostDeployState, TrialBaseline};
+use mgmt_agent::deploy::host::choice::SiteOffer;
+use mgmt_agent::deploy::host::labels::change_labels;
+use mgmt_agent::deploy::host::state::HostDeployState;
 use mgmt_agent::deploy::leader::rollout::{RolloutHost, apply_decision, decide_rollout};
-use mgmt_agent::deploy::records::{DeployTurn, HostPermit, HostReport, HostStage, OfferReport, TurnState};
-use mgmt_agent::deploy::signed::command::DeployDecision;
+use mgmt_agent::deploy::records::{DeployTurn, HostReport, HostStage, TurnState};
+use mgmt_agent::deploy::signed::command::{DeployDecision, LabelChanges, OperatorAction, OperatorCommand};
 use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 
 use super::seeds::for_each_seed;
 use super::signers::{START_MS, manifest, new_site, sign};
+use super::simulated_disk::SimulatedDisk;
+use super::simulated_host::{HostSurroundings, SimulatedHost, SimulatedVersion};
 
 /// Every seed that has ever broken a law.
 const FAILED_SEEDS: &[u64] = &[89];
@@ -36,25 +42,6 @@ const STAGES: [HostStage; 7] = [
     HostStage::Back,
 ];
 
-#[derive(Default)]
-struct SimulatedHost {
-    name: String,
-    group: usize,
-    is_master: bool,
-    lies: bool,
-    state: HostDeployState,
-    /// The last offer, and what it holds. Signatures are checked only when either side changes.
-    considered: Option<(SiteOffer, Vec<OfferedVersion>)>,
-    trial_ends: u64,
-    off_until: u64,
-    cut_until: u64,
-    paused_until: u64,
-    heard_at: u64,
-    /// Its records in the store. The permit has the second at which this leader first saw it.
-    report: HostReport,
-    permit: Option<(HostPermit, u64)>,
-}
-
 struct SimulatedFleet {
     random: Random,
     now: u64,
@@ -64,56 +51,105 @@ struct SimulatedFleet {
     turn: DeployTurn,
     /// When this leader first saw the turn.
     turn_since: u64,
-    /// The versions of the operator, and whether each breaks every host.
-    signed: BTreeMap<u64, (Signed<DeployManifest>, bool)>,
+    versions: Vec<SimulatedVersion>,
     /// What the store has instead, for a while.
     forged: Option<(SignedText, u64)>,
     has_faults: bool,
 }
 
 impl SimulatedFleet {
-    fn new(seed: u64) -> Self {
+    /// The first host has files.
+    fn new(seed: u64, count: usize) -> Self {
         let (mut random, (site, trust)) = (Random::new(seed), new_site("prod"));
-        let (count, groups, has_liars) = (1 + random.below(30), 1 + random.below(4), seed.is_multiple_of(3));
+        let (groups, has_faults) = (1 + random.below(4), !seed.is_multiple_of(5));
         let host = |number| {
             let mut host = SimulatedHost {
                 name: format!("h{number:02}"),
                 group: random.below(groups),
                 is_master: number < 3,
+                lies: has_faults && seed.is_multiple_of(3) && random.below(8) == 0,
+                lacks_secret: has_faults && random.below(20) == 0,
+                disk: (number == 0).then(SimulatedDisk::new),
+                given_labels: [("role".to_owned(), "web".to_owned())].into(),
                 ..SimulatedHost::default()
             };
-            (host.state.trust, host.lies) = (Some(trust.clone()), has_liars && random.below(8) == 0);
+            host.state.trust = Some(trust.clone());
+            host.pinned.join("first".to_owned(), host.given_labels.clone(), None);
             host
         };
-        let hosts = (0..count).map(host).collect();
-        Self {
-            random,
-            now: 0,
-            site,
-            trust,
-            hosts,
-            turn: DeployTurn::default(),
-            turn_since: 0,
-            signed: BTreeMap::new(),
-            forged: None,
-            has_faults: !seed.is_multiple_of(5),
-        }
+        let (hosts, turn) = ((0..count).map(host).collect(), DeployTurn::default());
+        Self { random, now: 0, site, trust, hosts, turn, turn_since: 0, versions: Vec::new(), forged: None, has_faults }
     }
 
-    fn deploy(&mut self) {
-        let (number, is_broken) = (self.turn.number + 1, self.random.below(4) == 0);
-        let first = self.random.below(self.hosts.len());
-        let mut version = DeployManifest {
-            first: Some(self.hosts[first].name.clone()),
-            time_ms: START_MS + 1000 * self.now,
-            ..manifest(&self.trust, number)
-        };
-        version.policy.failures = self.random.pick(&[0, 0, 2]);
-        self.signed.insert(number, (sign(&version, &[1]), is_broken));
+    fn newest(&self) -> &Signed<DeployManifest> {
+        &self.versions.last().unwrap().manifest
+    }
+
+    fn command(&self, hosts: &str, action: OperatorAction) -> Signed<OperatorCommand> {
+        let (site, time_ms) = (self.site.id, START_MS + 1000 * self.now);
+        sign(&OperatorCommand { site, time_ms, hosts: hosts.parse().unwrap(), action }, &[1])
+    }
+
+    /// Deploys a version that fails on the hosts from this number on.
+    fn release(&mut self, first: usize, failures: usize, breaks_from: Option<usize>) {
+        let number = self.turn.number + 1;
+        let (first, time_ms) = (Some(self.hosts[first].name.clone()), START_MS + 1000 * self.now);
+        let mut version = DeployManifest { first, time_ms, ..manifest(&self.trust, number) };
+        version.policy.failures = failures;
+        let breaks_from = breaks_from.map(|number| self.hosts[number].name.clone());
+        self.versions.push(SimulatedVersion { manifest: sign(&version, &[1]), breaks_from });
         (self.turn, self.turn_since) =
             (DeployTurn { number, state: TurnState::Open, done: self.turn.done, ..DeployTurn::default() }, self.now);
         self.hosts.iter_mut().for_each(|host| host.permit = None);
         self.run_to_end();
+    }
+
+    /// Lets the faults end, and the hosts catch up.
+    fn calm_down(&mut self, seconds: u64) {
+        let had_faults = std::mem::replace(&mut self.has_faults, false);
+        (0..seconds).for_each(|_| self.tick());
+        self.has_faults = had_faults;
+    }
+
+    fn take_back(&mut self, seconds: u64) {
+        let (decision, decisions) = (DeployDecision::Back, self.turn.decisions);
+        let Ok(mut step) = apply_decision(self.newest(), &self.turn, &self.leader_view(), decision, "anna") else {
+            return;
+        };
+        let command = self.command("*", OperatorAction::Decide { manifest: self.newest().hash(), decisions, decision });
+        step.turn.back = Some(command.into());
+        self.apply(step);
+        self.calm_down(seconds);
+        for host in self.hosts.iter().filter(|host| !host.lies) {
+            let runs = host.state.active().map(|version| version.number);
+            assert!(runs <= self.turn.done, "{} still runs {runs:?}, which is not done", host.name);
+        }
+    }
+
+    /// The operator changes the labels of a host, and one joins again: with its disk, or as a new machine.
+    fn change_members(&mut self) {
+        let [labelled, joining] = [(); 2].map(|()| self.random.below(self.hosts.len()));
+        let value = self.random.pick(&[None, Some("db"), Some("web")]).map(str::to_owned);
+        let changes: LabelChanges = [(self.random.pick(&["role", "zone"]).to_owned(), value)].into();
+        change_labels(&mut self.hosts[labelled].given_labels, &changes);
+        let command = self.command(&self.hosts[labelled].name, OperatorAction::Label { changes, plan: false });
+        self.hosts[labelled].label_commands.push(command);
+        let host = &mut self.hosts[joining];
+        host.crash();
+        if host.disk.is_none() && host.report.member.is_some() && self.random.below(2) == 0 {
+            (host.state, host.pinned) = (HostDeployState::default(), Default::default());
+            host.state.trust = Some(self.trust.clone());
+        }
+        host.pinned.join(self.now.to_string(), HostLabels::new(), Some(host.report.clone()));
+        host.report = HostReport { runs: None, offer: None, ..host.report.clone() };
+    }
+
+    fn deploy(&mut self) {
+        let (number, last) = (self.turn.number + 1, self.hosts.len() - 1);
+        let breaks_from = self.random.pick(&[Some(0), Some(0), Some(last), Some(last), None, None, None, None]);
+        let (first, failures) = (self.random.below(self.hosts.len()), self.random.pick(&[0, 0, 2]));
+        let is_broken = breaks_from == Some(0);
+        self.release(first, failures, breaks_from);
         let is_honest = self.hosts.iter().all(|host| !host.lies);
         let tried = self
             .hosts
@@ -121,13 +157,13 @@ impl SimulatedFleet {
             .filter(|host| host.state.tried.as_ref().is_some_and(|offer| offer.number == number))
             .count();
         assert!(
-            !is_broken || !is_honest || (tried <= version.policy.failures + 1 && self.turn.state == TurnState::Stopped),
+            !is_broken || !is_honest || (tried <= failures + 1 && self.turn.state == TurnState::Stopped),
             "a broken version has reached {tried} hosts"
         );
-        assert!(is_broken || !is_honest || self.has_faults || self.turn.state == TurnState::Done, "{:?}", self.turn);
-        if !is_broken
+        assert!(breaks_from.is_some() || self.has_faults || self.turn.state == TurnState::Done, "{:?}", self.turn);
+        if breaks_from.is_none()
             && let Ok(step) =
-                apply_decision(&version, &self.turn, &self.leader_view(), DeployDecision::Continue, "anna")
+                apply_decision(self.newest(), &self.turn, &self.leader_view(), DeployDecision::Continue, "anna")
         {
             self.turn_since = self.now;
             self.apply(step);
@@ -136,6 +172,9 @@ impl SimulatedFleet {
         // The next deploy begins when the hosts have ended their trials.
         while self.hosts.iter().any(|host| host.state.trial.is_some()) {
             self.tick();
+        }
+        if self.random.below(3) == 0 {
+            self.take_back(250);
         }
     }
 
@@ -174,7 +213,7 @@ impl SimulatedFleet {
         (0..self.hosts.len()).for_each(|number| self.step_host(number));
         if self.turn.state.is_under_way() {
             let age = Duration::from_secs(self.now - self.turn_since);
-            self.apply(decide_rollout(&self.signed[&self.turn.number].0, &self.turn, &self.leader_view(), age));
+            self.apply(decide_rollout(self.newest(), &self.turn, &self.leader_view(), age));
             self.check_concurrency();
         }
     }
@@ -194,7 +233,7 @@ impl SimulatedFleet {
             5 => {
                 let (next, old) = (
                     manifest(&self.trust, self.turn.number.max(1)),
-                    self.signed.values().next().map(|(old, _)| old.clone()),
+                    self.versions.first().map(|old| old.manifest.clone()),
                 );
                 let forged =
                     [sign(&next, &[]), sign(&next, &[9]), sign(&manifest(&new_site("staging").1, next.number), &[1])]
@@ -202,14 +241,18 @@ impl SimulatedFleet {
                         .chain(old);
                 self.forged = Some((self.random.pick(&forged.collect::<Vec<_>>()).into(), self.now + 3));
             }
+            6 | 7 => {
+                let host = &mut self.hosts[number];
+                host.crashes_at.push(host.actions + 1 + self.random.below(12));
+            }
             _ => {}
         }
     }
 
     fn offer_for(&self, host: &SimulatedHost) -> SiteOffer {
         let forged = self.forged.as_ref().filter(|(_, until)| self.now < *until).map(|(text, _)| text.clone());
-        let text =
-            |number| forged.clone().or_else(|| self.signed.get(&number).map(|(manifest, _)| manifest.clone().into()));
+        let stored = |number| self.versions.iter().map(|version| &version.manifest).find(|own| own.number == number);
+        let text = |number| forged.clone().or_else(|| stored(number).map(|manifest| manifest.clone().into()));
         SiteOffer {
             turn: self.turn.clone(),
             permit: host.permit.clone().map(|(permit, _)| permit),
@@ -219,76 +262,18 @@ impl SimulatedFleet {
     }
 
     fn step_host(&mut self, number: usize) {
-        let (offer, now, now_ms) = (self.offer_for(&self.hosts[number]), self.now, START_MS + 1000 * self.now);
-        let (host, random) = (&mut self.hosts[number], &mut self.random);
+        let (offer, now) = (self.offer_for(&self.hosts[number]), self.now);
+        let host = &mut self.hosts[number];
         if now < host.off_until {
-            return;
+            return host.crash();
+        } else if now >= host.cut_until {
+            host.heard_at = now;
         }
-        match host
-            .state
-            .trial
-            .as_ref()
-            .filter(|_| now >= host.trial_ends)
-            .map(|trial| (trial.returns, self.signed[&trial.manifest.number].1))
-        {
-            Some((true, _)) => host.state.finish_return(),
-            Some((_, is_broken)) if is_broken || now + 60 < host.cut_until => host.state.turn_back("it fails", now_ms),
-            Some(_) => host.state.confirm(),
-            None => {}
+        if !host.lies {
+            host.step(&HostSurroundings { now, site: &self.site, offer, versions: &self.versions });
+        } else if now >= host.cut_until && self.random.below(10) == 0 {
+            host.report.offer = Some(host.offer_report(self.turn.number, self.random.pick(&STAGES)));
         }
-        if now < host.cut_until {
-            return;
-        }
-        host.heard_at = now;
-        let report = |number, stage, group: usize| OfferReport {
-            number,
-            stage,
-            changes: group,
-            group: group.to_string(),
-            why: String::new(),
-        };
-        if host.lies {
-            if random.below(10) == 0 {
-                host.report.offer = Some(report(self.turn.number, random.pick(&STAGES), host.group));
-            }
-            return;
-        }
-        let mut last = None;
-        if host.state.trial.is_none() {
-            let considered = host.considered.take().filter(|(known, _)| *known == offer);
-            let (offer, versions) =
-                considered.unwrap_or_else(|| (offer.clone(), offer.versions(&host.state, &self.site, now_ms)));
-            for OfferedVersion { number, manifest, is_permitted } in
-                versions.iter().take_while(|_| host.state.trial.is_none()).cloned().collect::<Vec<_>>()
-            {
-                let manifest = manifest.ok().filter(|_| now >= host.paused_until);
-                last = Some(report(
-                    number,
-                    if manifest.is_some() { HostStage::Has } else { HostStage::Waits },
-                    host.group,
-                ));
-                let Some(manifest) = manifest.filter(|manifest| {
-                    is_permitted && time_to_wait(manifest, &host.name, Duration::ZERO, now_ms).is_zero()
-                }) else {
-                    continue;
-                };
-                assert!(
-                    self.signed.get(&number).is_some_and(|(genuine, _)| *genuine == manifest),
-                    "{} takes a forged version",
-                    host.name
-                );
-                assert!(
-                    host.state.runs.as_ref().is_none_or(|runs| runs.number < number),
-                    "{} takes an older version",
-                    host.name
-                );
-                host.state.begin(manifest, last.take().unwrap(), TrialBaseline::default(), now_ms);
-                host.trial_ends = now + 10 + random.below(10_u64);
-                break;
-            }
-            host.considered = host.state.trial.is_none().then_some((offer, versions));
-        }
-        host.report = host.state.report(self.site.id, last, BTreeMap::new());
     }
 
     /// Hosts that the leader has given up for lost do not count, nor does what liars do.
@@ -302,7 +287,7 @@ impl SimulatedFleet {
         // A lost host that is heard of again is on trial beside the one that got its place.
         let (on_trial, spare) = (
             self.hosts.iter().filter(is_on_trial).collect::<Vec<_>>(),
-            if self.has_faults { self.signed[&self.turn.number].0.policy.failures } else { 0 },
+            if self.has_faults { self.newest().policy.failures } else { 0 },
         );
         assert!(on_trial.iter().filter(|host| host.is_master).count() <= 1 + spare, "two masters at once");
         for group in on_trial.iter().map(|host| host.group) {
@@ -316,16 +301,67 @@ impl SimulatedFleet {
 }
 
 fn run(seed: u64) -> usize {
-    let mut fleet = SimulatedFleet::new(seed);
-    (0..3).for_each(|_| fleet.deploy());
-    fleet.has_faults = false;
-    (0..250).for_each(|_| fleet.tick());
-    let done = fleet.turn.done.map(|number| &fleet.signed[&number].0);
-    assert!(
-        fleet.hosts.iter().all(|host| host.lies || done.is_none_or(|done| !host.state.is_new(done))),
-        "a host has not taken the version that is done"
-    );
+    let mut fleet = SimulatedFleet::new(seed, 1 + Random::new(seed).below(30));
+    for _ in 0..3 {
+        fleet.deploy();
+        fleet.change_members();
+    }
+    fleet.calm_down(250);
+    let done = fleet.versions.iter().map(|version| &version.manifest).find(|own| Some(own.number) == fleet.turn.done);
+    for host in fleet.hosts.iter().filter(|host| !host.lies) {
+        assert!(done.is_none_or(|done| !host.state.is_new(done)), "{} lacks the version that is done", host.name);
+        assert_eq!(host.report.labels, host.given_labels, "{} has lost its labels", host.name);
+        host.disk.iter().for_each(SimulatedDisk::check_nothing_is_lost);
+    }
     usize::from(done.is_some())
+}
+
+/// Version 1 is done, 2 and 3 stop at the second host, 4 fails at the first, and the operator takes them back. Returns
+/// the number of the actions of the first host.
+fn go_back_with_crashes(crashes_at: &[usize]) -> usize {
+    let mut fleet = SimulatedFleet::new(0, 2);
+    (fleet.hosts[0].group, fleet.hosts[0].crashes_at) = (1, crashes_at.to_vec());
+    for breaks_from in [None, Some(1), Some(1), Some(0)] {
+        fleet.release(0, 0, breaks_from);
+        fleet.calm_down(5);
+    }
+    assert_eq!(fleet.hosts[0].state.runs.as_ref().map(|runs| runs.number), Some(3));
+    fleet.take_back(10);
+    assert_eq!(fleet.hosts[0].state.runs.as_ref().map(|runs| runs.number), Some(1));
+    fleet.hosts[0].actions
+}
+
+fn crash_before_each_action() {
+    for action in 1..=go_back_with_crashes(&[]) {
+        // The second crash hits the start that follows the first.
+        let crashes = [action, action + 1 + action % 5];
+        let result = catch_unwind(|| [1, 2].map(|count| go_back_with_crashes(&crashes[..count])));
+        result
+            .inspect_err(|_| println!("crashes before {crashes:?}"))
+            .unwrap_or_else(|why| std::panic::resume_unwind(why));
+    }
+}
+
+#[test]
+fn a_crash_between_any_two_actions_loses_nothing() {
+    crash_before_each_action();
+}
+
+#[test]
+fn each_deliberate_defect_breaks_its_law() {
+    let search: fn() = || (0..30).for_each(|seed| _ = run(seed));
+    let defects: [(_, fn(), _); 5] = [
+        (Mutant::RestorePointNotReopened, crash_before_each_action, "going back from"),
+        (Mutant::RestoredWhileRepairing, crash_before_each_action, "going back from"),
+        (Mutant::BackOnlyFromNewest, crash_before_each_action, "which is not done"),
+        (Mutant::GoodWithoutSecret, search, "is good without its secret"),
+        (Mutant::LabelsEndWithIdentity, search, "has lost its labels"),
+    ];
+    for (defect, search, law) in defects {
+        let _active = mutant::activate(Some(defect));
+        let broken = catch_unwind(search).err().and_then(|panic| panic.downcast::<String>().ok());
+        assert!(broken.as_ref().is_some_and(|message| message.contains(law)), "{defect:?}: {broken:?}");
+    }
 }
 
 #[test]

@@ -55,7 +55,7 @@ async fn each_kind_of_change_is_undone_also_after_a_crash() {
     ["edited", "later"].into_iter().for_each(|name| fs::write(path(name), "third").unwrap());
     point.close();
     for _ in 0..2 {
-        assert_eq!(restore(&kept, &[]).await, []);
+        assert_eq!(restore(&kept, &[]).await.problems, []);
         assert_eq!(listing(&root), before);
     }
 }
@@ -69,8 +69,49 @@ async fn paused_paths_and_the_data_of_other_programs_stay() {
     point.keep_paths([&paused, &directory].map(|path| (path.clone(), PathChange::Entry))).unwrap();
     fs::create_dir(&directory).unwrap();
     [&paused, &directory.join("upload")].into_iter().for_each(|path| fs::write(path, "data").unwrap());
-    assert_eq!(restore(&kept, std::slice::from_ref(&paused)).await.len(), 2);
+    assert_eq!(restore(&kept, std::slice::from_ref(&paused)).await.problems.len(), 2);
     assert!(paused.exists() && directory.join("upload").exists());
+}
+
+#[tokio::test]
+async fn hard_links_and_holes_come_back() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [kept, file, link, sparse] = ["before", "file", "link", "sparse"].map(|name| scratch.path().join(name));
+    fs::write(&file, "one").unwrap();
+    fs::hard_link(&file, &link).unwrap();
+    fs::File::create(&sparse).unwrap().set_len(64 << 20).unwrap();
+    let point = RestorePoint::default();
+    point.open(&kept).unwrap();
+    point.keep_paths([&file, &sparse].map(|path| (path.clone(), PathChange::Entry))).unwrap();
+    [&file, &sparse].into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert_eq!(restore(&kept, &[]).await.problems, []);
+    let [file, link, sparse] = [file, link, sparse].map(|path| path.metadata().unwrap());
+    assert_eq!((file.ino(), sparse.len(), sparse.blocks() < 1000), (link.ino(), 64 << 20, true));
+}
+
+#[tokio::test]
+async fn a_copy_that_was_not_put_back_is_tried_again_until_another_program_writes() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [kept, files] = ["before", "files"].map(|name| scratch.path().join(name));
+    let [left, edited] = ["left", "edited"].map(|name| files.join(name));
+    fs::create_dir(&files).unwrap();
+    let write_both = |text| [&left, &edited].into_iter().for_each(|path| fs::write(path, text).unwrap());
+    write_both("old");
+    let point = RestorePoint::default();
+    point.open(&kept).unwrap();
+    point.keep_paths([&left, &edited].map(|path| (path.clone(), PathChange::Entry))).unwrap();
+    [&left, &edited].into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    write_both("new");
+    restore(&kept, std::slice::from_ref(&files)).await.keep_unrestored(&kept).unwrap();
+    let leftovers = RestoreLeftovers(scratch.path().to_owned());
+    assert_eq!(leftovers.unrestored().unwrap().len(), 2);
+    // The times of files are coarse.
+    tokio::time::sleep(std::time::Duration::from_millis(30)).await;
+    fs::write(&edited, "by hand").unwrap();
+    assert_eq!(leftovers.retry(&|_| false).unwrap(), std::slice::from_ref(&left));
+    assert_eq!([&left, &edited].map(|path| fs::read_to_string(path).unwrap()), ["old", "by hand"]);
+    let copy = leftovers.versions().unwrap().into_iter().find(|version| version.path == edited).unwrap();
+    assert_eq!(fs::read_to_string(copy.stored).unwrap(), "old");
 }
 
 proptest! {

@@ -1,0 +1,208 @@
+//! A host whose agent runs the real machine of deploys, on a stepped clock. It can crash between any two actions.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use mgmt_agent::deploy::host::choice::SiteOffer;
+use mgmt_agent::deploy::host::labels::PinnedLabels;
+use mgmt_agent::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
+use mgmt_agent::deploy::host::probation::{ReachOutcome, ResourceHealth};
+use mgmt_agent::deploy::host::state::{HostDeployState, HostStanding, StateChange, TrialBaseline};
+use mgmt_agent::deploy::records::{HostPermit, HostReport, HostStage, OfferReport};
+use mgmt_agent::deploy::signed::command::OperatorCommand;
+use mgmt_agent::deploy::signed::manifest::DeployManifest;
+use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_agent::deploy::signed::text::Signed;
+use mgmt_agent::obeyed_site::ObeyedSite;
+
+use super::signers::START_MS;
+use super::simulated_disk::SimulatedDisk;
+
+/// More actions in one second mean that the machine spins.
+const ACTIONS_PER_SECOND_MAX: usize = 100;
+
+/// A version of the operator.
+pub(crate) struct SimulatedVersion {
+    pub(crate) manifest: Signed<DeployManifest>,
+    /// It fails on the hosts whose names are not below this one.
+    pub(crate) breaks_from: Option<String>,
+}
+
+/// What a host sees in one second.
+pub(crate) struct HostSurroundings<'s> {
+    pub(crate) now: u64,
+    pub(crate) site: &'s ObeyedSite,
+    pub(crate) offer: SiteOffer,
+    /// All versions, from number 1.
+    pub(crate) versions: &'s [SimulatedVersion],
+}
+
+/// What a crash ends.
+pub(crate) struct SimulatedAgent {
+    machine: DeployMachine,
+    actions: VecDeque<DeployAction>,
+    /// The second in which the first of them became due.
+    due_since: u64,
+    seen: Option<SiteOffer>,
+    untried: Option<OfferReport>,
+}
+
+#[derive(Default)]
+pub(crate) struct SimulatedHost {
+    pub(crate) name: String,
+    pub(crate) group: usize,
+    pub(crate) is_master: bool,
+    pub(crate) lies: bool,
+    pub(crate) lacks_secret: bool,
+    pub(crate) state: HostDeployState,
+    pub(crate) pinned: PinnedLabels,
+    pub(crate) disk: Option<SimulatedDisk>,
+    pub(crate) agent: Option<SimulatedAgent>,
+    pub(crate) has_rescue: bool,
+    /// The number of actions so far, and the numbers before which the agent crashes.
+    pub(crate) actions: usize,
+    pub(crate) crashes_at: Vec<usize>,
+    pub(crate) off_until: u64,
+    pub(crate) cut_until: u64,
+    pub(crate) paused_until: u64,
+    pub(crate) heard_at: u64,
+    /// Its records in the store. The permit has the second at which this leader first saw it.
+    pub(crate) report: HostReport,
+    pub(crate) permit: Option<(HostPermit, u64)>,
+    pub(crate) label_commands: Vec<Signed<OperatorCommand>>,
+    /// The labels that the operator has given it.
+    pub(crate) given_labels: HostLabels,
+}
+
+impl SimulatedHost {
+    pub(crate) fn crash(&mut self) {
+        self.agent = None;
+        self.disk.iter_mut().for_each(SimulatedDisk::crash);
+    }
+
+    pub(crate) fn offer_report(&self, number: u64, stage: HostStage) -> OfferReport {
+        OfferReport { number, stage, changes: self.group, group: self.group.to_string(), why: String::new() }
+    }
+
+    fn start_agent(&mut self, now: u64) -> SimulatedAgent {
+        self.state.apply(&StateChange::CountStart, START_MS + 1000 * now);
+        if let Some(disk) = &mut self.disk {
+            DeployMachine::before_start(&self.state).iter().for_each(|action| disk.perform(action, &self.state));
+            disk.load(&self.state);
+        }
+        let machine = DeployMachine::new(&self.name);
+        SimulatedAgent { machine, actions: VecDeque::new(), due_since: now, seen: None, untried: None }
+    }
+
+    /// Runs the agent until it waits or crashes.
+    pub(crate) fn step(&mut self, world: &HostSurroundings<'_>) {
+        let mut agent = self.agent.take().unwrap_or_else(|| self.start_agent(world.now));
+        let moment = DeployMoment { elapsed: Duration::from_secs(world.now), unix_ms: START_MS + 1000 * world.now };
+        let mut event = DeployEvent::Done;
+        for _ in 0..ACTIONS_PER_SECOND_MAX {
+            if agent.actions.is_empty() {
+                agent.actions = agent.machine.handle(event, &self.state, moment).into();
+            }
+            let action = agent.actions[0].clone();
+            if self.must_wait(&action, &agent, world) {
+                self.write_report(&agent, world);
+                self.agent = Some(agent);
+                return;
+            }
+            self.actions += 1;
+            if self.crashes_at.contains(&self.actions) {
+                return self.crash();
+            } else if let Some(disk) = &mut self.disk {
+                disk.work();
+                disk.perform(&action, &self.state);
+            }
+            event = self.perform(action, &mut agent, world);
+            agent.actions.drain(..if matches!(event, DeployEvent::Done) { 1 } else { agent.actions.len() });
+            agent.due_since = world.now;
+            let is_changing = self.state.trial.as_ref().is_some_and(|trial| !trial.returns) && self.group > 0;
+            assert!(self.has_rescue || !is_changing, "{} is on trial without its rescue", self.name);
+        }
+        panic!("the machine of {} never waits", self.name);
+    }
+
+    fn must_wait(&self, action: &DeployAction, agent: &SimulatedAgent, world: &HostSurroundings<'_>) -> bool {
+        let waited = Duration::from_secs(world.now - agent.due_since);
+        match action {
+            DeployAction::AwaitOffer(delay) => {
+                let is_known = agent.seen.as_ref() == Some(&world.offer);
+                world.now < self.cut_until || (is_known && delay.is_none_or(|delay| waited < delay))
+            }
+            DeployAction::Sample(delay) => waited < *delay,
+            _ => false,
+        }
+    }
+
+    fn write_report(&mut self, agent: &SimulatedAgent, world: &HostSurroundings<'_>) {
+        if world.now < self.cut_until {
+            return;
+        } else if let Some(trust) = &self.state.trust {
+            self.pinned.obey(&self.name, trust, &self.label_commands);
+        }
+        let lacks_secret = self.lacks_secret.then(|| "it cannot open a secret".to_owned());
+        let standing = HostStanding { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lacks_secret };
+        self.report = self.state.report(world.site.id, agent.untried.clone(), standing);
+        let is_good = self.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Good);
+        assert!(!(is_good && self.lacks_secret), "{} is good without its secret", self.name);
+    }
+
+    fn perform(
+        &mut self,
+        action: DeployAction,
+        agent: &mut SimulatedAgent,
+        world: &HostSurroundings<'_>,
+    ) -> DeployEvent {
+        let is_cut_off = world.now < self.cut_until;
+        match action {
+            DeployAction::AwaitOffer(_) => {
+                agent.seen = Some(world.offer.clone());
+                return DeployEvent::Offer(Box::new((world.site.clone(), world.offer.clone())));
+            }
+            DeployAction::Report(offer) => agent.untried = offer,
+            DeployAction::Plan(manifest) => {
+                let stage = if world.now < self.paused_until { HostStage::Waits } else { HostStage::Has };
+                return DeployEvent::Planned(self.offer_report(manifest.number, stage));
+            }
+            DeployAction::Claim(claim) if is_cut_off || claim.2 != world.offer => return DeployEvent::Claimed(None),
+            DeployAction::Claim(claim) => {
+                (self.report.offer, agent.untried) = (Some(OfferReport { stage: HostStage::Takes, ..claim.1 }), None);
+                return DeployEvent::Claimed(Some(TrialBaseline::default()));
+            }
+            DeployAction::Save(change) => {
+                if let StateChange::Begin(begun) = &change {
+                    let (name, new) = (&self.name, &begun.0);
+                    assert!(world.versions.iter().any(|own| own.manifest == *new), "{name} takes a forged version");
+                    assert!(self.state.runs.iter().all(|runs| runs.number < new.number), "{name} takes an older one");
+                }
+                self.state.apply(&change, START_MS + 1000 * world.now);
+            }
+            DeployAction::ArmRescue => self.has_rescue = true,
+            DeployAction::DisarmRescue => self.has_rescue = false,
+            DeployAction::LoadTrial => return DeployEvent::Loaded { changed: Default::default(), problem: None },
+            DeployAction::Sample(_) => return DeployEvent::Sampled(Box::new(self.sample(world))),
+            DeployAction::RunChecks => return DeployEvent::Checked(Ok(())),
+            DeployAction::ProbeReach if is_cut_off => return DeployEvent::Probed(ReachOutcome::Silent),
+            DeployAction::ProbeReach => return DeployEvent::Probed(ReachOutcome::Reached),
+            DeployAction::CheckProgram => return DeployEvent::ProgramChecked(Ok(false)),
+            _ => {}
+        }
+        DeployEvent::Done
+    }
+
+    fn sample(&self, world: &HostSurroundings<'_>) -> TrialSample {
+        let on_trial = &self.state.trial.as_ref().expect("samples belong to a trial").manifest;
+        let version = world.versions.iter().find(|version| version.manifest == *on_trial).unwrap();
+        let fails = version.breaks_from.as_ref().is_some_and(|first| *first <= self.name);
+        let health = ResourceHealth {
+            failed: Vec::from_iter(fails.then(|| ("svc[app]".to_owned(), "it fails".to_owned()))),
+            unsettled: self.disk.as_ref().filter(|disk| !disk.is_settled()).map(|_| "a file is busy".to_owned()),
+            has_changed: true,
+        };
+        let offer = (world.now >= self.cut_until).then(|| world.offer.clone());
+        TrialSample { offer, health: Some(health), ..TrialSample::default() }
+    }
+}

@@ -1,0 +1,91 @@
+//! What a deploy reports is what was checked, also without a person at the terminal.
+
+use std::fs;
+
+use mgmt_testkit::process::run_to_end;
+
+use super::local_fleet::LocalFleet;
+
+const MOTD: &str = "  file:\n  - {name: motd, path: 'HERE/motd', content: one}\n";
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn the_exit_code_can_cover_all_hosts() {
+    let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
+    let anna = &fleet.anna;
+    anna.run("deploy status --require-all").shows(5, &["no version yet"]);
+    fleet.write_site(MOTD);
+    fleet.recipe("web1").run_command(["pause", "--for", "10m"]).shows(0, &[]);
+    anna.run("deploy site --plan").shows(0, &["1 of 2 hosts would not run it now: web1"]);
+    anna.run("deploy site --plan --require-all").shows(5, &["web1 would wait"]);
+    let ended = anna.run("deploy site --require-all").shows(5, &["1 is done: 1 of 2 hosts"]);
+    assert_eq!(ended.out.lines().last(), Some("1 of 2 hosts does not run 1"));
+    anna.run("deploy status").shows(0, &["1 of 2 hosts does not run 1"]);
+    assert_eq!(anna.json("deploy status")["missing"], 1);
+    fleet.recipe("web1").run_command(["resume"]).shows(0, &[]);
+    fleet.wait_until("all run it", || anna.run("deploy status --require-all").code == 0);
+    anna.run("deploy site --site other").shows(64, &["the graph is for the site prod, and --site says other"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_check_can_be_for_some_hosts_and_for_afterwards() {
+    let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
+    let (anna, motd, ran) = (&fleet.anna, fleet.path("web1", "motd"), fleet.path("web1", "ran"));
+    let with_check = |more: &str| {
+        let check = format!("{{cmd: 'test -e {} && touch {}', {more}}}", motd.display(), ran.display());
+        anna.write("site/graph.yaml", fleet.graph(MOTD).replace("soak:", &format!("checks: [{check}], soak:")));
+    };
+    with_check("hosts: role=web");
+    anna.run("deploy site --first web1").shows(5, &["web1 did not begin", "`before: false`"]);
+    with_check("hosts: role=web, before: false");
+    anna.run("deploy site --first lb1 --require-all").shows(0, &["2 is done: 2 of 2 hosts"]);
+    assert!(ran.exists());
+    with_check("hosts: role=wbe");
+    anna.run("deploy site").shows(0, &["none matches 'role=wbe'"]);
+    let states: Vec<_> = (0..3).map(|index| anna.json("deploy list")["versions"][index]["state"].clone()).collect();
+    assert_eq!(states, ["stopped", "was done", "done"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn what_a_program_writes_during_a_failing_trial_is_offered_by_undo() {
+    let fleet = LocalFleet::start(&[]);
+    let (anna, orders) = (&fleet.anna, fleet.path("lb1", "orders"));
+    fleet.write_site(
+        "  file:\n  - {name: orders, path: 'HERE/orders', state: exists}\n  - {name: plain, path: 'HERE/plain', content: x}\n  \
+         exec:\n  - {name: app, cmd: 'echo paid >>HERE/orders', shell: /bin/sh, after: 'file[orders]'}\n  \
+         - {name: broken, cmd: 'false', after: 'exec[app]'}\n",
+    );
+    let kept = format!("kept for `mgmt undo`: {}\n", orders.display());
+    anna.run("deploy site").shows(5, &[&kept]);
+    assert_eq!((fleet.read("lb1", "orders"), fleet.read("lb1", "plain")), (None, None));
+    anna.run("status").shows(0, &["going back has kept"]);
+    anna.run(&format!("undo {}", orders.display())).shows(0, &["restored 1 path"]);
+    assert_eq!(fleet.read("lb1", "orders").unwrap(), "paid\n");
+    anna.run(&format!("undo --forget {}", orders.display())).shows(0, &["deleted"]);
+    assert!(!anna.run("status").out.contains("going back has kept"));
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_job_deploys_with_a_private_key_alone_and_without_a_home() {
+    let fleet = LocalFleet::start(&[]);
+    let anna = &fleet.anna;
+    let key = fs::read_to_string(anna.home.join(".ssh/id_ed25519")).unwrap();
+    anna.write("variable", key.replace('\n', "\r\n"));
+    fleet.write_site(MOTD);
+    let mut job = anna.command(&format!("deploy site -i variable --site {}", fleet.site));
+    job.env("HOME", "/dev/null");
+    run_to_end(job).shows(0, &["prod is not remembered", "1 is done: 1 of 1 host"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn the_plan_names_a_change_that_locks_the_operator_out() {
+    let fleet = LocalFleet::start(&[]);
+    fs::copy(fleet.anna.public_key(), fleet.path("lb1", "authorized_keys")).unwrap();
+    fleet.write_site("  file:\n  - {name: keys, path: 'HERE/authorized_keys', content: ''}\n");
+    let warning = ["may lock you out of lb1", "file[keys] removes your key SHA256:", "guarded on lb1"];
+    fleet.anna.run("deploy site --plan").shows(0, &warning);
+}

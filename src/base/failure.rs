@@ -96,7 +96,7 @@ impl Exit {
             }
             Self::Failures => exit_doc("with --detailed-exitcode: a resource failed", "As for 1."),
             Self::DeployStopped => {
-                exit_doc("a deploy has stopped", "`mgmt deploy status` names the host and the reason.")
+                exit_doc("a deploy has stopped; with --require-all: not all hosts run it", "`mgmt deploy status` names the host and the reason.")
             }
             Self::ChangesAndFailures => exit_doc("with --detailed-exitcode: both 2 and 4", "As for 1."),
             Self::Usage => exit_doc("the arguments are wrong", "Compare them with `mgmt VERB --help`."),
@@ -113,7 +113,7 @@ impl Exit {
                 "Report it to the maintainers, with all messages, the command, and `mgmt --version`.",
             ),
             Self::CannotCreate => exit_doc(
-                "the state directory or another file cannot be created; `join`: this host is a member already",
+                "the state directory or another file cannot be created; `cluster init`: this host is a member already",
                 "Check the path in the message and its permissions, or use another `--prefix`.",
             ),
             Self::Disk => exit_doc(

@@ -30,7 +30,7 @@ use crate::service::selector::ResourceSelector;
 use super::follower::SiteFollower;
 
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STANDSTILL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A slow sample lengthens the delay before the next by this factor, up to this.
 const SAMPLE_REST: (u32, Duration) = (10, Duration::from_secs(1));
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -323,7 +323,7 @@ impl TrialHost {
         tracing::error!("deploy: going back from version {} {}", trial.manifest.number, Escaped(&why));
         *locked(&deploys.offer) = None;
         while self.is_all_paused() {
-            sleep(PAUSE_POLL_INTERVAL).await;
+            sleep(STANDSTILL_POLL_INTERVAL).await;
         }
         drop(deploys.switch(SiteSwitch::Clear).await);
         if let Some(node) = deploys.mesh.node() {

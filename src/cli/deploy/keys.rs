@@ -12,7 +12,6 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::{rfc3339_of_ms, unix_ms};
 use serde::Serialize;
-use tokio::time::Instant;
 
 use crate::cli::args::{DeployKeysCommand, KeyChangeArgs, OperatorArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::print_line;
@@ -159,13 +158,10 @@ fn change(args: &KeyChangeArgs, edit: impl FnOnce(&mut KeyList) -> Result<(), Fa
     (session.known.site.lowest_keys, session.known.site.lowest_number) =
         (version, done.as_ref().map_or(0, |done| done.number));
     session.known.remember();
-    let (deadline, was_under_way) = (Instant::now() + SPREAD_WAIT, session.snapshot.turn.state.is_under_way());
-    while Instant::now() < deadline
-        && session.snapshot.hosts.values().any(|host| host.report.keys < version && !is_off(host))
-    {
-        std::thread::sleep(SPREAD_WAIT / 50);
-        session.refresh()?;
-    }
+    let was_under_way = session.snapshot.turn.state.is_under_way();
+    session.refresh_until(SPREAD_WAIT, |site| {
+        site.hosts.values().all(|host| host.report.keys >= version || is_off(host))
+    })?;
     let behind: Vec<_> =
         session.snapshot.hosts.iter().filter(|(_, host)| host.report.keys < version).map(|(name, _)| name).collect();
     let (hosts, by) = (session.snapshot.hosts.len(), list.signers(&signed, KeyRight::Keys).join(" and "));

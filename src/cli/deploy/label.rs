@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mgmt_agent::deploy::host::labels::change_labels;
-use mgmt_agent::deploy::messages::{Publication, SiteHost};
+use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
 use mgmt_agent::deploy::signed::command::{LabelChanges, OperatorAction};
 use mgmt_agent::deploy::signed::selector::{HostSelector, label_list};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
-use tokio::time::Instant;
 
 use crate::cli::args::LabelArgs;
 use crate::cli::operate::dialog::{confirm, print_line};
@@ -22,7 +21,6 @@ const CHANGES_BYTES_MAX: usize = 2048;
 /// The names in one signed command. A choice of hosts has a limit.
 const NAMES_BYTES_MAX: usize = 1000;
 const REPORT_WAIT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
     let changes: LabelChanges = args.changes.iter().cloned().collect();
@@ -52,11 +50,16 @@ pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
     // By their names, because the change may alter which hosts a label selects.
     let names: Vec<_> = hosts.into_keys().collect();
     let longest = names.iter().map(String::len).max().unwrap_or(0);
+    let mut changed = 0;
     for chunk in names.chunks(NAMES_BYTES_MAX / (longest + 1)) {
         let selector = chunk.join(",").parse().map_err(|why: String| Failure::new(Exit::Failed, why))?;
         let command =
             session.sign_command(selector, OperatorAction::Label { changes: changes.clone(), plan: false })?;
-        session.publish(Publication::Labels(command))?;
+        session.publish(Publication::Labels(command)).map_err(|failure| match changed {
+            0 => failure,
+            _ => Failure::new(failure.exit, format!("{}. Only {changed} of {count} are changed", failure.message)),
+        })?;
+        changed += chunk.len();
     }
     await_reports(&mut session, &names, &changes)
 }
@@ -94,18 +97,14 @@ fn await_reports(session: &mut SiteSession, names: &[String], changes: &LabelCha
         let given = host.report.member.as_ref().map(|(_, labels)| labels);
         given.is_some_and(|given| changes.iter().all(|(name, value)| given.get(name) == value.as_ref()))
     };
-    let deadline = Instant::now() + REPORT_WAIT;
-    let (off, late) = loop {
-        session.refresh()?;
-        let hosts = names.iter().filter_map(|name| Some((name, session.snapshot.hosts.get(name)?)));
-        let (off, late): (Vec<_>, Vec<_>) =
-            hosts.filter(|(_, host)| !has_obeyed(host)).partition(|(_, host)| is_off(host));
-        if late.is_empty() || Instant::now() >= deadline {
-            break [off, late].map(|hosts| hosts.into_iter().map(|(name, _)| name.clone()).collect::<Vec<_>>()).into();
-        }
-        std::thread::sleep(POLL_INTERVAL);
+    // The hosts that have not obeyed, among those that are off or among the others.
+    let pending = |site: &SiteSnapshot, off: bool| {
+        let is_pending =
+            |name: &&String| site.hosts.get(*name).is_some_and(|host| !has_obeyed(host) && is_off(host) == off);
+        names.iter().filter(is_pending).collect::<Vec<_>>()
     };
-    let (off, late): (Vec<String>, Vec<String>) = (off, late);
+    session.refresh_until(REPORT_WAIT, |site| pending(site, false).is_empty())?;
+    let [off, late] = [true, false].map(|off| pending(&session.snapshot, off));
     for (name, host) in session.snapshot.hosts.iter().filter(|(name, host)| names.contains(name) && has_obeyed(host)) {
         let stays = changes.iter().filter(|(label, value)| value.is_none() && host.report.labels.contains_key(*label));
         let stays = some_of(stays.map(|(label, _)| label));

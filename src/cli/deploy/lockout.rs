@@ -25,7 +25,7 @@ pub(super) fn port_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
     lines.collect()
 }
 
-/// The user as whom ssh would log in to a host.
+/// The user name with which ssh would log in to a host.
 fn login_user(destination: &str) -> Option<String> {
     let output = Command::new("ssh").args(["-G", "--", destination]).stdin(Stdio::null()).output().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().find_map(|line| Some(line.strip_prefix("user ")?.to_owned()))

@@ -226,7 +226,7 @@ impl ShownProgress {
     }
 }
 
-/// Whether a host is still on its way, this long after the deploy has ended.
+/// Whether a host is still changing its version, this long after the deploy has ended.
 fn is_moving(host: &SiteHost, turn: &DeployTurn, ended_for: Duration, requires_all: bool) -> bool {
     let (stage, is_recent) = (host.report.offer.as_ref().map(|offer| offer.stage), ended_for < PATIENCE);
     let is_on_trial = matches!(stage, Some(HostStage::Takes | HostStage::Watched));

@@ -4,6 +4,7 @@
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{OperatorRequest, Publication, SiteSnapshot};
@@ -19,12 +20,14 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::cli::args::OperatorArgs;
 
 use super::link::AgentLink;
 use super::signing::{SigningKey, choose_keys, home_directory, sign_with};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Commands warn this long before the keys end.
 const END_WARNING_S: u64 = 30 * 86_400;
 
@@ -221,6 +224,20 @@ impl SiteSession {
         let SiteSnapshot { turn, hosts, .. } =
             self.link.call(&OperatorRequest::Site { site: self.site(), texts: false })?;
         (self.snapshot.turn, self.snapshot.hosts) = (turn, hosts);
+        Ok(())
+    }
+
+    /// Reads them again until they are as wanted, or the time is over.
+    pub(super) fn refresh_until(
+        &mut self,
+        wait: Duration,
+        is_wanted: impl Fn(&SiteSnapshot) -> bool,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + wait;
+        while Instant::now() < deadline && !is_wanted(&self.snapshot) {
+            std::thread::sleep(POLL_INTERVAL);
+            self.refresh()?;
+        }
         Ok(())
     }
 

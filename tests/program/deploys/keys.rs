@@ -101,6 +101,8 @@ fn a_member_with_the_rights_of_a_master_changes_nothing() {
     fleet.deploy_motd("two");
     let staging = anna.run(&format!("deploy keys init staging --key {}", anna.public_key())).shows(0, &[]).out;
     fleet.write_motd(anna, "staging");
+    let graph = std::fs::read_to_string(anna.home.join("site/graph.yaml")).unwrap();
+    anna.write("site/graph.yaml", graph.replace("site: prod", "site: staging"));
     (0..3).for_each(|_| drop(anna.run("deploy site --site staging").shows(0, &[])));
     let signed = |line: &str| serde_json::from_value::<SignedText>(anna.json(line)["signed"].take()).unwrap();
     let [old, newest, foreign] =

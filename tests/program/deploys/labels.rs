@@ -20,7 +20,7 @@ fn a_label_changes_after_its_plan_and_outlives_the_machine() {
     anna.run("label role=web").shows(1, &["no host of 'role=web' obeys prod"]);
     anna.run("label web1 name-").shows(0, &["web1 still has name from its own settings"]);
     anna.run("label web1 role").shows(64, &["expected NAME=VALUE or NAME-"]);
-    fleet.recipe("web1").run_command(["facts"]).shows(0, &["role: db", "has given this host labels: role=db"]);
+    fleet.recipe("web1").run_command(["facts"]).shows(0, &["has given this host labels: role=db"]);
 
     // A new machine of that name, with a token that has no labels.
     fleet.hosts.get("web1").kill();

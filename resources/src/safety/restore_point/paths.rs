@@ -1,6 +1,6 @@
 //! Restores the files, links and directories of a restore point, and destroys nothing.
 //!
-//! What is in the way goes only if the version has left it so, or if it equals the copy. All else is kept.
+//! An entry in the way is removed only if the version has left it so, or if it equals the copy. All else is kept.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -23,7 +23,7 @@ const LINKED_STATES: [&str; 7] =
 /// What going back has achieved.
 #[derive(Debug, Default)]
 pub struct RestoreOutcome {
-    /// What is not as it was.
+    /// The failures, and the differences that remain.
     pub problems: Vec<Fault>,
     /// The paths at which the work of other programs was in the way. [`RestoreLeftovers`](super::RestoreLeftovers) has it.
     pub kept: BTreeSet<PathBuf>,

@@ -40,7 +40,7 @@ pub(super) fn is_private_key(path: &Path, bytes: &[u8]) -> bool {
         let line = &text.as_bytes()[start.saturating_sub(24)..start];
         !line.windows(4).any(|word| word == b"END ") && has_data(&text[end..])
     };
-    // A sequence that begins with its version, 0, and goes on with an algorithm or a modulus.
+    // A sequence that begins with its version, 0, and continues with an algorithm or a modulus.
     let is_der = matches!(
         bytes,
         [0x30, 0x82, _, _, 2, 1, 0, 0x30 | 2, ..]

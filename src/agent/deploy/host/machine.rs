@@ -229,7 +229,7 @@ impl DeployMachine {
         self.claim(candidate, now)
     }
 
-    /// Claims the permit for a version that is planned, if its time has come.
+    /// Claims the permit for a version that is planned, if it is due.
     fn claim(&mut self, candidate: Box<Candidate>, now: DeployMoment) -> Vec<DeployAction> {
         let report = &self.prepared[&candidate.manifest.hash()].report;
         if report.stage != HostStage::Has || self.wait_for(&candidate, now) != Some(Duration::ZERO) {
@@ -240,7 +240,7 @@ impl DeployMachine {
         vec![DeployAction::Claim(claim)]
     }
 
-    /// Goes on to the next version of the round.
+    /// Continues with the next version of the round.
     fn pass(&mut self, candidate: Candidate, now: DeployMoment) -> Vec<DeployAction> {
         let prepared = &self.prepared[&candidate.manifest.hash()];
         let delay = match prepared.report.stage {

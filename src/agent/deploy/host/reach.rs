@@ -36,7 +36,7 @@ const SSH_PORT: u16 = 22;
 const WITNESS_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The ports of the listening sockets in a table of `/proc/net`, by the names of their descriptors. Those on loopback
-/// are of no use to other hosts.
+/// are useless to other hosts.
 fn listeners(table: &str) -> impl Iterator<Item = (String, u16)> {
     const LISTENS: &str = "0A";
     table.lines().filter_map(|line| {

@@ -74,7 +74,10 @@ fn purge_removes_members_that_neither_source_nor_graph_has() {
     bench.write("to/gone/x/y", "x");
     bench.graph_paths.owned.insert(bench.path("to/deep/kept"));
     let result = bench.converge(&with(&[("purge", "true")]));
-    assert_eq!(result.0, "a missing, b will be deleted, deep/lost will be deleted and 1 more");
+    assert_eq!(
+        result.0,
+        "a missing, b will be deleted, deep/lost will be deleted and 1 more, of which 1 will be deleted"
+    );
     assert_eq!(bench.tree("to"), "a deep deep/kept");
 }
 

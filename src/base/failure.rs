@@ -95,9 +95,10 @@ impl Exit {
                 exit_doc("--max-runtime passed", "Allow more time, or find the slow resource with `mgmt run -v`.")
             }
             Self::Failures => exit_doc("with --detailed-exitcode: a resource failed", "As for 1."),
-            Self::DeployStopped => {
-                exit_doc("a deploy has stopped; with --require-all: not all hosts run it", "`mgmt deploy status` names the host and the reason.")
-            }
+            Self::DeployStopped => exit_doc(
+                "a deploy has stopped; with --require-all: not all hosts run it",
+                "`mgmt deploy status` names the host and the reason.",
+            ),
             Self::ChangesAndFailures => exit_doc("with --detailed-exitcode: both 2 and 4", "As for 1."),
             Self::Usage => exit_doc("the arguments are wrong", "Compare them with `mgmt VERB --help`."),
             Self::Graph => exit_doc(

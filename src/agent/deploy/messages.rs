@@ -28,7 +28,7 @@ pub enum Publication {
     /// The next list of keys.
     Keys(Signed<KeyList>),
     /// A new version.
-    Version { manifest: Signed<DeployManifest>, instead: bool },
+    Version { manifest: Box<Signed<DeployManifest>>, instead: bool },
     /// A decision about the newest deploy.
     Decision(Signed<OperatorCommand>),
     /// A change of the labels of the hosts that it names.

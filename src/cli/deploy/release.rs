@@ -262,7 +262,9 @@ fn publish(
         )?;
         session.link.call::<()>(&OperatorRequest::Distribute(command))?;
     }
-    if let Err(failure) = session.publish(Publication::Version { manifest: manifest.clone(), instead: args.instead }) {
+    if let Err(failure) =
+        session.publish(Publication::Version { manifest: manifest.clone().into(), instead: args.instead })
+    {
         session.snapshot = session
             .link
             .call(&OperatorRequest::Site { site: session.site(), texts: true })

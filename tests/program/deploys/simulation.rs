@@ -336,9 +336,9 @@ fn crash_before_each_action() {
         // The second crash hits the start that follows the first.
         let crashes = [action, action + 1 + action % 5];
         let result = catch_unwind(|| [1, 2].map(|count| go_back_with_crashes(&crashes[..count])));
-        result
-            .inspect_err(|_| println!("crashes before {crashes:?}"))
-            .unwrap_or_else(|why| std::panic::resume_unwind(why));
+        if let Err(panic) = result {
+            panic!("with crashes before the actions {crashes:?}: {:?}", panic.downcast_ref::<String>());
+        }
     }
 }
 

@@ -26,6 +26,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use mgmt_engine::resource::Fault;
 use rustix::fs::CWD;
 
+use crate::safety::undo::UndoStore;
+use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::{copy_entry, extended_attributes};
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
 
@@ -38,6 +40,8 @@ use stamps::FileStamp;
 const LIST_FILE: &str = "list";
 /// The store of displaced entries, beside the restore points.
 const KEPT_FOLDER: &str = "kept";
+/// In a restore point: the store of what other programs have written since it was opened, and repairs have replaced.
+const OVERWRITTEN_FOLDER: &str = "overwritten";
 /// Beside a copy: a hard link to the file itself, if that has other names.
 const ORIGINAL_ENDING: &str = "original";
 /// Beside a copy: the names of what it lacks.
@@ -79,9 +83,11 @@ struct OpenList {
     unsynced: Vec<PathBuf>,
     /// What the repairs have left at each path.
     left: BTreeMap<PathBuf, FileStamp>,
+    /// The last version of each file that was copied or kept.
+    secured: BTreeMap<PathBuf, FileStamp>,
 }
 
-/// The paths of a repair that hold nothing which another program has written since the restore point was opened.
+/// The paths of a repair that hold nothing which would be lost with them.
 #[derive(Debug, Default)]
 pub struct UntouchedPaths(Vec<PathBuf>);
 
@@ -104,9 +110,9 @@ impl RestorePoint {
             paths_in(directory)?.into_iter().filter_map(|path| path.file_name()?.to_str()?.parse::<u64>().ok());
         let next_copy = numbers.max().map_or(0, |number| number + 1);
         let subjects = entries.iter().map(EarlierState::subject).collect();
-        let (left, unsynced) = (stamps::read_stamps(directory)?, Vec::new());
-        *self.list() =
-            Some(OpenList { directory: directory.to_owned(), file, length, subjects, next_copy, unsynced, left });
+        let (left, unsynced, secured) = (stamps::read_stamps(directory)?, Vec::new(), BTreeMap::new());
+        let directory = directory.to_owned();
+        *self.list() = Some(OpenList { directory, file, length, subjects, next_copy, unsynced, left, secured });
         self.is_open.store(true, Ordering::Release);
         Ok(())
     }
@@ -129,12 +135,9 @@ impl RestorePoint {
         let mut untouched = Vec::new();
         self.append(|list, entries| {
             for (path, change) in paths {
-                let is_new = !list.subjects.contains(&(entry::PATH_SUBJECT, path.clone()));
                 let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
                 list.add_path(&path, change, 0, entries).map_err(describe)?;
-                if change == PathChange::Entry
-                    && (is_new || FileStamp::of(&path).is_none_or(|stamp| list.left.get(&path) == Some(&stamp)))
-                {
+                if change == PathChange::Entry && FileStamp::of(&path).is_none_or(|stamp| list.has(&path, stamp)) {
                     untouched.push(path);
                 }
             }
@@ -234,6 +237,9 @@ impl OpenList {
         let path = path.to_owned();
         let is_known = |subject| self.subjects.contains(&(subject, path.clone()));
         match present {
+            Some(file) if file.is_file() && change != PathChange::Attributes && is_known(entry::PATH_SUBJECT) => {
+                self.keep_overwritten(&path)?;
+            }
             _ if is_known(entry::PATH_SUBJECT) => {}
             None => entries.push(EarlierState::Absent(path.clone())),
             Some(_) if change == PathChange::Attributes && is_known(entry::ATTRIBUTES_SUBJECT) => {}
@@ -252,7 +258,27 @@ impl OpenList {
         Ok(())
     }
 
+    /// Whether this version of an entry is the work of a repair, or is safe in the restore point.
+    fn has(&self, path: &Path, stamp: FileStamp) -> bool {
+        [&self.left, &self.secured].iter().any(|stamps| stamps.get(path) == Some(&stamp))
+    }
+
+    /// Keeps a file that another program has written after an earlier repair.
+    fn keep_overwritten(&mut self, path: &Path) -> io::Result<()> {
+        let Some(stamp) = FileStamp::of(path).filter(|stamp| !self.has(path, *stamp)) else { return Ok(()) };
+        let store = UndoStore::at(self.directory.join(OVERWRITTEN_FOLDER));
+        let place = store.place_of(path, UndoChange::begin(None).micros)?;
+        // With a link, a program that has the file open writes on into the kept one.
+        if std::fs::hard_link(path, &place).is_err() {
+            copy_entry((CWD, path), (CWD, &place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
+        }
+        place.parent().map_or(Ok(()), sync_directory)?;
+        self.secured.insert(path.to_owned(), stamp);
+        Ok(())
+    }
+
     fn add_copy(&mut self, path: &Path, file: &std::fs::Metadata) -> io::Result<u64> {
+        self.secured.extend(FileStamp::of(path).map(|stamp| (path.to_owned(), stamp)));
         let number = self.next_copy;
         let copy = self.directory.join(number.to_string());
         self.next_copy += 1;

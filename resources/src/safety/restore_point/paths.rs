@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::compare::{has_same_contents, other_attributes};
 use super::entry::EarlierState;
 use super::stamps::{FileStamp, read_stamps};
-use super::{DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, TREE_DEPTH_MAX};
+use super::{DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX};
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
 use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
@@ -58,6 +58,18 @@ impl PathRestorer {
             micros: UndoChange::begin(None).micros,
             kept: RefCell::default(),
         })
+    }
+
+    /// Moves what repairs have replaced of other programs' work to the store that outlasts the restore point.
+    pub(super) fn keep_overwritten(&self) -> io::Result<()> {
+        for version in UndoStore::at(self.directory.join(OVERWRITTEN_FOLDER)).versions()? {
+            let micros = version.replaced_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+            let place = self.store.place_of(&version.path, micros)?;
+            std::fs::rename(&version.stored, &place)?;
+            place.parent().map_or(Ok(()), sync_directory)?;
+            self.kept.borrow_mut().insert(version.path);
+        }
+        Ok(())
     }
 
     /// Restores one entry. Returns what differs from the earlier state nevertheless.

@@ -1,6 +1,6 @@
 //! Brings back what a restore point has recorded. It can be repeated after a crash, and needs no running agent.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,11 +62,20 @@ pub async fn restore(directory: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     for unit in units().rev() {
         results.push(withdraw_unit(unit).await);
     }
-    let mut restorer = match PathRestorer::new(directory, &entries) {
+    let restorer = PathRestorer::new(directory, &entries);
+    let mut restorer = match restorer.and_then(|restorer| restorer.keep_overwritten().map(|()| restorer)) {
         Ok(restorer) => restorer,
         Err(error) => return unreadable(error),
     };
-    for (number, entry) in entries.iter().enumerate().rev() {
+    // A file that another program has made in a removed directory can only come back after that directory.
+    let is_orphan = |entry: &EarlierState| matches!(entry, EarlierState::Copy(path, _) if path.parent().is_some_and(|parent| !parent.exists()));
+    let mut queue: VecDeque<_> =
+        entries.iter().enumerate().rev().map(|(number, entry)| (number, entry, true)).collect();
+    while let Some((number, entry, may_wait)) = queue.pop_front() {
+        if may_wait && is_orphan(entry) {
+            queue.push_back((number, entry, false));
+            continue;
+        }
         let path = entry.subject().1;
         let mut result = match entry {
             _ if paused.iter().any(|top| path.starts_with(top)) => Err(Fault::path("restore", &path, "it is paused")),

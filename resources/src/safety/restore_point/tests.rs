@@ -61,6 +61,33 @@ async fn each_kind_of_change_is_undone_also_after_a_crash() {
 }
 
 #[tokio::test]
+async fn what_a_second_repair_replaces_is_kept_and_the_version_is_not() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [directory, state, spool] = ["point", "state", "spool"].map(|name| scratch.path().join(name));
+    let point = RestorePoint::default();
+    fs::create_dir(&spool).unwrap();
+    fs::write(&state, "before").unwrap();
+    point.open(&directory).unwrap();
+    for written in ["first", "second one"] {
+        let untouched = point.keep_paths([&state, &spool].map(|path| (path.clone(), PathChange::Entry))).unwrap();
+        fs::remove_dir_all(&spool).and(fs::remove_file(&state)).and(fs::write(&state, "version")).unwrap();
+        point.note_left(untouched, None);
+        fs::create_dir(&spool).and(fs::write(spool.join("job"), written)).and(fs::write(&state, written)).unwrap();
+    }
+    let untouched = point.keep_paths([&state, &spool].map(|path| (path.clone(), PathChange::Entry))).unwrap();
+    fs::remove_dir_all(&spool).and(fs::remove_file(&state)).and(fs::write(&state, "version")).unwrap();
+    point.note_left(untouched, None);
+    point.close();
+    assert_eq!(restore(&directory, &[]).await.problems, []);
+    assert_eq!([&state, &spool.join("job")].map(|path| fs::read_to_string(path).unwrap()), ["before", "first"]);
+    let kept = RestoreLeftovers(scratch.path().to_owned()).displaced().unwrap();
+    let mut kept: Vec<_> = kept.iter().map(|it| (it.path.clone(), fs::read_to_string(&it.stored).unwrap())).collect();
+    kept.sort();
+    let expected = [(spool.join("job"), "second one"), (state.clone(), "first"), (state, "second one")];
+    assert_eq!(kept, expected.map(|(path, text)| (path, text.to_owned())));
+}
+
+#[tokio::test]
 async fn paused_paths_and_the_data_of_other_programs_stay() {
     let scratch = tempfile::tempdir().unwrap();
     let [kept, paused, directory] = ["kept", "paused", "directory"].map(|name| scratch.path().join(name));

@@ -34,14 +34,21 @@ fn git(directory: &Path, arguments: &[&str]) -> Result<Vec<String>, String> {
 /// The tracked files in `top` and `below`, also those of submodules. `below` is empty, or ends with a slash.
 fn tracked_files(top: &Path, below: &str) -> Result<Vec<String>, String> {
     let mut files = Vec::new();
-    for entry in git(&top.join(below), &["ls-files", "-z", "--stage", "-t"])? {
+    for entry in git(&top.join(below), &["ls-files", "-z", "--stage", "-v"])? {
         let Some((fields, name)) = entry.split_once('\t') else { continue };
         // In the folder of a submodule that is not checked out, git lists that submodule itself.
         let (name, mut fields) = (format!("{below}{}", name.trim_end_matches('/')), fields.split(' '));
-        let (path, is_left_out) = (top.join(&name), fields.next() == Some("S"));
-        if is_left_out && path.symlink_metadata().is_err() {
+        let (path, tag) = (top.join(&name), fields.next().unwrap_or_default());
+        // `git status` does not look at a file whose tag is in lower case.
+        let (is_missing, shown) = (path.symlink_metadata().is_err(), Printable(&name));
+        if tag.eq_ignore_ascii_case("M") {
+            return Err(format!("{shown} has a merge conflict: resolve it, and run `git add` for it"));
+        } else if is_missing && tag.eq_ignore_ascii_case("S") {
             let remedy = "run `git sparse-checkout disable`";
-            return Err(format!("{} is in the commit, but not in this sparse checkout: {remedy}", Printable(&name)));
+            return Err(format!("{shown} is in the commit, but not in this sparse checkout: {remedy}"));
+        } else if is_missing && tag == "h" {
+            let remedy = "run `git update-index --no-assume-unchanged` and `git restore` for it";
+            return Err(format!("{shown} is in the commit, but missing here, and git is told not to look: {remedy}"));
         } else if fields.next() != Some(SUBMODULE_MODE) {
             files.push(name);
             continue;
@@ -67,9 +74,46 @@ impl GitState {
         if tracked.is_empty() && untracked.is_empty() {
             return Ok(None);
         }
-        let dirty = !git(directory, &["status", "-z", "--untracked-files=no", "."])?.is_empty();
+        let is_unwatched = |entry: &String| entry.starts_with(['h', 's', 'S']);
+        let dirty = !git(directory, &["status", "-z", "--untracked-files=no", "."])?.is_empty()
+            || git(directory, &["ls-files", "-z", "-v"])?.iter().any(is_unwatched);
         // A new repository has no commit.
         let commit = git(directory, &["rev-parse", "--short=12", "HEAD"]).unwrap_or_default();
         Ok(Some(Self { tracked, untracked, commit: commit.concat().trim().to_owned(), dirty }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state of a repository with the files `a` and `b`, after a script.
+    fn state_after(script: &str) -> Result<GitState, String> {
+        let directory = tempfile::tempdir().unwrap();
+        let start = "git init -qb main; git config user.name a; git config user.email a@example.com
+            echo 1 >a; echo 1 >b; git add .; git commit -qm one";
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-ec", &format!("{start}; {script}")])
+            .current_dir(&directory)
+            .env("GIT_CONFIG_GLOBAL", "/dev/null");
+        assert!(shell.output().unwrap().status.success(), "{script}");
+        GitState::read(directory.path()).map(Option::unwrap)
+    }
+
+    #[test]
+    fn a_tree_that_is_not_its_commit_is_refused_or_marked() {
+        let conflict = "git switch -qc other; echo 2 >a; git commit -qam two; git switch -q main; echo 3 >a
+            git commit -qam three; ! git merge other";
+        for (script, reason) in [
+            (conflict, "a has a merge conflict"),
+            ("git update-index --assume-unchanged b; rm b", "b is in the commit, but missing here"),
+            ("git update-index --skip-worktree b; rm b", "git sparse-checkout disable"),
+            ("git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),s; mkdir s", "the submodule s is not"),
+        ] {
+            assert!(state_after(script).is_err_and(|error| error.contains(reason)), "{script}");
+        }
+        let scripts = ["true", "rm b", "git update-index --assume-unchanged b; echo 2 >b"];
+        assert_eq!(scripts.map(|script| state_after(script).unwrap().dirty), [false, true, true]);
     }
 }

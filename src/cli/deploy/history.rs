@@ -21,6 +21,7 @@ use crate::cli::args::{OperatorArgs, SiteQueryArgs};
 use crate::cli::operate::dialog::{print_diff, print_line};
 use crate::cli::print::{self, ResultStyle};
 
+use super::progress::is_good;
 use super::session::SiteSession;
 
 /// What `list --json` prints.
@@ -93,7 +94,9 @@ pub(super) fn list(query: &SiteQueryArgs) -> Result<Exit, Failure> {
     let session = SiteSession::open(&query.operator, None)?;
     let (snapshot, out) = (&session.snapshot, &mut std::io::stdout());
     let hosts = |manifest: &Signed<DeployManifest>| {
-        snapshot.hosts.values().filter(|host| host.report.runs == Some((manifest.number, manifest.hash()))).count()
+        let running =
+            snapshot.hosts.values().filter(|host| host.report.runs == Some((manifest.number, manifest.hash())));
+        running.filter(|host| is_good(host, manifest.number)).count()
     };
     let state = |number| match snapshot.turn.state {
         _ if snapshot.turn.done == Some(number) => "done",

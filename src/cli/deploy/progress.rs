@@ -45,7 +45,7 @@ fn runs(host: &SiteHost) -> Option<u64> {
 }
 
 /// A host that waits for a secret has taken the version, and is not right with it.
-fn is_good(host: &SiteHost, number: u64) -> bool {
+pub(super) fn is_good(host: &SiteHost, number: u64) -> bool {
     runs(host) == Some(number) && offer_of(host, number).is_none_or(|offer| offer.stage != HostStage::Waits)
 }
 

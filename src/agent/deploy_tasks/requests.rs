@@ -79,7 +79,7 @@ impl AgentControlHandler {
                     node.store.read(|keyspace| keyspace.host_of(from.peer).map_or(PeerRole::Agent, |(_, role)| role));
                 publish(node, site, &publication, role).await.map(to_json)?
             }
-            FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await),
+            FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await?),
             FleetRequest::Question(question) => to_json(self.answer_question(node, from, question).await),
         })
     }

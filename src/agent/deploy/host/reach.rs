@@ -10,12 +10,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
 use mgmt_mesh::node::Node;
 use mgmt_resources::system::files::paths_in;
 use mgmt_resources::system::tools::Tool;
 use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
 
 use crate::deploy::leader::task::HostPresence;
 use crate::deploy::messages::{FleetRequest, ReachResult, SshPorts};
@@ -27,6 +29,9 @@ use super::probation::ReachOutcome;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const WITNESSES_MAX: usize = 3;
+/// How long witnesses are sought. A member may be busy, or may not know the address of a new host yet.
+const SEARCH_TIME: Duration = Duration::from_secs(8);
+const SEARCH_DELAY: Duration = Duration::from_millis(500);
 /// The addresses of a host that are tried, and the third hosts.
 const TRIED_MAX: usize = 3;
 const SSH_PORTS_MAX: usize = 8;
@@ -95,15 +100,22 @@ pub async fn ssh_ports(node: &Node) -> SshPorts {
 
 /// Chooses witnesses, and records what they reach before a change. Members of the Raft group come first.
 pub async fn find_witnesses(node: &Node, ports: &[u16]) -> BTreeMap<String, ReachResult> {
-    let presence = HostPresence::ask(node).await.unwrap_or_default();
-    let is_candidate =
-        |(host, silent): &(&String, &Duration)| *host != node.host.name.as_str() && **silent < WITNESS_SILENCE_MAX;
-    let mut hosts: Vec<_> = presence.silent.iter().filter(is_candidate).map(|(host, _)| host.as_str()).collect();
-    hosts.sort_by_key(|host| !presence.masters.contains(*host));
-    hosts.truncate(WITNESSES_MAX);
     // The usual port is tried in any case: another program may serve it.
-    let ports = listening_ports().await.into_iter().chain([SSH_PORT]).chain(ports.iter().copied()).collect();
-    ask(node, |host| hosts.contains(&host), ports).await
+    let ports: BTreeSet<_> = listening_ports().await.into_iter().chain([SSH_PORT]).chain(ports.to_vec()).collect();
+    let deadline = Instant::now() + SEARCH_TIME;
+    loop {
+        let presence = HostPresence::ask(node).await.unwrap_or_default();
+        let is_candidate =
+            |(host, silent): &(&String, &Duration)| *host != node.host.name.as_str() && **silent < WITNESS_SILENCE_MAX;
+        let mut hosts: Vec<_> = presence.silent.iter().filter(is_candidate).map(|(host, _)| host.as_str()).collect();
+        hosts.sort_by_key(|host| !presence.masters.contains(*host));
+        hosts.truncate(WITNESSES_MAX);
+        let results = ask(node, |host| hosts.contains(&host), ports.clone()).await;
+        if hosts.is_empty() || !results.is_empty() || Instant::now() > deadline {
+            return results;
+        }
+        sleep(SEARCH_DELAY).await;
+    }
 }
 
 async fn ask(node: &Node, is_witness: impl Fn(&str) -> bool, ports: BTreeSet<u16>) -> BTreeMap<String, ReachResult> {
@@ -143,7 +155,13 @@ fn compare(before: &BTreeMap<String, ReachResult>, now: &BTreeMap<String, ReachR
 }
 
 /// Connects to ports of the member that has asked.
-pub async fn witness(node: &Node, asker: PeerId, ports: BTreeSet<u16>) -> ReachResult {
+///
+/// # Errors
+/// That member has not published an address yet.
+pub async fn witness(node: &Node, asker: PeerId, ports: BTreeSet<u16>) -> Result<ReachResult, Failure> {
+    if node.member_health.addresses(asker).is_empty() {
+        return Err(Failure::new(Exit::Unavailable, "the address of the host is not known yet"));
+    }
     let addresses = |peer| {
         let addresses = node.member_health.addresses(peer).into_iter().map(|address| address.ip().to_canonical());
         // A loopback address passes no firewall, and is not that of the other host.
@@ -170,10 +188,10 @@ pub async fn witness(node: &Node, asker: PeerId, ports: BTreeSet<u16>) -> ReachR
         join_all(own.map(|(address, port)| connect(address, port))),
         join_all(others.map(|(address, port)| connect(address, port)))
     );
-    ReachResult {
+    Ok(ReachResult {
         ports: own.into_iter().flatten().collect(),
         reaches_others: others.iter().any(|result| matches!(result, Ok(_) | Err(ErrorKind::ConnectionRefused))),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -36,6 +36,11 @@ impl Vertex {
     pub fn equals(&self, other: &Self) -> bool {
         self.id == other.id && self.meta == other.meta && self.resource.equals(&*other.resource)
     }
+
+    /// Whether a refresh reaches its own notify edges, although it changes nothing.
+    pub fn passes_refresh(&self) -> bool {
+        self.meta.pass_refresh || self.resource.passes_refresh()
+    }
 }
 
 /// An edge: `from` runs before `to`.

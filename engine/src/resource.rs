@@ -440,6 +440,18 @@ pub enum ResourceWatch {
     Both(Box<dyn Send>, BoxedFuture<Result<(), Fault>>),
 }
 
+impl ResourceWatch {
+    /// The value to hold and the future to run, for a resource that wraps another one.
+    pub fn into_parts(self) -> (Box<dyn Send>, Option<BoxedFuture<Result<(), Fault>>>) {
+        match self {
+            Self::Nothing => (Box::new(()), None),
+            Self::Guard(guard) => (guard, None),
+            Self::Task(task) => (Box::new(()), Some(task)),
+            Self::Both(guard, task) => (guard, Some(task)),
+        }
+    }
+}
+
 impl Debug for ResourceWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,9 +1,8 @@
-//! The table of all kinds: those of the resources crate, and those that need the mesh or Puppet.
+//! The table of all kinds: those of the resources crate, and those that need the mesh or a front end.
 
 pub mod kv;
 mod once;
 pub mod per_boot;
-mod puppet;
 
 use mgmt_resources::KindInfo;
 
@@ -12,7 +11,7 @@ pub static KINDS: &[&KindInfo] = &ALL_KINDS;
 
 static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 2] = {
     let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 2];
-    all[SYSTEM_KINDS + 1] = &puppet::INFO;
+    all[SYSTEM_KINDS + 1] = &mgmt_site::front_end::FOREIGN_KIND;
     let mut number = 0;
     while number < SYSTEM_KINDS {
         let info = mgmt_resources::KINDS[number];

@@ -48,7 +48,7 @@ use mgmt_site::assemble::GraphSite;
 
 use crate::exchange::{ExchangeReport, ExchangeState, semaphores};
 use crate::run::site_watch::SiteWatch;
-use crate::run::site_watch::puppet_code::{PuppetFollower, next_puppet_event};
+use crate::run::site_watch::source_code::{CodeFollower, next_code_event};
 use crate::settings::RunSettings;
 
 use crate::deploy::agent_state::HostDeploys;
@@ -155,7 +155,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys)?;
         agent.upgrade = upgrade;
         agent.start_operator_inputs().await;
-        agent.follow_puppet_code();
+        agent.follow_source_code();
         match graph {
             Some(mut graph) => {
                 agent.exchange.collection = graph.collection.take();
@@ -191,7 +191,7 @@ struct Agent {
     site: GraphSite,
     upgrade: UpgradeHold,
     site_watch: SiteWatch,
-    puppet: Option<PuppetFollower>,
+    source_code: Option<CodeFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
     has_graph: bool,
     operator: OperatorInputs,
@@ -257,7 +257,7 @@ impl Agent {
             site,
             upgrade: UpgradeHold::default(),
             site_watch: SiteWatch::default(),
-            puppet: None,
+            source_code: None,
             mesh: None,
             mesh_requests,
             site_switches,
@@ -328,7 +328,7 @@ impl Agent {
         let (mut exchange_deadline, mut has_hangup) = (None, false);
         loop {
             let state = *engine_state.borrow_and_update();
-            if state == EngineState::Converged && !convergence_logged {
+            if state == EngineState::Converged && !convergence_logged && !self.awaits_first_catalog() {
                 convergence_logged = true;
                 self.log_converged();
             }
@@ -363,7 +363,7 @@ impl Agent {
                     convergence_logged &= !self.reload_everything("HUP").await;
                 }
                 change = self.site_watch.changed() => convergence_logged &= !self.apply_change(change).await,
-                event = next_puppet_event(&mut self.puppet) => convergence_logged &= !self.handle_puppet(event).await,
+                event = next_code_event(&mut self.source_code) => convergence_logged &= !self.handle_code_event(event).await,
                 () = self.exchange.changed() => convergence_logged &= !self.apply_known_exports(),
                 () = self.exchange.source_changed() => self.publish_changed_sources().await,
                 () = sleep_until_some(exchange_deadline), if converged => {}
@@ -408,7 +408,7 @@ impl Agent {
 
     /// Whether a run that ends by itself may end now.
     async fn is_complete(&mut self, exchange_deadline: &mut Option<Instant>) -> bool {
-        if self.puppet.as_ref().is_some_and(PuppetFollower::is_busy) {
+        if self.source_code.as_ref().is_some_and(CodeFollower::is_busy) {
             return false;
         }
         if self.ask_consent().await && !self.wait_for_checks().await {

@@ -1,7 +1,7 @@
 //! The parts of a host that the agent and the commands of its operator share: settings, pauses, history, metrics and
 //! hooks. They must not know the agent's loop or the command line.
 
-pub mod catalog_compiler;
+pub mod compiler;
 pub mod history;
 pub mod hooks;
 pub mod http;

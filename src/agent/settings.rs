@@ -12,7 +12,7 @@ use mgmt_mesh::MeshSettings;
 use mgmt_site::assemble::{AssembleOptions, KnownExports};
 
 use crate::progress::ProgressLine;
-use crate::service::catalog_compiler::PuppetStart;
+use crate::service::compiler::CodeStart;
 use crate::service::program::InstalledProgram;
 use crate::service::settings::{AgentSettings, SettingsSource};
 
@@ -53,8 +53,8 @@ pub struct RunSettings {
     pub hostname: String,
     /// The source of the graph.
     pub source: GraphSource,
-    /// The Puppet code whose catalog is that source.
-    pub puppet: Option<PuppetStart>,
+    /// The source code whose catalog is that source.
+    pub source_code: Option<CodeStart>,
     /// How the graph is read.
     pub options: AssembleOptions,
     /// The exports of other hosts that the run starts with, from the cache.
@@ -104,7 +104,7 @@ impl RunSettings {
             host_directory: host_dir.path(),
             hostname: host_dir.hostname.clone(),
             source,
-            puppet: None,
+            source_code: None,
             options,
             known_exports: Arc::default(),
             idle_time: Duration::ZERO,

@@ -271,7 +271,7 @@ impl GraphProblems {
             .collect()
     }
 
-    /// A position in a manifest of Puppet, with the code of the site that has led to it.
+    /// A position in source code of a front end, with the code of the site that has led to it.
     pub fn origin(&self, location: SourceLocation) -> Option<String> {
         let origin = self.source(location)?.origin.as_deref()?;
         Some(format!("{}{}{origin}", self.file_and_line(location), if origin.is_empty() { "" } else { ", " }))

@@ -113,8 +113,8 @@ pub fn assemble(
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
     let assembled = assemble_once(site, options, known_exports, kinds, host);
-    // A resource of a catalog that our kinds refuse may still be right for Puppet.
-    if site.leave_refused_to_puppet(&assembled.expansion, &assembled.problems) {
+    // A front end may have another way to apply a resource that our kinds refuse.
+    if site.report_refused(&assembled.expansion, &assembled.problems) {
         return assemble_once(site, options, known_exports, kinds, host);
     }
     let error = assembled.problems.shown().iter().find(|problem| problem.severity == Severity::Error);
@@ -144,7 +144,7 @@ fn assemble_once(
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
     let mut problems = GraphProblems::for_file(&options.file);
-    let expansion = site.expand(options, known_exports, KindTable(kinds), &mut problems);
+    let expansion = site.expand((options, host), known_exports, KindTable(kinds), &mut problems);
     let expanded = problems.iter_mut().count();
     let mut assembled =
         assemble_plain(&expansion, &VertexBuilder { options, known_exports, host }, KindTable(kinds), problems);
@@ -183,10 +183,9 @@ fn assemble_plain(
         all_items.extend(read);
     }
     resources.reject_ends(listed_edges.rejected_ends);
-    let declares_name = resources.format == GraphFormat::First;
+    let (mut graph, declares_name) = (Graph::new(name), resources.format == GraphFormat::First);
     let strict = options.strict || (!declares_name && expansion.documents.len() == 1);
-    let mut graph = Graph::new(name);
-    let mut vertices = builder.build(resources, items, expansion.gaps.clone(), &mut graph, &mut problems);
+    let mut vertices = builder.build(resources, items, expansion, &mut graph, &mut problems);
     vertices.exchange.is_partial = vertices.gaps.may_share_more;
     if !declares_name {
         vertices.exchange.announcements.get_or_insert_default();
@@ -199,8 +198,8 @@ fn assemble_plain(
         edges::check_edges_elsewhere(&graph, &vertices, &all_items, &mut problems);
     }
     let optional_edges = optional_edges(&mut edges, &graph, &mut vertices, options);
-    match &expansion.catalog {
-        Some(catalog) => edges::catalog::finish(&mut graph, catalog, &vertices, optional_edges, &mut problems),
+    match &expansion.translation {
+        Some(code) => edges::translated::finish(&mut graph, code, &vertices, optional_edges, &mut problems),
         None => match graph.finish(&optional_edges) {
             Ok(left_out) => automatic::report_left_out(&graph, &vertices, left_out, declares_name, &mut problems),
             Err(cycle) => edges.report_cycle(&cycle, &mut problems),
@@ -220,7 +219,7 @@ fn assemble_plain(
         collection: Collection {
             known: builder.known_exports.clone(),
             items: vertices.items,
-            claims: vertices.claims.filter(|_| expansion.catalog.is_none()),
+            claims: vertices.claims.filter(|_| expansion.translation.is_none()),
         },
     }
 }

@@ -14,7 +14,7 @@ mod write;
 use std::iter::FusedIterator;
 
 pub use mgmt_base::diagnostic::SourceLocation;
-pub use read::read;
+pub use read::{is_graph_file, read};
 pub use text::{decode, parse, read_text};
 pub(crate) use write::DocumentWriter;
 

@@ -2,10 +2,6 @@
 //!
 //! Only text is inserted and removed, so that comments and layout stay. The caller compares the two graphs.
 
-pub mod catalog;
-pub mod implied;
-mod scalars;
-
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 
 use crate::document::{Document, YamlNode, YamlPair, YamlPairs, YamlValue};

@@ -1,7 +1,6 @@
 //! From a graph file to a graph. It knows no mesh and no engine run.
 
 pub mod assemble;
-pub mod catalog;
 pub mod deploy_settings;
 pub mod document;
 pub mod expectations;
@@ -9,6 +8,7 @@ pub mod export_record;
 pub mod exports;
 pub mod facts;
 pub mod fleet;
+pub mod front_end;
 pub mod host_choice;
 mod host_files;
 pub mod import;
@@ -18,3 +18,4 @@ pub mod mesh_values;
 pub mod puppet;
 pub mod secrets;
 pub mod site_files;
+mod translation;

@@ -186,6 +186,18 @@ fn no_modules_side_by_side_import_each_other() {
     });
 }
 
+/// The settings and the command line have options for it. All else goes through `front_end`.
+#[test]
+fn only_its_front_end_knows_puppet() {
+    let may_name =
+        ["src/site/puppet", "src/site/front_end.rs", "src/site/lib.rs", "src/agent/service/settings.rs", "src/cli/"];
+    let users = FILES.iter().filter(|(_, source)| source.mentions("puppet")).map(|(path, _)| path.clone());
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        users.partition(|path| may_name.iter().any(|start| path.starts_with(start)));
+    assert!(inside.contains(&"src/site/front_end.rs".to_owned()));
+    report(&outside);
+}
+
 #[test]
 fn folders_stay_small() {
     let mut counts = BTreeMap::<_, usize>::new();

@@ -25,6 +25,8 @@ pub struct Meta {
     pub autoedge: bool,
     /// Takes part in grouping.
     pub autogroup: bool,
+    /// Hands each refresh on over its own notify edges, also if it changes nothing.
+    pub pass_refresh: bool,
     /// Hides contents, commands and diffs in all output.
     pub sensitive: bool,
     /// Shows why a sensitive vertex fails: its secrets can be blanked, or its faults cannot contain them.
@@ -62,6 +64,7 @@ impl Default for Meta {
             sema: Vec::new(),
             autoedge: true,
             autogroup: true,
+            pass_refresh: false,
             sensitive: false,
             shows_faults: false,
             removals: None,

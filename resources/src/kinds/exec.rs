@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PlannedEffects,
-    Purpose, Resource, ResourceWatch, Signal,
+    Purpose, Resource, ResourceWatch, Signal, Urgency,
 };
 
 use command::CommandLine;
@@ -48,6 +48,9 @@ struct Exec {
     /// The exit codes of `command` and `refreshcmd` that count as success.
     returns: Vec<u8>,
     timeout: Option<Duration>,
+    /// How often `command` is started until it succeeds, and the delay in between.
+    tries: (u64, Duration),
+    guard_rules: run::GuardRules,
     refreshonly: bool,
     watchcmd: Option<CommandLine>,
     watchfiles: Vec<PathBuf>,
@@ -186,7 +189,25 @@ impl Exec {
             run::run_command(&self.settings, &checked_settings, command, returns, self.timeout, &context.stop)
         };
         let runs_cmd = self.only_refreshcmd(reason).is_none();
-        let mut code = if runs_cmd { start(&self.command, self.returns.as_slice()).await? } else { 0 };
+        let (mut code, (tries, delay)) = (0, self.tries);
+        for tries_left in (0..tries).rev().filter(|_| runs_cmd) {
+            // A command that was killed for its time may have done half of its work.
+            let began = std::time::Instant::now();
+            let is_in_time = || self.timeout.is_none_or(|limit| began.elapsed() < limit);
+            match start(&self.command, self.returns.as_slice()).await {
+                Err(fault) if tries_left > 0 && is_in_time() && context.stop.urgency() == Urgency::None => {
+                    tracing::debug!(target: "exec", id = &self.settings.id, "{tries_left} of its tries are left");
+                    tokio::select! {
+                        () = tokio::time::sleep(delay) => {}
+                        () = context.stop.wait_for(Urgency::Cancel) => return Err(fault),
+                    }
+                }
+                result => {
+                    code = result?;
+                    break;
+                }
+            }
+        }
         if let (Some(command), RunReason::Refreshed | RunReason::AlsoRefreshed(_)) = (&self.refreshcmd, reason) {
             code = start(command, self.returns.as_slice()).await.map_err(|fault| name_command("refreshcmd", fault))?;
         }
@@ -270,7 +291,9 @@ impl Resource for Exec {
         let guards = [(&self.ifcmd, "ifcmd", self.ifequals.as_deref(), true), (&self.nifcmd, "nifcmd", None, false)];
         for (command, name, refused_output, expected) in guards {
             if let Some(command) = command
-                && run::run_guard(&self.settings, &checked_settings, name, command, refused_output).await? != expected
+                && run::run_guard(&self.settings, &checked_settings, (name, command), refused_output, self.guard_rules)
+                    .await?
+                    != expected
             {
                 return Ok(self.nothing_to_do(name, context));
             }

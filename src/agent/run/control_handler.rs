@@ -5,6 +5,7 @@ mod host_requests;
 mod remarks;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -50,6 +51,8 @@ pub(crate) struct AgentControlHandler {
     pub(crate) deploys: HostDeploys,
     pub(crate) started: SystemTime,
     pub(crate) graph_error: Mutex<Option<String>>,
+    /// Whether the first compilation of the graph runs. The empty graph in its place does not count as converged.
+    pub(crate) is_compiling: AtomicBool,
     pub(crate) exchange_report: Arc<ExchangeReport>,
     pub(crate) records: Arc<HostRecords>,
     pub(crate) pauses: AgentPauses,
@@ -143,7 +146,7 @@ impl AgentControlHandler {
             mesh: self.mesh.status(),
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
-            converged: snapshot.converged,
+            converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
             waiting_for_values: waiting.len() as u64,
             in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
             quiet_since: snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
@@ -213,7 +216,7 @@ impl StatusProvider for AgentControlHandler {
             vertices: vertices as u64,
             edges: edges as u64,
             graph_error: self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).as_deref().map(printable),
-            converged: snapshot.converged,
+            converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
             converged_since: converged_since.map(|moment| timestamp(&snapshot, moment)),
             changes: self.counters.changes(),
             failures: self.counters.failures(),

@@ -79,6 +79,7 @@ pub(super) fn start_engine(
         deploys,
         started: Clock::wall(),
         graph_error: Mutex::new(None),
+        is_compiling: false.into(),
         exchange_report,
     }))
 }

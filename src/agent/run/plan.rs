@@ -62,7 +62,7 @@ pub(crate) async fn plan_running_graph(
                 context.refresh_pending |= is_passed;
                 let is_owed = !context.refresh_pending && pending_refreshes.contains(id);
                 context.refresh_pending |= is_owed;
-                if context.refresh_pending && graph.vertices()[number].resource.passes_refresh() {
+                if context.refresh_pending && graph.vertices()[number].passes_refresh() {
                     passing.insert(number);
                 }
                 let mut prediction = predict(graph, number, context.clone()).await;

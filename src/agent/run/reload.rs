@@ -1,6 +1,6 @@
 //! Makes a new graph when its files, the facts of the host, or what other hosts share have changed.
 
-mod puppet;
+mod source_code;
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Agent {
             self.exchange.live_since.get_or_insert_with(Instant::now);
         }
         let Some(exports) = self.exchange.state.unapplied_exports() else { return false };
-        self.puppet.iter_mut().for_each(|puppet| puppet.check_exports(&exports.known));
+        self.source_code.iter_mut().for_each(|code| code.check_exports(&exports.known));
         let (start, collection) = (Instant::now(), self.exchange.collection.take());
         let follow = |collection: Collection| {
             collection.follow(&self.engine.graph(), &exports.known, &self.settings.options, &self.host)
@@ -84,7 +84,7 @@ impl Agent {
     pub(super) async fn reload_everything(&mut self, cause: &str) -> bool {
         tracing::info!("{cause}: reloading the graph file");
         self.reload_service().await;
-        self.puppet.iter_mut().for_each(|puppet| puppet.ask_for_compilation());
+        self.source_code.iter_mut().for_each(|code| code.ask_for_compilation());
         self.reload()
     }
 
@@ -92,6 +92,9 @@ impl Agent {
     pub(super) fn reload(&mut self) -> bool {
         if self.settings.source.is_stdin() {
             tracing::warn!("cannot reload a graph that came from standard input");
+            return false;
+        }
+        if self.awaits_first_catalog() {
             return false;
         }
         let (mut site, exports) = (self.site.reopen(), self.exchange.state.status().exports);

@@ -2,7 +2,7 @@
 
 mod fact_events;
 mod paths;
-pub(super) mod puppet_code;
+pub(super) mod source_code;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub(super) struct SiteWatch {
     watcher: Option<PathWatcher>,
     host_changes: Arc<ChangeSignal>,
     fact_events: FactEvents,
-    /// The catalog of Puppet code. Only the agent writes it, so it is not watched.
-    pub(super) catalog_file: Option<std::path::PathBuf>,
+    /// The catalog of source code. Only the agent writes it, so it is not watched.
+    pub(super) compiled_file: Option<std::path::PathBuf>,
     /// The last edit, while it has errors. The remedy may be in a file that only it names.
     pub(super) rejected_site: Option<GraphSite>,
     /// Why another user could change that edit. No event tells of the permissions of all directories.
@@ -55,7 +55,7 @@ impl Default for SiteWatch {
             watcher: None,
             host_changes: Arc::default(),
             fact_events: FactEvents::default(),
-            catalog_file: None,
+            compiled_file: None,
             rejected_site: None,
             distrust: None,
         }
@@ -67,7 +67,7 @@ impl SiteWatch {
     pub(super) fn follow(&mut self, site: &GraphSite, settings: &RunSettings, host: &HostServices, was_reopened: bool) {
         let newest = self.rejected_site.as_ref().unwrap_or(site);
         let watches_edits = settings.watch_file
-            && settings.source.file().is_some_and(|file| Some(file) != self.catalog_file.as_deref());
+            && settings.source.file().is_some_and(|file| Some(file) != self.compiled_file.as_deref());
         let files = if watches_edits { newest.paths() } else { BTreeSet::new() };
         let directory = newest.directory().filter(|_| watches_edits);
         let host_files = site.host_inputs().map(|inputs| inputs.paths(&settings.options)).unwrap_or_default();

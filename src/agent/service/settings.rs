@@ -12,6 +12,7 @@ use mgmt_resources::safety::undo::UndoLimits;
 use mgmt_resources::system::files::writers::find_writers;
 use mgmt_resources::system::files::{if_present, paths_in};
 use mgmt_site::document::{self, YamlNode, YamlValue};
+use mgmt_site::front_end::FrontEndOptions;
 use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,6 +42,9 @@ pub struct AgentSettings {
     pub noop: bool,
     /// The keys below `mesh`.
     pub mesh: MeshKeys,
+    /// How Puppet code is read.
+    #[serde(default)]
+    pub puppet: FrontEndOptions,
     /// The most files that one repair may remove without `mgmt accept`.
     pub removals: u32,
     /// How many earlier versions of files are kept.
@@ -91,8 +95,8 @@ pub struct MetricsKeys {
 impl AgentSettings {
     /// Whether they differ in something that an agent reads only at its start.
     pub fn need_restart_for(&self, new: &Self) -> bool {
-        (&self.graph, &self.hostname, &self.labels, &self.obey, self.noop, &self.mesh)
-            != (&new.graph, &new.hostname, &new.labels, &new.obey, new.noop, &new.mesh)
+        (&self.graph, &self.hostname, &self.labels, &self.obey, self.noop, &self.mesh, &self.puppet)
+            != (&new.graph, &new.hostname, &new.labels, &new.obey, new.noop, &new.mesh, &new.puppet)
     }
 }
 

@@ -89,7 +89,7 @@ pub struct ProblemSource {
     pub hidden_lines: Vec<RangeInclusive<u32>>,
     /// How it came into the graph, such as `used by`, and where.
     pub via: Option<(&'static str, SourceLocation)>,
-    /// For a manifest of Puppet: the code of the site that has led to it. May be empty.
+    /// For source code of a front end: the code of the site that has led to it. May be empty.
     pub origin: Option<Arc<str>>,
 }
 

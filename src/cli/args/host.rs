@@ -72,6 +72,9 @@ pub struct AgentArgs {
     /// Options of the mesh.
     #[command(flatten)]
     pub mesh: MeshArgs,
+    /// Options for Puppet code.
+    #[command(flatten)]
+    pub puppet: super::CatalogArgs,
 }
 
 /// `mgmt setup`

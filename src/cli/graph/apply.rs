@@ -21,9 +21,9 @@ use mgmt_base::journal::{Priority, is_journal};
 use mgmt_engine::report::VertexState;
 
 use crate::cli::args;
-use crate::cli::graph::puppet;
 use crate::cli::graph::run as batch;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
+use crate::cli::graph::source_code;
 use crate::cli::operate::accept::consent_prompt;
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
@@ -40,8 +40,9 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     Arc::get_mut(&mut host).expect("nothing else uses the host yet").single_run = true;
     batch::prepare_process()?;
     let place = (state.directory(), args.host_dir.hostname.as_deref());
-    if let Some(compiler) = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)? {
-        puppet::compile(compiler, &known_exports, &host, false)?;
+    if let Some(compiler) = source_code::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?
+    {
+        source_code::compile(compiler, &known_exports, &host, false)?;
     }
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));

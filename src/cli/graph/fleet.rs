@@ -22,7 +22,7 @@ use mgmt_site::secrets::OperatorIdentities;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::cli::args::FleetArgs;
-use crate::cli::graph::{puppet, source};
+use crate::cli::graph::{source, source_code};
 
 /// Most rounds in which hosts announce something new.
 const ROUNDS_MAX: usize = 20;
@@ -76,11 +76,11 @@ impl SiteReader {
 }
 
 impl OpenedSite {
-    /// Turns Puppet code at this path into its catalog, which lasts as long as the result.
+    /// Turns source code at this path into its catalog, which lasts as long as the result.
     ///
     /// # Errors
     /// It cannot be compiled.
-    pub fn compile_puppet_code(
+    pub fn compile_source_code(
         &mut self,
         path: &Path,
         is_asked_for: bool,
@@ -88,7 +88,7 @@ impl OpenedSite {
     ) -> Result<Option<tempfile::TempDir>, Failure> {
         let (mut source, known) = (GraphSource::File(path.to_owned()), KnownExports::default());
         let directory =
-            puppet::compile_for_now(&mut source, &mut self.options, (is_asked_for, node), &known, &self.host)?;
+            source_code::compile_for_now(&mut source, &mut self.options, (is_asked_for, node), &known, &self.host)?;
         if let (Some(_), Some(catalog)) = (&directory, source.file()) {
             self.site = GraphSite::open(catalog);
         }

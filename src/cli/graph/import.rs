@@ -2,7 +2,7 @@
 //!
 //! The result is printed only if it describes the same resources, edges and exports.
 
-mod catalog;
+mod puppet;
 
 use std::io::Write;
 use std::path::Path;
@@ -13,10 +13,10 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, resolve_hostname};
 use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
-use mgmt_site::catalog::Catalog;
+use mgmt_site::puppet::is_catalog;
 use mgmt_site::{document, import};
 
-use crate::cli::graph::{problems, puppet, source};
+use crate::cli::graph::{problems, source, source_code};
 use crate::cli::{args, print};
 
 /// Runs `mgmt import`.
@@ -30,12 +30,13 @@ pub fn run(args: &args::ImportArgs, out: &mut dyn Write) -> Result<Exit, Failure
     let path = args.puppet.puppet.clone().or(args.file.clone().map(Into::into)).expect("one of them is required");
     let (file, mut source) = (&path.display().to_string(), GraphSource::File(path));
     let mut options = source::assemble_options(&source, &hostname)?;
-    (options.strict, options.site.catalog) = (true, args.puppet.options());
+    (options.strict, options.site.front_end) = (true, args.puppet.options());
+    options.site.front_end.is_for_import = true;
     let code = (args.puppet.puppet.is_some(), None);
-    let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &KnownExports::default(), &host)?;
+    let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &KnownExports::default(), &host)?;
     let bytes = document::read(source.file().unwrap_or(Path::new("-")));
-    if let Some(bytes) = bytes.as_ref().ok().filter(|bytes| Catalog::parse(bytes).is_some()) {
-        return catalog::run(bytes, &options, args.files.as_deref(), &host, out);
+    if let Some(bytes) = bytes.as_ref().ok().filter(|bytes| is_catalog(bytes)) {
+        return puppet::run(bytes, &options, args.files.as_deref(), &host, out);
     }
     let assemble =
         |text: &str| assemble::parse_and_assemble(text.as_bytes(), &options, &KnownExports::default(), KINDS, &host);

@@ -22,7 +22,7 @@ use mgmt_site::assemble;
 use crate::cli::args;
 use crate::cli::graph::service_view::ServiceView;
 use crate::cli::graph::source::{self, ExportsAgeRecord, KnownExportsAge};
-use crate::cli::graph::{problems, puppet};
+use crate::cli::graph::{problems, source_code};
 use crate::cli::print::{Colour, ResultStyle, versioned};
 
 /// Runs `mgmt plan`.
@@ -36,8 +36,8 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let mut options = source::assemble_options(&source, &host_dir.hostname)?;
     options.strict = args.source.strict;
     options.site = args.source.site.options();
+    options.site.front_end = args.source.puppet.options();
     service.complete(source.file(), &mut options.site);
-    options.site.catalog = args.source.puppet.options();
     options.no_autoedge = args.no_autoedges;
     let (known_exports, age) = source::load_known_exports(&host_dir, &args.host_dir)?;
     let mut host = source::local_host(&host_dir, &source, true)?;
@@ -49,7 +49,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
         }
     }
     let code = (args.source.puppet.puppet.is_some(), args.host_dir.hostname.as_deref());
-    let _catalog = puppet::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
+    let _catalog = source_code::compile_for_now(&mut source, &mut options, code, &known_exports, &host)?;
     let path =
         source.file().ok_or_else(|| Failure::new(Exit::Usage, "an empty graph has no plan: name a graph file"))?;
     let mut site = assemble::GraphSite::open(path);

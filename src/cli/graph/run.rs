@@ -19,7 +19,7 @@ use mgmt_store::model::record::FeatureLevels;
 use crate::cli::args::original::OriginalVariables;
 use crate::cli::args::values::{OptionalSeconds, parse_listen_address};
 use crate::cli::args::{self, mesh as args_mesh};
-use crate::cli::graph::{puppet, source};
+use crate::cli::graph::{source, source_code};
 
 /// The least idle time of a batch run whose mesh exists only during the runs. Two hosts that end sooner would take the
 /// majority away from a third one that has started with them.
@@ -62,9 +62,11 @@ pub fn run(
     let mut known_exports = ExportCacheFile::in_directory(state.directory()).load()?.known;
     known_exports.may_be_old = is_batch_founder;
     let place = (state.directory(), args.host_dir.hostname.as_deref());
-    let compiler = puppet::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
+    let compiler = source_code::prepare(&mut source, &mut options, args.source.puppet.puppet.is_some(), place)?;
     let settings = RunSettings {
-        puppet: compiler.map(|compiler| puppet::compile(compiler, &known_exports, &host, !transient)).transpose()?,
+        source_code: compiler
+            .map(|compiler| source_code::compile(compiler, &known_exports, &host, !transient))
+            .transpose()?,
         mesh: Some(mgmt_mesh::MeshSettings {
             transient,
             isolated: args.common.tmp_prefix,

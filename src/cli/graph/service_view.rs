@@ -103,6 +103,7 @@ impl ServiceView {
             }
             options.facts.labels.clone_from(&settings.labels);
             options.facts.host_key = options.facts.host_key.take().or_else(|| record.host_key.clone());
+            options.front_end.complete_from(&settings.puppet);
             options.set.splice(..0, record.set.iter().cloned());
         }
         if !self.token_labels.is_empty() {

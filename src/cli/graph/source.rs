@@ -19,6 +19,7 @@ use mgmt_resources::system::watches::FileWatches;
 use mgmt_resources::{Extensions, HostServices};
 use mgmt_site::assemble::options::AssembleOptions;
 use mgmt_site::assemble::{GraphExchange, GraphSite, KnownExports};
+use mgmt_site::front_end::SourceCode;
 use mgmt_site::site_files::graph_path;
 use serde::Serialize;
 
@@ -37,7 +38,7 @@ impl args::GraphSourceArgs {
                 return Ok(GraphSource::File(code.clone()));
             }
             (Some(_), ..) => return usage("more than one graph given: name a file, or use --puppet"),
-            (None, Some(code), None) if super::puppet::is_puppet_code(code.as_ref()) => {
+            (None, Some(code), None) if SourceCode::is_at(code.as_ref()) => {
                 return Ok(GraphSource::File(code.into()));
             }
             (None, ..) => {}
@@ -69,7 +70,7 @@ impl args::GraphSourceArgs {
             return self.resolve();
         }
         let graph = service.graph()?;
-        Ok(GraphSource::File(if super::puppet::is_puppet_code(&graph) { graph } else { graph_path(&graph) }))
+        Ok(GraphSource::File(if SourceCode::is_at(&graph) { graph } else { graph_path(&graph) }))
     }
 }
 
@@ -78,7 +79,7 @@ fn is_mcl(file: &str) -> bool {
     if ["lang", "puppet", "langpuppet"].contains(&file) {
         return !Path::new(file).exists();
     }
-    file.ends_with(".mcl") && !super::puppet::is_graph_file(Path::new(file))
+    file.ends_with(".mcl") && !mgmt_site::document::is_graph_file(Path::new(file))
 }
 
 /// The failure for a program in the language of the original mgmt.
@@ -130,10 +131,10 @@ pub fn prepare_run(
     let mut options = assemble_options(&graph_source, &host_dir.hostname)?;
     options.strict = source.strict;
     options.site = source.site.options();
+    options.site.front_end = source.puppet.options();
     if let Some(graph) = graph_source.file() {
         ServiceView::find(host_dir_args)?.complete(Some(graph), &mut options.site);
     }
-    options.site.catalog = source.puppet.options();
     options.noop = common.noop;
     options.parallel_max = common.sema.and_then(|count| count.0);
     options.no_autoedge = common.no_autoedges;

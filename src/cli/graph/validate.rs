@@ -37,11 +37,11 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     for (file, is_code) in files.iter().map(|file| (file, false)).chain(code.iter().map(|file| (file, true))) {
         let mut site = reader.open(Path::new(file))?;
         (site.options.strict, site.options.site.is_review) = (!args.no_strict, true);
+        site.options.site.front_end = args.puppet.options();
         if fleet.is_none() {
             service.complete(Some(Path::new(file)), &mut site.options.site);
         }
-        site.options.site.catalog = args.puppet.options();
-        let _catalog = site.compile_puppet_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
+        let _catalog = site.compile_source_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
         let Some(fleet) = &fleet else {
             site.site.earlier_rules = EarlierRules::Compare;
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));

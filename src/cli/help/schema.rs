@@ -67,6 +67,10 @@ fn key_schema(key: &str) -> Value {
         "resources" | "meta" => json!({"allOf": [{"$ref": format!("#/definitions/{key}")}]}),
         "values" | "entries" => json!({"type": ["object", "null"]}),
         "with" => or_expression(json!({"type": ["object", "null"]})),
+        "sections" => {
+            let properties = json!({"name": key_schema("comment"), "resources": key_schema("resources")});
+            list_of(json!({"type": "object", "properties": properties, "additionalProperties": false}))
+        }
         "layers" => list_of(object(authoring::LAYERS.keys)),
         "deploy" => object(authoring::DEPLOY.keys),
         "first" | "undo" => parameter(ParamType::Texts),
@@ -79,7 +83,9 @@ fn key_schema(key: &str) -> Value {
         }
         "name" | "names" | "hosts" | "after" | "order_after" | "notify" | "for" | "when" | "allow" | "sema"
         | "window" => parameter(ParamType::Texts),
-        "sensitive" | "optional" | "noop" | "autoedge" | "autogroup" | "hidden" => parameter(ParamType::Bool),
+        "sensitive" | "optional" | "noop" | "autoedge" | "autogroup" | "hidden" | "pass_refresh" => {
+            parameter(ParamType::Bool)
+        }
         "min" => parameter(ParamType::Count),
         "from" | "to" => parameter(ParamType::TextMap),
         "default" | "comment" => json!({}),

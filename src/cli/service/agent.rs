@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
 use mgmt_agent::kinds::per_boot::BootRecords;
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::service::catalog_compiler::PuppetStart;
+use mgmt_agent::service::compiler::CodeStart;
 use mgmt_agent::service::program::InstalledProgram;
 use mgmt_agent::service::settings::{LoadedSettings, MeshKeys, SettingsSource};
 use mgmt_agent::settings::{GraphSource, RunSettings, ServiceStart};
@@ -14,6 +14,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_resources::system::files::ignore_missing;
+use mgmt_site::front_end::SourceCode;
 use mgmt_site::site_files::graph_path;
 use mgmt_store::model::record::FeatureLevels;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior, umask};
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::cli::args::{AgentArgs, MeshArgs};
-use crate::cli::graph::{puppet, run, source};
+use crate::cli::graph::{run, source, source_code};
 use crate::cli::print;
 
 pub(in crate::cli) fn run(
@@ -40,7 +41,7 @@ pub(in crate::cli) fn run(
     let host_dir = HostDir::from_args(&HostDirArgs { hostname: settings.hostname.clone(), ..args.host_dir.clone() })?;
     let state = LockedHostDir::acquire(&host_dir, None)?;
     host_dir.remember_name(&args.host_dir);
-    let is_code = puppet::is_puppet_code(&settings.graph);
+    let is_code = SourceCode::is_at(&settings.graph);
     let mut graph = GraphSource::File(if is_code { settings.graph.clone() } else { graph_path(&settings.graph) });
     let mut options = source::assemble_options(&graph, &host_dir.hostname)?;
     if !settings.graph.exists() && settings.graph.extension().is_some_and(|ending| ending == "d") {
@@ -48,20 +49,22 @@ pub(in crate::cli) fn run(
     }
     (options.noop, options.site) = (settings.noop, args.site.options());
     (options.site.facts.labels, options.site.follows_mesh) = (settings.labels.clone(), !settings.mesh.no_network);
+    options.site.front_end.clone_from(&settings.puppet);
     let mut host = source::local_host(&host_dir, &graph, settings.noop)?;
     let services = Arc::get_mut(&mut host).expect("nothing else uses the host yet");
     services.is_service = true;
     services.extensions = std::mem::take(&mut services.extensions).with(BootRecords::open(&host_dir.path()));
     // With a part of its keys, a host could found a mesh instead of joining one. A member needs none.
     let mesh = if is_valid { mesh_args(settings.mesh.clone()) } else { MeshArgs::default() };
-    let compiler = puppet::prepare(&mut graph, &mut options, false, (state.directory(), settings.hostname.as_deref()))?;
+    let compiler =
+        source_code::prepare(&mut graph, &mut options, false, (state.directory(), settings.hostname.as_deref()))?;
     if let Some(compiler) = compiler.as_ref().filter(|compiler| compiler.last_notes().is_none()) {
         // It is the catalog of other code.
         ignore_missing(std::fs::remove_file(&compiler.file))
             .map_err(|error| Failure::new(Exit::Disk, format!("cannot remove {}: {error}", compiler.file.display())))?;
     }
     let run_settings = RunSettings {
-        puppet: compiler.map(|compiler| PuppetStart { compiler, compiled_files: None, failure: None }),
+        source_code: compiler.map(|compiler| CodeStart { compiler, compiled_files: None, failure: None }),
         mesh: Some(run::mesh_settings(&mesh, settings.mesh.no_network, &host_dir, versions)?),
         mesh_converged: mesh.mesh_converged,
         known_exports: Arc::new(ExportCacheFile::in_directory(state.directory()).load()?.known),
@@ -105,12 +108,19 @@ fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
             .into_string()
             .map_err(|path| Failure::new(Exit::Usage, format!("{path:?} is not valid UTF-8")))
     };
-    let mesh = &args.mesh;
+    let (mesh, puppet) = (&args.mesh, args.puppet.options());
     let options = [
         ("graph", json!(args.graph.as_deref().map(absolute).transpose()?)),
         ("hostname", json!(args.host_dir.hostname)),
         ("noop", json!(args.noop)),
         ("metrics.listen", json!(args.metrics.address()?)),
+        ("puppet.only", json!(puppet.only)),
+        ("puppet.except", json!(puppet.except)),
+        ("puppet.collect_from", json!(puppet.collect_from)),
+        (
+            "puppet.modulepath",
+            json!(puppet.module_path.iter().map(|path| absolute(path)).collect::<Result<Vec<_>, _>>()?),
+        ),
         ("mesh.no_network", json!(args.no_network)),
         ("mesh.token_file", json!(mesh.token_file.as_deref().map(absolute).transpose()?)),
         ("mesh.seeds", json!(mesh.seeds)),

@@ -1,7 +1,7 @@
 //! Explicit edges: items of `edges`, and the keys `after`, `order_after` and `notify` of resources.
 
-pub(super) mod catalog;
-mod manifest_order;
+pub(super) mod translated;
+mod written_order;
 
 use std::collections::HashMap;
 

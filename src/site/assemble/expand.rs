@@ -4,7 +4,6 @@
 //! YAML is parsed first, so every node keeps its position. What other hosts announce can make a resource wait, but
 //! cannot make the graph invalid.
 
-mod catalog;
 mod collect;
 mod evaluate;
 mod expander;

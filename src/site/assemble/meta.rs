@@ -25,7 +25,16 @@ pub(super) struct MetaKeys {
     pub(super) rejections: Vec<String>,
     /// The resource is not applied on this host.
     pub(super) hidden: bool,
+    pub(super) times: AllowedTimes,
+}
+
+/// When a resource may be checked and repaired.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct AllowedTimes {
+    /// Empty: at all times of the week.
     pub(super) windows: Vec<TimeWindow>,
+    /// The pause after a success.
+    pub(super) period: Option<Duration>,
 }
 
 /// The counts of the graph's semaphores, and where each was set.
@@ -126,12 +135,12 @@ pub(super) fn read_meta(
             keys.rejections.extend(owner.report(pair.key, pair.location, problems));
         } else if pair.key == "window" {
             match read_windows(pair.value) {
-                Ok(windows) => keys.windows = windows,
+                Ok(windows) => keys.times.windows = windows,
                 Err(error) => problems.push(error.into_problem(subject, "meta.window")),
             }
         } else if pair.key == "sema" {
             keys.semaphores = read_semaphores(pair.value, subject, problems);
-        } else if let Err(error) = read_meta_key(pair, meta, &mut rate, &mut burst, &mut keys.hidden) {
+        } else if let Err(error) = read_meta_key(pair, meta, &mut rate, &mut burst, &mut keys) {
             problems.push(error.into_problem(subject, format_args!("meta.{}", pair.key)));
         }
     }
@@ -180,14 +189,16 @@ fn read_meta_key(
     meta: &mut Meta,
     rate: &mut Option<(f64, SourceLocation)>,
     burst: &mut Option<u32>,
-    hidden: &mut bool,
+    keys: &mut MetaKeys,
 ) -> Result<(), ValueError> {
     let value = pair.value;
     if value.is_null() {
         return Ok(());
     }
     match pair.key {
-        "hidden" => *hidden = convert::boolean(value)?,
+        "hidden" => keys.hidden = convert::boolean(value)?,
+        "period" => keys.times.period = Some(Duration::from_secs(convert::count(value)?)).filter(|t| !t.is_zero()),
+        "pass_refresh" => meta.pass_refresh = convert::boolean(value)?,
         "noop" => meta.noop = convert::boolean(value)?,
         "removals" => meta.removals = Some(convert::removal_limit(value)?),
         "autoedge" => meta.autoedge = convert::boolean(value)?,

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_base::diagnostic::{GraphProblem, Severity};
-use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::{Meta, Semaphore};
 use mgmt_resources::KindInfo;
@@ -109,8 +108,7 @@ pub(super) struct DeclaredResource<'d> {
     /// Whether it is not applied on the host that declares it. It may still be exported.
     pub(super) hidden: bool,
     pub(super) meta: Meta,
-    /// The times at which it may be repaired. Empty: always.
-    pub(super) windows: Vec<TimeWindow>,
+    pub(super) times: super::meta::AllowedTimes,
     pub(super) params: Params,
     /// Its name on the exporting host, if it was collected.
     pub(super) exported_name: Option<String>,
@@ -165,7 +163,7 @@ impl<'d> DeclaredResource<'d> {
             applies_here: true,
             hidden: false,
             meta,
-            windows: Vec::new(),
+            times: super::meta::AllowedTimes::default(),
             params: Params::default(),
             exported_name: None,
             confined_to: None,

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::catalog::CatalogOptions;
 use crate::document::Document;
 use crate::facts::FactSettings;
 use crate::fleet::AssumedHost;
+use crate::front_end::FrontEndOptions;
 use crate::secrets::{DraftSecret, OperatorIdentities};
 use crate::site_files::graph_path;
 use crate::site_files::is_graph_directory;
@@ -54,8 +54,8 @@ pub struct SiteOptions {
     pub draft_secret: Option<DraftSecret>,
     /// The values of a test. They count like those of `--set`.
     pub test_values: Option<TestValues>,
-    /// How a Puppet catalog is read.
-    pub catalog: CatalogOptions,
+    /// How a graph in another language is read.
+    pub front_end: FrontEndOptions,
     /// What to assume instead of reading this host and its mesh.
     pub other_host: Option<Arc<AssumedHost>>,
 }

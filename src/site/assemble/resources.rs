@@ -284,7 +284,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
                 let keys = meta::read_meta(pair.value, &mut declared.meta, &subject, self.options, problems);
                 declared.semaphores = keys.semaphores;
                 declared.rejections.extend(keys.rejections);
-                (declared.hidden, declared.windows) = (keys.hidden, keys.windows);
+                (declared.hidden, declared.times) = (keys.hidden, keys.times);
             }
             "hosts" if pair.value.is_null() => {}
             "hosts" => {

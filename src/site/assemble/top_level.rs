@@ -20,10 +20,11 @@ pub const TOP_KEYS: [&str; 9] =
     ["graph", "comment", "types", "resources", "collect", "edges", "hosts", "remote", "hostname"];
 
 /// The keys of the second format, and the one that marks the first.
-const SECOND_FORMAT_KEYS: [&str; 12] = [
+const SECOND_FORMAT_KEYS: [&str; 13] = [
     "graph",
     "comment",
     "resources",
+    "sections",
     "collect",
     "edges",
     "hosts",
@@ -80,9 +81,9 @@ impl<'d> TopLevelKeys<'d> {
         tags::report_tags(document, top.format, options.strict, problems);
         let errors_before = problems.errors();
         pairs.for_each(|pair| top.read_key(pair, kinds, options, problems));
-        let has_graph = pairs
-            .clone()
-            .any(|pair| matches!(pair.key, "graph" | "resources" | "collect" | "use" | "values" | "edges"));
+        let has_graph = pairs.clone().any(|pair| {
+            matches!(pair.key, "graph" | "resources" | "sections" | "collect" | "use" | "values" | "edges")
+        });
         if !has_graph && problems.errors() == errors_before {
             problems.push(GraphProblem::error(root.place(), "", "the key 'resources' is missing"));
         }
@@ -105,7 +106,8 @@ impl<'d> TopLevelKeys<'d> {
             "edges" => self.edges = value,
             "deploy" if self.format == GraphFormat::Second => problems.extend(DeploySettings::read(pair.value).1),
             // The expansion reads them.
-            "hosts" | "values" | "entries" | "layers" | "use" | "meta" if self.format == GraphFormat::Second => {}
+            "hosts" | "values" | "entries" | "layers" | "use" | "meta" | "sections"
+                if self.format == GraphFormat::Second => {}
             "values" | "entries" | "layers" | "use" | "meta"
                 if value.is_some_and(|value| value.as_text().is_none() && !value.is_used_by_alias()) =>
             {

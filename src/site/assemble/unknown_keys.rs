@@ -12,7 +12,7 @@ pub(super) const DELETE_GRAPH_LINE: &str =
     "this key needs a file without `graph:`: delete that line, or convert the file with `mgmt import`";
 
 /// The keys of `meta`.
-pub const META_KEYS_SUPPORTED: [&str; 13] = [
+pub const META_KEYS_SUPPORTED: [&str; 15] = [
     "noop",
     "retry",
     "delay",
@@ -26,6 +26,8 @@ pub const META_KEYS_SUPPORTED: [&str; 13] = [
     "hidden",
     "removals",
     "window",
+    "period",
+    "pass_refresh",
 ];
 
 /// Keys of `meta` that only the original mgmt supports.
@@ -33,7 +35,7 @@ pub const META_KEYS_UNSUPPORTED: [&str; 7] =
     ["rewatch", "reset", "realize", "reverse", "export", "dollar", "retryreset"];
 
 /// Meta parameters that restrict a resource, so that they must not be ignored outside of `meta`.
-const RESTRICTING_META_KEYS: [&str; 4] = ["noop", "sema", "hidden", "window"];
+const RESTRICTING_META_KEYS: [&str; 5] = ["noop", "sema", "hidden", "window", "period"];
 
 /// What happens to a resource with a key that must not be ignored.
 pub(super) const NOT_APPLIED: &str = "the resource is not applied";

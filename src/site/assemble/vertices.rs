@@ -19,7 +19,7 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
 
-use super::model::ExpansionGaps;
+use super::expand::Expansion;
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::Claims;
 use crate::assemble::collect::CollectItem;
@@ -32,6 +32,7 @@ use crate::assemble::model::{
 use crate::assemble::resources::{ResourceReader, defaults};
 use crate::document::{YamlNode, YamlValue};
 use crate::exports::ExportedResource;
+use crate::front_end::{self, FOREIGN_KIND};
 
 impl VertexBuilder<'_> {
     /// Builds all resources, and adds those for this host to the graph.
@@ -39,24 +40,20 @@ impl VertexBuilder<'_> {
         &self,
         resources: ResourceReader<'_, '_>,
         items: Vec<CollectItem>,
-        gaps: ExpansionGaps,
+        expansion: &Expansion,
         graph: &mut Graph,
         problems: &mut GraphProblems,
     ) -> VertexTable {
         let mut vertices = VertexTable {
             for_other_hosts: resources.invalid.iter().filter(|(_, why)| *why == MissingVertex::OtherHost).count(),
-            gaps,
+            gaps: expansion.gaps.clone(),
             missing: resources.invalid.into_iter().collect(),
-            groups: resources.groups.into_iter().fold(
-                Default::default(),
-                |mut groups: std::collections::HashMap<Id, Vec<Id>>, (name, members)| {
-                    groups.entry(name).or_default().extend(members);
-                    groups
-                },
-            ),
             items,
             ..VertexTable::default()
         };
+        for (name, members) in resources.groups {
+            vertices.groups.entry(name).or_default().extend(members);
+        }
         let mut declarations = self.build_declared(resources.declared, &mut vertices, problems);
         declarations.extend(self.check_exports(resources.exported, &mut vertices, problems));
         declarations.extend(vertices.items.iter().filter_map(rejected_item));
@@ -73,12 +70,20 @@ impl VertexBuilder<'_> {
             collected.meta.noop |= vertices.gaps.noop_sources.contains(&collected.location.source);
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
+        let translation = expansion.translation.as_ref();
+        if translation.is_some() || declarations.declared.iter().any(|declared| declared.info.name == FOREIGN_KIND.name)
+        {
+            let ids = declarations.declared.iter().map(|declared| &declared.id);
+            front_end::complete_graph(ids.zip(&mut declarations.built), translation, self.host);
+            // They know the whole graph, so no part of it can change alone.
+            vertices.claims = None;
+        }
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
         graph.reserve(declarations.built.len());
         let add_vertex = |(built, declared): (BuiltResource, DeclaredResource<'_>)| {
-            let DeclaredResource { id, location, mut meta, note, windows, .. } = declared;
+            let DeclaredResource { id, location, mut meta, note, times, .. } = declared;
             meta.origin = problems.origin(location).map(Into::into);
-            let resource = windowed::within(windows, built.resource, &mut meta);
+            let resource = windowed::within(times, built.resource, (&id, &mut meta), self.host);
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
             vertices
                 .exchange
@@ -427,7 +432,7 @@ fn may_be_equal(
 ) -> bool {
     first.note.waits_for.is_some()
         || second.note.waits_for.is_some()
-        || ((&first.meta, &first.windows) == (&second.meta, &second.windows)
+        || ((&first.meta, &first.times) == (&second.meta, &second.times)
             && first_built.resource.equals(&*second_built.resource))
 }
 

@@ -61,3 +61,10 @@ fn unreadable(error: io::Error) -> GraphProblem {
     };
     GraphProblem::error(None, "", message)
 }
+
+/// Whether a file is a graph, whatever its name says.
+pub fn is_graph_file(path: &Path) -> bool {
+    let is_graph_key =
+        |line: &[u8]| [&b"graph:"[..], b"resources:", b"sections:"].iter().any(|key| line.starts_with(key));
+    read(path).is_ok_and(|bytes| bytes.split(|byte| *byte == b'\n').any(is_graph_key))
+}

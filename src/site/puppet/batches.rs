@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
+use super::known::KnownResources;
 use super::resident::{self, ANSWER_TIME_MAX};
 
 /// A batch starts when no further job has come for this long.
@@ -19,7 +20,7 @@ const REPAIR_TIME_MAX: Duration = Duration::from_secs(3600);
 /// What Puppet is to do with a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum PuppetAction {
+pub(super) enum PuppetAction {
     /// Compare, and change nothing.
     Check,
     /// Repair.
@@ -30,11 +31,9 @@ pub enum PuppetAction {
 
 /// A resource as Puppet gets it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct PuppetDeclaration {
-    /// Its type, title and parameters.
+pub(super) struct PuppetDeclaration {
+    /// Its `type`, `title` and `parameters`, and in `with` the resources that change it before it is applied.
     pub data: Value,
-    /// Other resources that it has to know. They are not applied.
-    pub context: Option<Vec<Value>>,
     /// The directories of modules.
     pub module_path: Vec<PathBuf>,
 }
@@ -42,7 +41,7 @@ pub struct PuppetDeclaration {
 /// The result for one resource.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
-pub enum PuppetOutcome {
+pub(super) enum PuppetOutcome {
     /// It is as wanted.
     Unchanged,
     /// It differs, or was changed.
@@ -66,6 +65,7 @@ pub enum PuppetOutcome {
 struct Job {
     action: PuppetAction,
     declaration: Arc<PuppetDeclaration>,
+    known: Arc<KnownResources>,
     position: u64,
     reply: oneshot::Sender<Result<PuppetOutcome, String>>,
 }
@@ -73,9 +73,7 @@ struct Job {
 impl Job {
     fn fits(&self, first: &Self) -> bool {
         let (own, other) = (&self.declaration, &first.declaration);
-        (self.action, &own.module_path) == (first.action, &other.module_path)
-            && own.context.is_none()
-            && other.context.is_none()
+        (self.action, &own.module_path, &self.known) == (first.action, &other.module_path, &first.known)
     }
 }
 
@@ -90,14 +88,15 @@ static QUEUE: LazyLock<Result<Sender<Job>, String>> = LazyLock::new(|| {
 ///
 /// # Errors
 /// Puppet is not installed, or does not work.
-pub async fn submit(
+pub(super) async fn submit(
     action: PuppetAction,
     declaration: Arc<PuppetDeclaration>,
+    known: Arc<KnownResources>,
     position: u64,
 ) -> Result<PuppetOutcome, String> {
     let (reply, answer) = oneshot::channel();
     let ended = "the thread for Puppet has ended";
-    QUEUE.as_ref()?.send(Job { action, declaration, position, reply }).map_err(|_| ended)?;
+    QUEUE.as_ref()?.send(Job { action, declaration, known, position, reply }).map_err(|_| ended)?;
     answer.await.map_err(|_| ended)?
 }
 
@@ -121,9 +120,16 @@ fn run_batch(batch: Vec<Job>) {
     let (action, first) = (batch[0].action, &batch[0].declaration);
     let resources: Vec<_> = batch.iter().map(|job| &job.declaration.data).collect();
     tracing::debug!("Puppet gets a batch: {action:?} of {}", resources.len());
-    let request = json!({"action": action, "resources": resources, "context": first.context});
+    let request = json!({"action": action, "resources": resources});
     let time_max = if action == PuppetAction::Check { ANSWER_TIME_MAX } else { REPAIR_TIME_MAX };
-    let outcomes: Result<Vec<PuppetOutcome>, _> = resident::ask(&first.module_path, &request, time_max);
+    let mut outcomes: Result<Vec<PuppetOutcome>, _> =
+        resident::run_batch(&first.module_path, (&request, &batch[0].known), time_max);
+    if let (Ok(outcomes), PuppetAction::Check) = (&mut outcomes, action) {
+        let later = outcomes.iter_mut().skip_while(|outcome| !matches!(outcome, PuppetOutcome::Changed { .. }));
+        later
+            .filter(|outcome| matches!(outcome, PuppetOutcome::Failed { .. }))
+            .for_each(|it| *it = PuppetOutcome::TooEarly);
+    }
     for (number, job) in batch.into_iter().enumerate() {
         let outcome = outcomes.as_ref().map_err(Clone::clone).and_then(|outcomes| {
             outcomes.get(number).cloned().ok_or_else(|| "Puppet has not answered for it".to_owned())

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const PACKAGED_PROGRAM: &str = "/opt/puppetlabs/puppet/bin/puppet";
 
 /// The modules that are always there.
-pub const BASE_MODULE_PATH: [&str; 5] = [
+pub(super) const BASE_MODULE_PATH: [&str; 5] = [
     "/etc/puppetlabs/code/modules",
     "/etc/puppet/code/modules",
     "/opt/puppetlabs/puppet/modules",
@@ -21,8 +21,10 @@ pub const BASE_MODULE_PATH: [&str; 5] = [
     "/usr/share/puppet/modules",
 ];
 
-const RUBY_FILES: [(&str, &str); 5] = [
+const RUBY_FILES: [(&str, &str); 7] = [
     ("application/mgmt.rb", include_str!("ruby/resident.rb")),
+    ("mgmt/batch.rb", include_str!("ruby/batch.rb")),
+    ("mgmt/declarations.rb", include_str!("ruby/declarations.rb")),
     ("indirector/catalog/mgmt.rb", include_str!("ruby/exports.rb")),
     ("indirector/resource/mgmt.rb", include_str!("ruby/collect.rb")),
     ("indirector/facts/mgmt.rb", include_str!("ruby/facts.rb")),
@@ -30,10 +32,10 @@ const RUBY_FILES: [(&str, &str); 5] = [
 ];
 
 /// The reason why nothing can be left to Puppet.
-pub const NOT_INSTALLED: &str = "Puppet is not installed: there is no `puppet` in PATH or in /opt/puppetlabs";
+pub(super) const NOT_INSTALLED: &str = "Puppet is not installed: there is no `puppet` in PATH or in /opt/puppetlabs";
 
 /// The program, if it is installed.
-pub fn find_puppet() -> Option<PathBuf> {
+pub(super) fn find_puppet() -> Option<PathBuf> {
     let is_program =
         |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0);
     let search_path = std::env::var_os("PATH").unwrap_or_default();
@@ -44,7 +46,8 @@ pub fn find_puppet() -> Option<PathBuf> {
     Some(wrapper.map_or(found, |wrapper| wrapper.with_file_name("puppet")))
 }
 
-/// A command for Puppet in a process group of its own, and a private directory that it needs while it starts.
+/// The command `puppet mgmt` in a process group of its own, and the private directory that it needs. It removes that
+/// directory when it ends in order.
 pub(super) fn puppet_command() -> Result<(Command, TempDir), String> {
     let program = find_puppet().ok_or(NOT_INSTALLED)?;
     let directory = write_ruby_files().map_err(|error| format!("cannot write temporary files for Puppet: {error}"))?;
@@ -55,7 +58,8 @@ pub(super) fn puppet_command() -> Result<(Command, TempDir), String> {
     command.env("RUBYLIB", libraries.map_err(|error| format!("cannot use the temporary directory: {error}"))?);
     // Ruby reads manifests and templates in the encoding of the locale.
     command.env("LC_ALL", "C.UTF-8").env_remove("NOTIFY_SOCKET").env_remove("MGMT_TOKEN");
-    command.current_dir("/").stdin(Stdio::null()).process_group(0);
+    command.env("MGMT_PUPPET_STORE", directory.path()).args(["mgmt", "--color=false"]);
+    command.current_dir("/").process_group(0);
     Ok((command, directory))
 }
 

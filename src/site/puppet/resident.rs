@@ -1,26 +1,33 @@
 //! The Ruby process that stays. It reads one request a line, and writes one answer a line; `ruby/resident.rb` is its side.
 //!
-//! It starts with the first request, and ends when mgmt closes its input.
+//! It is the process of the last compilation, which has modules and facts loaded, or else starts with the first request.
+//! It ends when mgmt closes its input.
 
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, Write as _};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError, TryLockError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use super::program::{error_lines, join_module_path, kill_group, puppet_command};
+use super::known::KnownResources;
+use super::program::{BASE_MODULE_PATH, error_lines, join_module_path, kill_group, puppet_command};
 
 /// Longest time for the start, and for an answer that changes nothing.
 pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 const ANSWER_BYTES_MAX: u64 = 32 << 20;
+/// The facts of a process are as old as it is. This is just below the time between two checks.
+const AGE_MAX: Duration = Duration::from_secs(1700);
 
 static RESIDENT: Mutex<Option<RubyProcess>> = Mutex::new(None);
+/// The process of the last compilation, until the next request makes it the resident one.
+static SUCCESSOR: Mutex<Option<RubyProcess>> = Mutex::new(None);
 /// The id of the Ruby process while it runs a batch, and 0 at other times.
 static WORKING_PROCESS: AtomicU32 = AtomicU32::new(0);
 /// Rises when the code of modules may have changed.
@@ -29,7 +36,7 @@ static CODE_VERSION: AtomicU64 = AtomicU64::new(0);
 /// What Puppet knows about a resource.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct TypeDescription {
+pub(super) struct TypeDescription {
     /// No module has its type.
     pub unknown: bool,
     /// Why its parameters are wrong.
@@ -42,24 +49,41 @@ pub struct TypeDescription {
     pub relations: Vec<(String, String)>,
 }
 
-struct RubyProcess {
+pub(super) struct RubyProcess {
     child: Child,
     input: ChildStdin,
     answers: Receiver<String>,
-    code: (Vec<PathBuf>, u64),
+    /// What it has printed while it starts. `None` once it is ready.
+    messages: Option<std::fs::File>,
+    directory: TempDir,
+    module_path: Vec<PathBuf>,
+    code_version: u64,
+    /// `None` if it has compiled: the next compilation replaces it.
+    started: Option<Instant>,
+    /// The digest of the resources that it got last.
+    known: Option<String>,
 }
 
 impl RubyProcess {
-    fn start(code: (Vec<PathBuf>, u64)) -> Result<Self, String> {
-        let (mut command, _ruby_files) = puppet_command()?;
+    /// Starts a command of [`puppet_command`]. Does not block.
+    pub(super) fn start(mut command: Command, directory: TempDir) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("cannot start Puppet: {error}");
-        let mut messages = tempfile::tempfile().map_err(failed)?;
-        command.args(["mgmt", "--color=false", "--modulepath"]).arg(join_module_path(&code.0));
+        let messages = tempfile::tempfile().map_err(failed)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(messages.try_clone().map_err(failed)?);
         let mut child = command.spawn().map_err(failed)?;
         let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
         let (sender, answers) = mpsc::sync_channel(1);
-        let process = Self { child, input, answers, code };
+        let process = Self {
+            child,
+            input,
+            answers,
+            messages: Some(messages),
+            directory,
+            module_path: Vec::new(),
+            code_version: CODE_VERSION.load(Ordering::Relaxed),
+            started: Some(Instant::now()),
+            known: None,
+        };
         let read_answers = move || {
             let mut output = BufReader::new(output);
             loop {
@@ -71,24 +95,69 @@ impl RubyProcess {
             }
         };
         std::thread::Builder::new().name("puppet-answers".to_owned()).spawn(read_answers).map_err(failed)?;
-        // Puppet may print notices while it starts.
-        while let Ok(line) = process.answers.recv_timeout(ANSWER_TIME_MAX) {
-            if line == "ready\n" {
-                return Ok(process);
-            }
-        }
-        let mut bytes = Vec::new();
-        messages.rewind().and_then(|()| messages.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes)).map_err(failed)?;
-        Err(format!("cannot start Puppet: {}", error_lines(&String::from_utf8_lossy(&bytes))))
+        Ok(process)
     }
 
-    fn ask(&mut self, request: &Value, time_max: Duration) -> Result<String, String> {
+    fn with_modules(module_path: &[PathBuf]) -> Result<Self, String> {
+        let (mut command, directory) = puppet_command()?;
+        command.arg("--modulepath").arg(join_module_path(module_path));
+        let mut process = Self::start(command, directory)?;
+        process.module_path = module_path.to_vec();
+        Ok(process)
+    }
+
+    pub(super) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(super) fn directory(&self) -> &std::path::Path {
+        self.directory.path()
+    }
+
+    /// Lets it serve the next requests, after it has compiled code with these modules.
+    pub(super) fn offer(mut self, module_path: Vec<PathBuf>) {
+        (self.module_path, self.started) = (module_path, None);
+        *SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner) = Some(self);
+    }
+
+    fn can_serve(&mut self, module_path: &[PathBuf]) -> bool {
+        let is_base = |path: &PathBuf| BASE_MODULE_PATH.iter().any(|base| path.as_os_str() == *base);
+        let has_modules = match self.started {
+            Some(started) => self.module_path == module_path && started.elapsed() < AGE_MAX,
+            None => module_path.iter().all(|path| is_base(path) || self.module_path.contains(path)),
+        };
+        has_modules && self.code_version == CODE_VERSION.load(Ordering::Relaxed) && self.is_running()
+    }
+
+    fn wait_until_ready(&mut self) -> Result<(), String> {
+        let Some(mut messages) = self.messages.take() else { return Ok(()) };
+        // Puppet may print notices while it starts.
+        if std::iter::from_fn(|| self.answers.recv_timeout(ANSWER_TIME_MAX).ok()).any(|line| line == "ready\n") {
+            return Ok(());
+        }
+        let mut bytes = Vec::new();
+        let read = messages.rewind().and_then(|()| messages.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes));
+        let reason = read.map_or_else(|error| error.to_string(), |_| error_lines(&String::from_utf8_lossy(&bytes)));
+        Err(format!("cannot start Puppet: {reason}"))
+    }
+
+    /// Blocks. After the outer error, the process is of no further use.
+    pub(super) fn ask<T: DeserializeOwned>(
+        &mut self,
+        request: &str,
+        time_max: Duration,
+    ) -> Result<Result<T, String>, String> {
+        self.wait_until_ready()?;
         let ended = "Puppet has ended without an answer";
         self.input.write_all(format!("{request}\n").as_bytes()).map_err(|error| format!("{ended}: {error}"))?;
-        self.answers.recv_timeout(time_max).map_err(|error| match error {
+        let answer = self.answers.recv_timeout(time_max).map_err(|error| match error {
             RecvTimeoutError::Timeout => format!("Puppet has not answered within {} s", time_max.as_secs()),
-            RecvTimeoutError::Disconnected => ended.to_owned(),
-        })
+            RecvTimeoutError::Disconnected => format!("{ended}, or that has more than {} MiB", ANSWER_BYTES_MAX >> 20),
+        });
+        if answer.is_err() && self.is_running() {
+            kill_group(self.id());
+        }
+        serde_json::from_str(&answer?).map_err(|error| format!("Puppet's answer cannot be read: {error}"))
     }
 
     /// Also reaps it. An error means that the reaper of orphans was faster.
@@ -106,41 +175,41 @@ impl Drop for RubyProcess {
     }
 }
 
-/// Sends a request to the process in `place`. Starts a new one if that has ended or has other modules.
-fn ask_in<T: DeserializeOwned>(
-    place: &mut Option<RubyProcess>,
-    module_path: &[PathBuf],
-    request: &Value,
-    time_max: Duration,
-    working: &AtomicU32,
-) -> Result<T, String> {
-    let code = (module_path.to_vec(), CODE_VERSION.load(Ordering::Relaxed));
-    let usable = place.take().and_then(|mut process| (process.code == code && process.is_running()).then_some(process));
-    let mut process = usable.map_or_else(|| RubyProcess::start(code), Ok)?;
-    working.store(process.child.id(), Ordering::Relaxed);
-    let answer = process.ask(request, time_max);
-    working.store(0, Ordering::Relaxed);
-    if answer.is_err() && process.is_running() {
-        kill_group(process.child.id());
-    }
-    let answer: Result<T, String> =
-        serde_json::from_str(&answer?).map_err(|error| format!("Puppet's answer cannot be read: {error}"))?;
-    *place = Some(process);
-    answer
+/// The process for a request: that of a new compilation, the one in `place`, or a new one.
+fn take_process(place: &mut Option<RubyProcess>, module_path: &[PathBuf]) -> Result<RubyProcess, String> {
+    let successor =
+        SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner).take_if(|process| process.can_serve(module_path));
+    let usable = place.take().and_then(|mut process| process.can_serve(module_path).then_some(process));
+    successor.or(usable).map_or_else(|| RubyProcess::with_modules(module_path), Ok)
 }
 
-/// Asks the process that stays. Blocks.
-pub(super) fn ask<T: DeserializeOwned>(
+/// Has the process that stays run a batch. Blocks.
+pub(super) fn run_batch<T: DeserializeOwned>(
     module_path: &[PathBuf],
-    request: &Value,
+    (request, known): (&Value, &KnownResources),
     time_max: Duration,
 ) -> Result<T, String> {
     let mut resident = RESIDENT.lock().unwrap_or_else(PoisonError::into_inner);
-    ask_in(&mut resident, module_path, request, time_max, &WORKING_PROCESS)
+    let mut process = take_process(&mut resident, module_path)?;
+    let mut request = request.to_string();
+    if process.known.replace(known.digest.clone()).as_ref() != Some(&known.digest) {
+        request = format!("{{\"known\":{},{}", known.json, &request[1..]);
+    }
+    WORKING_PROCESS.store(process.id(), Ordering::Relaxed);
+    let answer = process.ask(&request, time_max);
+    WORKING_PROCESS.store(0, Ordering::Relaxed);
+    process.known.take_if(|_| matches!(answer, Ok(Err(_))));
+    *resident = answer.is_ok().then_some(process);
+    answer?
+}
+
+/// Ends the process of the last compilation, unless a request has used it. It takes more than 100 MiB.
+pub fn release_compiler() {
+    SUCCESSOR.lock().unwrap_or_else(PoisonError::into_inner).take();
 }
 
 /// Kills the process and its commands, if it works on a batch. That batch fails.
-pub fn cancel_batch() {
+pub(super) fn cancel_batch() {
     kill_group(WORKING_PROCESS.load(Ordering::Relaxed));
 }
 
@@ -153,7 +222,7 @@ pub fn forget_code() {
 ///
 /// # Errors
 /// Puppet is not installed, or does not work.
-pub fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<Vec<TypeDescription>, String> {
+pub(super) fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<Vec<TypeDescription>, String> {
     static LAST: Mutex<Option<(Value, Vec<TypeDescription>)>> = Mutex::new(None);
     let version = CODE_VERSION.load(Ordering::Relaxed);
     let request =
@@ -162,7 +231,12 @@ pub fn describe(module_path: &[PathBuf], resources: &[Value]) -> Result<Vec<Type
     if let Some((_, answer)) = last.as_ref().filter(|(question, _)| *question == request) {
         return Ok(answer.clone());
     }
-    let ask = |place: &mut _| ask_in(place, module_path, &request, ANSWER_TIME_MAX, &AtomicU32::new(0));
+    let ask = |place: &mut Option<RubyProcess>| {
+        let mut process = take_process(place, module_path)?;
+        let answer = process.ask(&request.to_string(), ANSWER_TIME_MAX)?;
+        *place = Some(process);
+        answer
+    };
     let answer: Vec<TypeDescription> = match RESIDENT.try_lock() {
         Ok(mut resident) => ask(&mut resident),
         Err(TryLockError::Poisoned(resident)) => ask(&mut resident.into_inner()),

@@ -8,15 +8,15 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value, json};
 
 /// The keys of a value with a type of its own, such as `Binary`.
-pub const TYPE_KEY: &str = "__ptype";
+pub(super) const TYPE_KEY: &str = "__ptype";
 /// See [`TYPE_KEY`].
-pub const VALUE_KEY: &str = "__pvalue";
+pub(super) const VALUE_KEY: &str = "__pvalue";
 
 /// Most lines that are tried as the start of a catalog.
 const STARTS_MAX: usize = 16;
 
 /// The ends of a text that begin with a line such as a JSON object has. Puppet prints notices before a catalog.
-pub fn json_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn json_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let after_newlines = text.windows(2).enumerate().filter(|(_, pair)| pair == b"\n{").map(|(index, _)| index + 1);
     let starts = text.trim_ascii_start().starts_with(b"{").then_some(0).into_iter().chain(after_newlines);
     starts.map(|start| &text[start..]).take(STARTS_MAX)
@@ -25,7 +25,7 @@ pub fn json_starts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// A value whose hashes keep their order, on which templates rely. A [`Map`] sorts its keys, so a hash with another order
 /// becomes the list of keys and values that Puppet also reads.
 #[derive(Debug)]
-pub struct OrderedValue(pub Value);
+pub(super) struct OrderedValue(pub Value);
 
 impl<'de> Deserialize<'de> for OrderedValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -92,12 +92,12 @@ fn text_if_possible(value: Value) -> Value {
 }
 
 /// The name of the type of a value that is more than plain data.
-pub fn rich_type(value: &Value) -> Option<&str> {
+pub(super) fn rich_type(value: &Value) -> Option<&str> {
     value.get(TYPE_KEY).map(|name| name.as_str().unwrap_or("Object"))
 }
 
 /// Whether a value, or any part of it, passes a test.
-pub fn any_part(value: &Value, test: &impl Fn(&Value) -> bool) -> bool {
+pub(super) fn any_part(value: &Value, test: &impl Fn(&Value) -> bool) -> bool {
     test(value)
         || match value {
             Value::Array(items) => items.iter().any(|item| any_part(item, test)),
@@ -107,17 +107,17 @@ pub fn any_part(value: &Value, test: &impl Fn(&Value) -> bool) -> bool {
 }
 
 /// Whether a part of a value has this type.
-pub fn contains_type(value: &Value, name: &str) -> bool {
+pub(super) fn contains_type(value: &Value, name: &str) -> bool {
     any_part(value, &|part| rich_type(part) == Some(name))
 }
 
 /// A value that Puppet never shows.
-pub fn sensitive(value: &Value) -> Value {
+pub(super) fn sensitive(value: &Value) -> Value {
     json!({TYPE_KEY: "Sensitive", VALUE_KEY: value})
 }
 
 /// Contents as a file takes them: the text, and its encoding unless it is plain.
-pub fn encode_contents(bytes: Vec<u8>) -> (String, Option<&'static str>) {
+pub(super) fn encode_contents(bytes: Vec<u8>) -> (String, Option<&'static str>) {
     match String::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => (text, None),
         Ok(text) => (STANDARD.encode(text), Some("base64")),
@@ -126,12 +126,12 @@ pub fn encode_contents(bytes: Vec<u8>) -> (String, Option<&'static str>) {
 }
 
 /// The reverse of [`encode_contents`] with an encoding.
-pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.split_whitespace().collect::<String>()).ok()
 }
 
 /// A value as a parameter of the kind `puppet` has it: JSON, or a text as it is if it cannot be taken for JSON.
-pub fn to_parameter(value: &Value) -> String {
+pub(super) fn to_parameter(value: &Value) -> String {
     match value {
         Value::String(text) if serde_json::from_str::<Value>(text).is_err() => text.clone(),
         other => other.to_string(),
@@ -139,7 +139,7 @@ pub fn to_parameter(value: &Value) -> String {
 }
 
 /// The reverse of [`to_parameter`], for all parameters of a resource.
-pub fn from_parameters(texts: impl IntoIterator<Item = (String, String)>) -> Map<String, Value> {
+pub(super) fn from_parameters(texts: impl IntoIterator<Item = (String, String)>) -> Map<String, Value> {
     let read = |text: String| serde_json::from_str(&text).map_or(Value::String(text), |OrderedValue(value)| value);
     texts.into_iter().map(|(name, text)| (name, read(text))).collect()
 }

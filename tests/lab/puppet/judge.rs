@@ -98,7 +98,11 @@ fn all_types_agree() {
     assert!(plan.contains("~ puppet[Lab_setting[parent]]: would change: differs in value"), "{plan}");
     assert_eq!(ours.sh("ls /srv/settings"), "", "a check changes nothing");
     let log = ours.sh("mgmt -vv apply --except profile::files /var/lib/mgmt/*/apply/catalog.json 2>&1");
-    assert_eq!(ours.sh("ls /run/checked-by-* | wc -l; ls /srv/settings | wc -l"), "1\n22\n", "one process checks all");
+    assert_eq!(
+        ours.sh("ls /run/checked-by-* | wc -l; ls /srv/settings | wc -l"),
+        "1\n22\n",
+        "one process forks all checks"
+    );
     assert!(log.matches("Puppet gets a batch").count() < 22, "22 checks and 22 repairs share batches: {log}");
     assert_eq!(
         ours.sh("ls /run/noted; cat /run/greeter.starts"),

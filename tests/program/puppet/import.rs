@@ -39,47 +39,49 @@ fn the_graph_file_is_one_to_own() {
         # This file has secrets in clear text. `mgmt explain secrets` tells how to encrypt them.
         - file: files/secrets.yaml
 
-        resources:
-          file:
-          # class app::config
-          - name: /srv/app/
-            state: exists
-            mode: "0755"
-            notify: ["noop[app::config end]"]
-          - name: /srv/app/short
-            content: !text |
-              a {{ b }}
-              c
-            notify: ["noop[app::config end]"]
-          - name: /srv/app/long
-            source: files/srv/app/long
-            notify: ["noop[app::config end]"]
-          - name: /srv/app/key
-            source: files/srv/app/key
-            source_modes: false
-            sensitive: true
-            notify: ["noop[app::config end]"]
+        sections:
+        - name: class app::config
+          resources:
+            file:
+            - name: /srv/app/
+              state: exists
+              mode: "0755"
+              notify: ["noop[app::config end]"]
+            - name: /srv/app/short
+              content: !text |
+                a {{ b }}
+                c
+              notify: ["noop[app::config end]"]
+            - name: /srv/app/long
+              source: files/srv/app/long
+              notify: ["noop[app::config end]"]
+            - name: /srv/app/key
+              source: files/srv/app/key
+              source_modes: false
+              sensitive: true
+              notify: ["noop[app::config end]"]
+            noop:
+            - name: app::config end
+              pass: true
+              notify: ["exec[restart]", "exec[login]"]
 
-          exec:
-          # class app::service
-          - name: restart
-            cmd: echo restart >>/srv/log
-            shell: /bin/sh
-            timeout: 300
-            refreshonly: true
-          - name: login
-            cmd: "{{ exec_login_cmd }}"
-            shell: /bin/sh
-            creates: /srv/done
-            sensitive: true
-            meta: {poll: 1800}
-            order_after: ["exec[restart]"]
-
-          noop:
-          # class app::config
-          - name: app::config end
-            pass: true
-            notify: ["exec[restart]", "exec[login]"]
+        - name: class app::service
+          resources:
+            exec:
+            - name: restart
+              cmd: echo restart >>/srv/log
+              shell: /bin/sh
+              timeout: 300
+              log_output: on_failure
+              refreshonly: true
+            - name: login
+              cmd: "{{ exec_login_cmd }}"
+              shell: /bin/sh
+              log_output: on_failure
+              creates: /srv/done
+              sensitive: true
+              meta: {poll: 1800}
+              order_after: ["exec[restart]"]
     "##]]
     .assert_eq(&text);
     let mode = |path: &str| catalog.directory.path(path).metadata().unwrap().permissions().mode() & 0o777;

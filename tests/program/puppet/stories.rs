@@ -88,7 +88,7 @@ fn a_schedule_becomes_a_window() {
     catalog.add("Schedule", "later", json!({"weekday": (today + 3) % 7})).add(
         "Schedule",
         "always",
-        json!({"range": "0 - 23"}),
+        json!({"range": "0 - 0"}),
     );
     catalog.add("File", "@/later", json!({"content": "", "schedule": "later"}));
     catalog.add("File", "@/always", json!({"content": "", "schedule": "always", "require": "File[@/later]"}));

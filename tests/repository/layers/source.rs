@@ -94,6 +94,13 @@ impl Source {
         paths.into_iter().any(|path| path.segments[0] == start)
             || self.nested.iter().any(|(_, inner)| inner.names(start))
     }
+
+    /// Whether a path has this name in any place.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        let paths = self.uses.iter().map(|used| &used.path).chain(&self.paths);
+        paths.into_iter().any(|path| path.segments.iter().any(|segment| *segment == name))
+            || self.nested.iter().any(|(_, inner)| inner.mentions(name))
+    }
 }
 
 /// The names that a macro call such as `random_id! { PeerId }` may define: those with a capital letter.

@@ -10,9 +10,9 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::kinds::exec::command::{CommandLine, CommandLineError};
-use crate::kinds::exec::run::ONLY_ZERO;
+use crate::kinds::exec::run::{GuardRules, ONLY_ZERO};
 use crate::kinds::exec::scope::Isolation;
-use crate::kinds::exec::settings::{CommandSettings, ExecTuning};
+use crate::kinds::exec::settings::{CommandSettings, ExecTuning, LoggedOutput};
 use crate::kinds::exec::shell_syntax::{ShellSyntax, find_shell_syntax, has_several_commands};
 use crate::kinds::exec::{Exec, build};
 use crate::system::paths::{normalize_path, paths_in_text};
@@ -126,6 +126,20 @@ const FIELDS: &[ParamInfo] = &[
         "0 (none)",
         "Stop `cmd`, `refreshcmd` or `donecmd` if it runs longer than this.",
     ),
+    field(
+        "tries",
+        ParamType::Count,
+        "1",
+        "How often `cmd` is started until it succeeds or runs out of time. Unlike `retry` in `meta`, it does not ask \
+         the guards again.",
+    ),
+    field("try_sleep", ParamType::Seconds, "0", "The delay between two of these tries."),
+    field(
+        "log_output",
+        ParamType::Choice(&["always", "on_failure", "never"]),
+        "always",
+        "Whether output is logged. `on_failure`: only its last lines, in the error. `never`: not even those.",
+    ),
     field("refreshonly", ParamType::Bool, "false", "Run only on a refresh from a notify edge."),
     field(
         "refreshcmd",
@@ -173,6 +187,13 @@ const FIELDS: &[ParamInfo] = &[
     field("nifcmd", ParamType::Text, "", "Run `cmd` only if this command exits with a status other than 0."),
     field("nifshell", ParamType::Text, "", "The shell that runs `nifcmd`."),
     field("nifcwd", ParamType::Path, "`cwd`", "The working directory of `nifcmd`."),
+    field("guard_timeout", ParamType::Seconds, "0 (none)", "Fail if `ifcmd` or `nifcmd` runs longer than this."),
+    field(
+        "strict_guards",
+        ParamType::Bool,
+        "false",
+        "Fail if `ifcmd` or `nifcmd` exits with 127, as a shell does for a missing program. Otherwise that is an answer.",
+    ),
     field("creates", ParamType::Path, "", "Run `cmd` only if this path does not exist."),
     field(
         "mtimes",
@@ -226,6 +247,11 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
         group: params.non_empty_text("group"),
         umask: umask(params, issues),
         sensitive: context.sensitive,
+        log_output: match params.text("log_output").as_deref() {
+            Some("on_failure") => LoggedOutput::OnFailure,
+            Some("never") => LoggedOutput::Never,
+            _ => LoggedOutput::Always,
+        },
         isolation: isolation(params, issues),
         host: HostRef(Arc::clone(context.host)),
         tuning: ExecTuning::default(),
@@ -243,7 +269,12 @@ fn build_exec(params: &mut Params, context: &BuildContext<'_>, issues: &mut Exec
         ifcmd: command_line(params, &IFCMD, Vec::new(), issues),
         nifcmd: command_line(params, &NIFCMD, Vec::new(), issues),
         donecmd: command_line(params, &DONECMD, Vec::new(), issues),
-        timeout: timeout(params, issues),
+        timeout: duration(params, "timeout", issues),
+        tries: (params.count("tries").unwrap_or(1).max(1), duration(params, "try_sleep", issues).unwrap_or_default()),
+        guard_rules: GuardRules {
+            timeout: duration(params, "guard_timeout", issues),
+            is_strict: params.bool("strict_guards").unwrap_or(false),
+        },
         refreshonly,
         watches_creates: !(refreshonly || context.is_first_format || context.host.single_run),
         watchfiles: paths(params.texts("watchfiles")),
@@ -410,11 +441,11 @@ fn isolation(params: &mut Params, issues: &mut ExecProblems) -> Option<Isolation
     }
 }
 
-fn timeout(params: &mut Params, issues: &mut ExecProblems) -> Option<Duration> {
-    let seconds = params.seconds("timeout").filter(|seconds| *seconds > 0.0)?;
+fn duration(params: &mut Params, field: &'static str, issues: &mut ExecProblems) -> Option<Duration> {
+    let seconds = params.seconds(field).filter(|seconds| *seconds > 0.0)?;
     let limit = Duration::try_from_secs_f64(seconds);
     if limit.is_err() {
-        issues.problems.push(ParamProblem::new("timeout", "is too long"));
+        issues.problems.push(ParamProblem::new(field, "is too long"));
     }
     limit.ok()
 }

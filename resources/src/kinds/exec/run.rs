@@ -30,17 +30,25 @@ const COMMAND_NOT_FOUND: i32 = 127;
 /// The exit codes that count as success by default.
 pub(super) const ONLY_ZERO: &[u8] = &[0];
 
+/// When a guard has given no answer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct GuardRules {
+    pub(super) timeout: Option<Duration>,
+    /// Whether the exit code of a shell for a missing program is a failure.
+    pub(super) is_strict: bool,
+}
+
 /// Runs a guard, and returns whether it exited with 0 without printing exactly `refused_output`. Dropping the
 /// future stops the guard.
 ///
 /// # Errors
-/// The guard could not be run, or a signal ended it, so that there is no answer.
+/// The guard could not be run, took too long, or a signal ended it, so that there is no answer.
 pub(super) async fn run_guard(
     settings: &CommandSettings,
     checked_settings: &CheckedSettings<'_>,
-    name: &str,
-    command: &CommandLine,
+    (name, command): (&str, &CommandLine),
     refused_output: Option<&str>,
+    rules: GuardRules,
 ) -> Result<bool, Fault> {
     let _permit = acquire_permit().await;
     let mut output = logged_output(&settings.id, settings.log_level(OutputLevel::Debug));
@@ -54,16 +62,23 @@ pub(super) async fn run_guard(
         unprinted = unprinted.and_then(|rest| rest.strip_prefix(bytes));
         output.push(stream, bytes);
     };
-    let result = child.wait(BackgroundProcesses::Keep, &mut sink).await;
+    let limit = rules.timeout.unwrap_or(Duration::MAX);
+    let Ok(result) = tokio::time::timeout(limit, child.wait(BackgroundProcesses::Keep, &mut sink)).await else {
+        child.stop(std::future::pending(), &mut sink).await;
+        return Err(Fault::new(format!("{name}: ran longer than {} s", limit.as_secs_f64())));
+    };
     output.finish();
     let status = exit_status(result)?;
     if let Some(code @ (126 | 127)) = status.code() {
         let why = "which a shell gives for a program that it cannot find or start";
+        if rules.is_strict && code == COMMAND_NOT_FOUND {
+            return Err(Fault::missing(format!("{name}: exit {code}, {why}{}", settings.shown_lines(&mut output))));
+        }
         tracing::warn!(target: "exec", id = &settings.id, "`{name}` has ended with {code}, {why}");
     }
     match status.code() {
         Some(code) => Ok(code == 0 && unprinted != Some(b"")),
-        None => Err(Fault::new(format!("{name}: {}{}", describe_exit(status), output.last_lines()))),
+        None => Err(Fault::new(format!("{name}: {}{}", describe_exit(status), settings.shown_lines(&mut output)))),
     }
 }
 
@@ -113,7 +128,7 @@ pub(super) async fn run_command(
                 return Ok(*code);
             }
             let remark = if status.success() { ", which is not in `returns`" } else { "" };
-            let message = format!("{}{remark}{}", describe_exit(status), output.last_lines());
+            let message = format!("{}{remark}{}", describe_exit(status), settings.shown_lines(&mut output));
             // A script may have removed itself.
             let program = checked_settings.locate(command).ok();
             let scripts = [program.as_deref(), command.script.as_deref()];
@@ -127,7 +142,7 @@ pub(super) async fn run_command(
                 _ => Fault::new(message),
             })
         }
-        Err(why) => Err(Fault::new(format!("{why}{}", output.last_lines()))),
+        Err(why) => Err(Fault::new(format!("{why}{}", settings.shown_lines(&mut output)))),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::host::HostRef;
 use crate::kinds::exec::child::{ChildProcess, STOP_GRACE};
 use crate::kinds::exec::command::{CommandLine, find_program};
 use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
-use crate::kinds::exec::output::OutputLevel;
+use crate::kinds::exec::output::{CommandOutput, OutputLevel, OutputStream};
 use crate::kinds::exec::scope::{Isolation, SystemdScope};
 use crate::kinds::exec::start_errors::explain_start_error;
 use crate::system::keeper::feed::LeaseFeed;
@@ -39,10 +39,20 @@ pub(super) struct CommandSettings {
     pub(super) umask: Option<u32>,
     /// Whether output must not be logged or reported.
     pub(super) sensitive: bool,
+    pub(super) log_output: LoggedOutput,
     /// Set if `cmd` and `donecmd` run in their own scopes.
     pub(super) isolation: Option<Isolation>,
     pub(super) host: HostRef,
     pub(super) tuning: ExecTuning,
+}
+
+/// Which output of its commands a resource shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LoggedOutput {
+    Always,
+    /// Only the last lines, in the error.
+    OnFailure,
+    Never,
 }
 
 /// Values that tests change to run faster.
@@ -79,9 +89,14 @@ pub(super) struct CheckedSettings<'a> {
 }
 
 impl CommandSettings {
-    /// The log level for output: `level`, unless the resource is sensitive.
+    /// The log level for output: `level`, unless the resource hides it.
     pub(super) const fn log_level(&self, level: OutputLevel) -> OutputLevel {
-        if self.sensitive { OutputLevel::Hidden } else { level }
+        if self.sensitive || !matches!(self.log_output, LoggedOutput::Always) { OutputLevel::Hidden } else { level }
+    }
+
+    /// The end of the output, for an error.
+    pub(super) fn shown_lines(&self, output: &mut CommandOutput<impl FnMut(OutputStream, &str)>) -> String {
+        if self.log_output == LoggedOutput::Never { String::new() } else { output.last_lines() }
     }
 
     /// The working directory of `line`, to which relative program paths refer.

@@ -65,6 +65,7 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         group: None,
         umask: None,
         sensitive: false,
+        log_output: settings::LoggedOutput::Always,
         isolation: None,
         host: crate::HostRef(test_host(directory.path())),
         tuning: settings::ExecTuning {
@@ -80,6 +81,8 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         refreshcmd: None,
         returns: vec![0],
         timeout: None,
+        tries: (1, Duration::ZERO),
+        guard_rules: run::GuardRules::default(),
         refreshonly: false,
         watchcmd: None,
         watchfiles: Vec::new(),

@@ -63,13 +63,14 @@ pub(super) fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }
 
-/// The present permission bits that a file keeps if no mode is given. Set-id bits that another user has set are dropped
-/// when the owner changes. Otherwise any user who can write there could make a program run as the new owner.
+/// The present permission bits that a file keeps if no mode is given. Set-id bits are dropped when the owner changes,
+/// as by `chown`: the graph does not ask for a program that runs as the new owner. Those of mgmt's own user outlast a change of
+/// the group alone.
 pub(super) fn kept_bits(ids: OwnerIds, stat: &Stat) -> u32 {
     let drops_set_id = file_type(stat) == FileType::RegularFile
         && permission_bits(stat) & 0o6000 != 0
         && !ids.differing_from(stat).is_empty()
-        && stat.st_uid != geteuid().as_raw();
+        && (stat.st_uid != geteuid().as_raw() || ids.differing_from(stat).user.is_some());
     if drops_set_id { permission_bits(stat) & !0o6000 } else { permission_bits(stat) }
 }
 

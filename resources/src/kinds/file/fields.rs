@@ -96,6 +96,13 @@ pub(super) static FIELDS: &[ParamInfo] = &[
          any level (`*`, `?`, `[a-z]`; `*` also matches a dot at the start), or the exact absolute path of a member.",
     ),
     field(
+        "skip_managed",
+        ParamType::Bool,
+        "false",
+        "With `recurse`: do not enter a directory that has a resource of its own. Nothing in it is copied, purged or \
+         changed.",
+    ),
+    field(
         "source_modes",
         ParamType::Bool,
         "true",

@@ -45,7 +45,7 @@ pub(super) fn is_temporary(name: &OsStr) -> bool {
     writer_pid(name).is_some()
 }
 
-/// Whether mgmt or a package manager works under this name for a while, so that a purge has to leave it alone.
+/// Whether mgmt, Puppet or a package manager works under this name for a while, so that a purge has to leave it alone.
 pub(super) fn is_in_use(name: &OsStr) -> bool {
     let name_bytes = name.as_bytes();
     // rpm adds a semicolon and eight hexadecimal digits.
@@ -57,6 +57,16 @@ pub(super) fn is_in_use(name: &OsStr) -> bool {
         || name_bytes.ends_with(b".dpkg-new")
         || name_bytes.ends_with(b".dpkg-tmp")
         || is_of_rpm
+        || is_draft_of_ruby(name)
+}
+
+/// Ruby adds `DATE-PID-RANDOM` to the name of a file that it replaces. Dumps have such names too, so it has to run.
+fn is_draft_of_ruby(name: &OsStr) -> bool {
+    let mut parts = name.as_bytes().rsplitn(3, |byte| *byte == b'-').skip(1);
+    let pid = parts.next().and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
+    let has_date = parts.next().and_then(<[u8]>::last_chunk::<8>).is_some_and(|it| it.iter().all(u8::is_ascii_digit));
+    let program = pid.filter(|_| has_date).and_then(|pid| std::fs::read_link(format!("/proc/{pid}/exe")).ok());
+    program.is_some_and(|path| path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"ruby")))
 }
 
 /// The process ID in the name of a temporary file.

@@ -138,7 +138,7 @@ impl TreeComparison<'_> {
         let mut wanted: Vec<OsString> = Vec::new();
         if let Some(source) = source {
             wanted = entry_names(source).map_err(|error| self.source_fault(relative, error))?;
-            wanted.retain(|name| !is_temporary(name) && !self.options.ignore.contains(relative, name));
+            wanted.retain(|name| !is_temporary(name) && !self.is_skipped(relative, name));
             for name in &wanted {
                 self.compare_member(&relative.join(name), name, source, target_dir, depth)?;
             }
@@ -147,10 +147,7 @@ impl TreeComparison<'_> {
             for name in
                 entry_names(target_dir).map_err(|error| Fault::path("read", &self.root.join(relative), error))?
             {
-                if wanted.binary_search(&name).is_err()
-                    && !is_in_use(&name)
-                    && !self.options.ignore.contains(relative, &name)
-                {
+                if wanted.binary_search(&name).is_err() && !is_in_use(&name) && !self.is_skipped(relative, &name) {
                     self.check_other_member(&relative.join(&name), &name, target_dir, depth)?;
                 }
             }
@@ -162,6 +159,12 @@ impl TreeComparison<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether a member of `directory` is left alone, with everything below it.
+    fn is_skipped(&self, directory: &Path, name: &OsStr) -> bool {
+        self.options.ignore.contains(directory, name)
+            || (self.options.skip_managed && self.others.own(&directory.join(name)))
     }
 
     /// Compares the members of a directory below the managed one.

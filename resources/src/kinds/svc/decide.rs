@@ -208,6 +208,8 @@ fn decide_run_state(
     drift: &mut UnitDrift,
 ) -> Result<Option<&'static str>, UnreachableState> {
     match (state, unit.active) {
+        // A start may hang forever. The job that stops the unit replaces it.
+        (RunState::Stopped, ActiveState::Activating) if unit.can_stop => drift.stop = true,
         (_, ActiveState::Activating) if !unit.awaits_restart() => return Ok(Some("its start to end")),
         (_, ActiveState::Deactivating) => return Ok(Some("its stop to end")),
         _ if unit.job.is_some() => return Ok(Some("its job to end")),

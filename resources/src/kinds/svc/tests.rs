@@ -89,13 +89,13 @@ fn running_jobs_are_waited_for() {
         |job| SystemdUnit { active: ActiveState::Activating, sub_state: "auto-restart".into(), job, ..unit() };
     let desired_state = |state| DesiredUnitState { state: Some(state), startup: None };
     for (unit, running, stopped) in [
-        (unit_with(ActiveState::Activating, Some(1)), "waits for its start to end", "waits for its start to end"),
+        (unit_with(ActiveState::Activating, Some(1)), "waits for its start to end", "is running, wanted stopped"),
         (unit_with(ActiveState::Deactivating, Some(1)), "waits for its stop to end", "waits for its stop to end"),
         (unit_with(ActiveState::Active, Some(1)), "waits for its job to end", "waits for its job to end"),
         (unit_with(ActiveState::Inactive, Some(1)), "waits for its job to end", "waits for its job to end"),
         // systemd restarts the unit later by itself. Stopping it does not have to wait for that.
         (awaiting_restart(None), "waits for systemd to restart it", "is running, wanted stopped"),
-        (awaiting_restart(Some(1)), "waits for its start to end", "waits for its start to end"),
+        (awaiting_restart(Some(1)), "waits for its start to end", "is running, wanted stopped"),
     ] {
         assert_eq!(decision_text(&desired_state(RunState::Running), &unit), running, "{unit:?}");
         assert_eq!(decision_text(&desired_state(RunState::Stopped), &unit), stopped, "{unit:?}");

@@ -256,6 +256,7 @@ impl ServiceManager {
         let body = reply.body();
         Ok(match body.deserialize::<Value<'_>>() {
             Ok(Value::Str(text)) => Some(text.to_string()),
+            Ok(Value::Bool(flag)) => Some(flag.to_string()),
             Ok(Value::U32(number)) => Some(number.to_string()),
             Ok(Value::I32(number)) => Some(number.to_string()),
             Ok(Value::U64(number)) => Some(number.to_string()),

@@ -48,7 +48,7 @@ fn tracked_files(top: &Path, below: &str) -> Result<Vec<String>, String> {
             return Err(format!("{shown} is in the commit, but not in this sparse checkout: {remedy}"));
         } else if is_missing && tag == "h" {
             let remedy = "run `git update-index --no-assume-unchanged` and `git restore` for it";
-            return Err(format!("{shown} is in the commit, but missing here, and git is told not to look: {remedy}"));
+            return Err(format!("{shown} is in the commit, but missing here, and git does not check it: {remedy}"));
         } else if fields.next() != Some(SUBMODULE_MODE) {
             files.push(name);
             continue;

@@ -42,6 +42,13 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
             }
             json!(seeds)
         }
+        "puppet.only" | "puppet.except" | "puppet.collect_from" => {
+            json!(texts()?.iter().flat_map(|text| text.split(',')).map(str::trim).collect::<Vec<_>>())
+        }
+        "puppet.modulepath" => {
+            let paths = texts()?.into_iter().flat_map(|text| text.split(':')).filter(|path| !path.is_empty());
+            json!(paths.map(|path| convert::absolute(path, node.place(), directory)).collect::<Result<Vec<_>, _>>()?)
+        }
         "on_failure.command" | "on_drift.command" if node.as_text().is_some_and(|line| line.contains(' ')) => {
             return Err(invalid("no shell reads it: write a list, such as [/usr/local/bin/tell, ops]".to_owned()));
         }

@@ -12,7 +12,12 @@ const HOSTS_DOC: &str = "Only on hosts that match any of these names or labels: 
                          each '&env=prod', and no '!web1'.";
 
 /// The top-level keys that only the second format has.
-pub const TOP_KEY_DOCS: [KeyDoc; 6] = [
+pub const TOP_KEY_DOCS: [KeyDoc; 7] = [
+    key_doc(
+        "sections",
+        "",
+        "More resources, grouped by topic for readers: a list of maps with `name` and `resources`.",
+    ),
     key_doc("values", "", "Its parameters, with their defaults (`mgmt explain values`)."),
     key_doc("entries", "", "What each entry of a list or map has, with defaults."),
     key_doc("layers", "", "Other values for some hosts (`mgmt explain layers`)."),

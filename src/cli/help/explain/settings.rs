@@ -41,6 +41,14 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
         key_doc("mesh.leave_on_exit", "false", "Leave the mesh when the agent ends."),
         key_doc("mesh.mesh_converged", "false", "Count as converged only while all hosts of the mesh have converged."),
         key_doc("mesh.no_network", "false", "Take no part in a mesh."),
+        key_doc("puppet.only", "", "With Puppet code: take only these classes or tags."),
+        key_doc("puppet.except", "", "Leave these classes or tags to Puppet."),
+        key_doc(
+            "puppet.collect_from",
+            "",
+            "Collect exported resources only from these hosts, with * and ?, or `none`.",
+        ),
+        key_doc("puppet.modulepath", "", "The directories of modules, if not those beside the code."),
         key_doc(
             "removals",
             "20",

@@ -39,7 +39,7 @@ impl ProseTopic {
 }
 
 /// The supported meta parameters.
-pub const META_KEY_DOCS: [KeyDoc; 13] = [
+pub const META_KEY_DOCS: [KeyDoc; 15] = [
     key_doc("noop", "false", "Check but never change; `--noop` sets it everywhere. Later resources are still checked."),
     key_doc(
         "retry",
@@ -70,6 +70,18 @@ pub const META_KEY_DOCS: [KeyDoc; 13] = [
         "always",
         "Local times at which it is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. At other \
          times it counts as right. A refresh waits for the next window, unless mgmt ends before.",
+    ),
+    key_doc(
+        "period",
+        "0",
+        "If above 0: after a success, it counts as right for N seconds, also in later runs, and is then checked again. \
+         A refresh does not wait.",
+    ),
+    key_doc(
+        "pass_refresh",
+        "false",
+        "Hand each refresh on over its own `notify` edges, also if it changes nothing, as when a guard holds a command \
+         back.",
     ),
     key_doc(
         "removals",

@@ -96,11 +96,15 @@ impl Expander<'_> {
     ) {
         let kinds = self.input.kinds;
         let mut sections = vec![(ItemSection::Use, self.maps(root.get("use"), "use", "module: NAME"))];
-        for (_, info, list) in root
-            .get("resources")
-            .map(|map| self.checked(|problems| resources::kind_lists(map, kinds, problems)))
-            .unwrap_or_default()
-        {
+        let mut maps = Vec::from_iter(root.get("resources"));
+        for section in self.maps(root.get("sections"), "sections", "name: …") {
+            self.pass.result.gaps.has_errors |= self.check_keys(section, &["name", "resources"]).is_err();
+            maps.extend(section.get("resources"));
+        }
+        let lists = self.checked(|problems| {
+            maps.into_iter().flat_map(|map| resources::kind_lists(map, kinds, problems)).collect::<Vec<_>>()
+        });
+        for (_, info, list) in lists {
             self.pass.result.gaps.has_errors |= info.is_none();
             sections
                 .extend(info.map(|info| (ItemSection::Resources(info), self.maps(Some(list), info.name, "name: …"))));

@@ -13,9 +13,9 @@ use serde::Serialize;
 use super::shapes::Assignment;
 use crate::assemble::model::{ExpansionGaps, ResourceNote};
 use crate::assemble::options::AssembleOptions;
-use crate::catalog::TranslatedCatalog;
 use crate::document::Document;
 use crate::facts::{self, HostFacts};
+use crate::front_end::Translation;
 use crate::host_choice::HostPattern;
 use crate::host_files::HostFiles;
 use crate::jinja::{Binding, DataEntry, Datum, LazyFacts, Marks, MissingValue, RenderedTemplate, Unavailable};
@@ -205,8 +205,8 @@ pub struct Expansion {
     pub(super) secret_places: HashSet<SourceLocation>,
     pub(super) values: Vec<ResolvedValue>,
     pub(super) memory: ExpansionMemory,
-    /// The Puppet catalog that the document was written from.
-    pub catalog: Option<TranslatedCatalog>,
+    /// What a front end has made, if the graph is in another language.
+    pub translation: Option<Translation>,
     /// The secret files that layers name for this host.
     pub secret_files: BTreeSet<PathBuf>,
     /// The files that layers read as one text, with `as`.
@@ -253,7 +253,7 @@ impl Expansion {
                 "this value does not fit, and the reason is hidden because it may contain a secret"
                     .clone_into(&mut problem.message);
                 problem.hint =
-                    self.catalog.is_none().then(|| "try it with a harmless value: --set NAME=VALUE".to_owned());
+                    self.translation.is_none().then(|| "try it with a harmless value: --set NAME=VALUE".to_owned());
             }
         }
     }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+use mgmt_resources::HostServices;
 use mgmt_resources::system::checksum::short_digest;
 use mgmt_resources::system::paths::normalize_path;
 
-use super::catalog::OpenedCatalog;
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
 use super::exposure::exposed_secrets;
 use super::merge::complete_duplicates;
@@ -20,8 +20,8 @@ use super::write::write_document;
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
-use crate::catalog::Catalog;
 use crate::document::{self, Document};
+use crate::front_end::{ForeignFile, FrontEndOptions, TranslationInput};
 use crate::jinja::{LanguageRules, Marks, TemplateSet, run_bounded};
 use crate::known_exports::KnownExports;
 use crate::secrets::OpenedSecrets;
@@ -61,8 +61,8 @@ pub struct GraphSite {
     secrets: Arc<OpenedSecrets>,
     memory: Arc<ExpansionMemory>,
     host_inputs: Option<HostInputs>,
-    /// Set by the first expansion of a file that is a Puppet catalog.
-    catalog: Option<OpenedCatalog>,
+    /// Set by the first expansion of a file in another language.
+    foreign: Option<ForeignFile>,
 }
 
 /// The items of all files, by one set of rules.
@@ -91,7 +91,7 @@ impl GraphSite {
             files,
             memory: Arc::default(),
             host_inputs: None,
-            catalog: None,
+            foreign: None,
         }
     }
 
@@ -175,56 +175,61 @@ impl GraphSite {
         self.host_inputs.as_ref()
     }
 
-    /// Notes the resources of a catalog that have errors. Returns whether the next expansion differs because of that.
-    pub(in crate::assemble) fn leave_refused_to_puppet(
-        &mut self,
-        expansion: &Expansion,
-        problems: &GraphProblems,
-    ) -> bool {
-        let both = self.catalog.as_mut().zip(expansion.catalog.as_ref());
-        both.is_some_and(|(catalog, translated)| catalog.note_refused(translated, problems))
+    /// Tells the front end which of its resources have errors. Returns whether the next expansion differs because of that.
+    pub(in crate::assemble) fn report_refused(&mut self, expansion: &Expansion, problems: &GraphProblems) -> bool {
+        let both = self.foreign.as_mut().zip(expansion.translation.as_ref());
+        both.is_some_and(|(file, translation)| file.note_refused(translation, problems))
     }
 
-    /// The catalog, if the graph is one.
-    fn open_catalog(&mut self) -> Result<Option<&OpenedCatalog>, GraphProblem> {
-        let file = match &self.root {
-            SiteRoot::File(path) if self.catalog.is_none() => self.files.get(path),
-            SiteRoot::Text(text) if self.catalog.is_none() => Arc::clone(text),
-            _ => return Ok(self.catalog.as_ref()),
-        };
-        let catalog = file.bytes.as_deref().ok().and_then(Catalog::parse).transpose()?;
-        self.catalog =
-            catalog.map(|catalog| OpenedCatalog { catalog, refused: BTreeMap::new(), conflicts: BTreeMap::new() });
-        Ok(self.catalog.as_ref())
+    /// The file, if it is in another language.
+    fn open_foreign(&mut self, options: &FrontEndOptions) -> Result<Option<&ForeignFile>, GraphProblem> {
+        if self.foreign.is_none() {
+            let file = match &self.root {
+                SiteRoot::File(path) => Some(self.files.get(path)),
+                SiteRoot::Text(text) => Some(Arc::clone(text)),
+                SiteRoot::Directory(..) => None,
+            };
+            self.foreign = ForeignFile::open(file.as_ref().and_then(|file| file.bytes.as_deref().ok()), options)?;
+        }
+        Ok(self.foreign.as_ref())
     }
 
     pub(in crate::assemble) fn expand(
         &mut self,
-        options: &AssembleOptions,
+        (options, host): (&AssembleOptions, &HostServices),
         known_exports: &KnownExports,
         kinds: KindTable<'_>,
         problems: &mut GraphProblems,
     ) -> Expansion {
-        let choice = &options.site.catalog;
-        let problem = match self.open_catalog() {
-            Ok(Some(catalog)) => {
-                let expansion = catalog.expand(options, known_exports, kinds, problems);
-                problems.extend(self.exposed_secrets(&expansion));
+        let mut expansion = Expansion::default();
+        let file = match self.open_foreign(&options.site.front_end) {
+            Ok(Some(file)) => file,
+            Ok(None) => return self.expand_files(options, known_exports, kinds, problems),
+            Err(problem) => {
+                problems.push(problem);
                 return expansion;
             }
-            Ok(None) if choice.only.is_empty() && choice.except.is_empty() => {
-                return self.expand_files(options, known_exports, kinds, problems);
-            }
-            Ok(None) => {
-                GraphProblem::error(None, "", "is no Puppet catalog, so --only and --except cannot choose from it")
-            }
-            Err(problem) => problem,
         };
-        problems.push(problem);
-        Expansion::default()
+        let input = TranslationInput {
+            options: &options.site.front_end,
+            directory: &options.directory,
+            hostname: &options.hostname,
+            is_review: options.site.is_review,
+            known: known_exports,
+            kinds: kinds.0,
+            host,
+        };
+        let mut translation = file.translate(&input, problems);
+        expansion.documents.push(Arc::clone(&translation.document));
+        expansion.secret_places = std::mem::take(&mut translation.secret_places);
+        expansion.key_prefixes.extend(translation.collected_kind.map(str::to_owned));
+        expansion.gaps.unknown_directories = std::mem::take(&mut translation.unknown_directories);
+        expansion.translation = Some(translation);
+        problems.extend(self.exposed_secrets(&expansion));
+        expansion
     }
 
-    /// The warning for a catalog with secrets that all users can read. mgmt changes no file of its user.
+    /// The warning for such a file with secrets that all users can read. mgmt changes no file of its user.
     fn exposed_secrets(&self, expansion: &Expansion) -> Option<GraphProblem> {
         let SiteRoot::File(path) = &self.root else { return None };
         let is_public = || path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0);

@@ -1,4 +1,4 @@
-//! A resource with `meta.window`. Outside of its windows it counts as right, so its successors run.
+//! A resource with `meta.window` or `meta.period`. Outside of its times it counts as right, so its successors run.
 
 use std::fmt;
 use std::path::Path;
@@ -7,20 +7,61 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mgmt_base::time::local_second_of_week;
-use mgmt_base::time_window::TimeWindow;
+use mgmt_base::time::{local_second_of_week, unix_ms};
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
+use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
-    PackageOverlap, PlannedEffect, Resource, ResourceWatch, Signal,
+    PackageOverlap, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_resources::system::blocking::run_blocking;
+use mgmt_resources::{HostRef, HostServices};
 use tokio::time::Instant;
+
+use crate::assemble::meta::AllowedTimes;
+
+/// The kind of the saved record with the time of the last success, in Unix milliseconds.
+const RECORD_KIND: &str = "period";
+
+/// The times of one resource.
+#[derive(Debug, PartialEq)]
+struct Timetable {
+    times: AllowedTimes,
+    id: String,
+    host: HostRef,
+}
+
+impl Timetable {
+    fn is_in_window(&self) -> bool {
+        let (windows, now) = (&self.times.windows, local_second_of_week());
+        windows.is_empty() || windows.iter().any(|window| window.contains(now))
+    }
+
+    /// A success in the future counts for nothing: the clock was wrong then.
+    fn is_due(&self) -> Result<bool, Fault> {
+        let Some(period) = self.times.period else { return Ok(true) };
+        let record = self.host.saved_state.get(RECORD_KIND, &self.id);
+        let record =
+            record.map_err(|error| Fault::new(format!("cannot read the time of its last success: {error}")))?;
+        let last = record.and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes);
+        Ok(last.and_then(|last| unix_ms().checked_sub(last)).is_none_or(|age| Duration::from_millis(age) >= period))
+    }
+
+    async fn record_success(self: &Arc<Self>) -> Result<(), Fault> {
+        if self.times.period.is_none() || self.host.noop {
+            return Ok(());
+        }
+        let this = Arc::clone(self);
+        let saved = run_blocking(move || this.host.saved_state.save(RECORD_KIND, &this.id, &unix_ms().to_le_bytes()));
+        saved.await?.map_err(|error| Fault::new(format!("cannot save the time of its success: {error}")))
+    }
+}
 
 #[derive(Debug)]
 struct WindowedResource {
     inner: AnyResource,
-    windows: Arc<[TimeWindow]>,
+    timetable: Arc<Timetable>,
     /// The engine's own polls could miss every window.
     poll: Option<Duration>,
     owes_refresh: AtomicBool,
@@ -28,36 +69,40 @@ struct WindowedResource {
 
 impl PartialEq for WindowedResource {
     fn eq(&self, other: &Self) -> bool {
-        (&self.windows, self.poll) == (&other.windows, other.poll) && self.inner.equals(&*other.inner)
+        (&self.timetable, self.poll) == (&other.timetable, other.poll) && self.inner.equals(&*other.inner)
     }
 }
 
-/// Confines a resource to these windows, if there are any.
-pub(super) fn within(windows: Vec<TimeWindow>, inner: AnyResource, meta: &mut Meta) -> AnyResource {
-    if windows.is_empty() {
+/// Confines a resource to these times.
+pub(super) fn within(
+    times: AllowedTimes,
+    inner: AnyResource,
+    (id, meta): (&Id, &mut Meta),
+    host: &Arc<HostServices>,
+) -> AnyResource {
+    if times == AllowedTimes::default() {
         return inner;
     }
-    Arc::new(WindowedResource { inner, windows: windows.into(), poll: meta.poll.take(), owes_refresh: false.into() })
+    let timetable = Arc::new(Timetable { times, id: id.to_string(), host: HostRef(Arc::clone(host)) });
+    Arc::new(WindowedResource { inner, timetable, poll: meta.poll.take(), owes_refresh: false.into() })
 }
 
-fn is_open(windows: &[TimeWindow]) -> bool {
-    let now = local_second_of_week();
-    windows.iter().any(|window| window.contains(now))
-}
-
-/// Raises the signal when a window opens, and when a poll is due in one. It reads the clock each minute, because the clock
+/// Raises the signal when its time begins, and when a poll is due in it. It reads the clock each minute, because the clock
 /// and its zone may change.
-async fn raise_when_due(windows: Arc<[TimeWindow]>, poll: Option<Duration>, signal: Signal) -> Result<(), Fault> {
-    let (mut was_open, mut raised_at) = (is_open(&windows), Instant::now());
+async fn raise_when_due(timetable: Arc<Timetable>, poll: Option<Duration>, signal: Signal) -> Result<(), Fault> {
+    let (mut was_in_window, mut raised_at) = (timetable.is_in_window(), Instant::now());
+    let interval = [poll, timetable.times.period].into_iter().flatten().min();
+    let mut was_due = timetable.is_due()?;
     loop {
         let next_minute = Duration::from_secs((60 - local_second_of_week() % 60).into());
-        tokio::time::sleep(poll.map_or(next_minute, |poll| poll.min(next_minute))).await;
-        let is_open = is_open(&windows);
-        if is_open && (!was_open || poll.is_some_and(|poll| raised_at.elapsed() >= poll)) {
+        tokio::time::sleep(interval.map_or(next_minute, |interval| interval.min(next_minute))).await;
+        let (is_in_window, is_due) = (timetable.is_in_window(), timetable.is_due()?);
+        let is_polled = interval.is_some_and(|interval| raised_at.elapsed() >= interval);
+        if is_in_window && (!was_in_window || (is_due && (!was_due || is_polled))) {
             signal.raise();
             raised_at = Instant::now();
         }
-        was_open = is_open;
+        (was_in_window, was_due) = (is_in_window, is_due);
     }
 }
 
@@ -92,27 +137,24 @@ impl Resource for WindowedResource {
     type Drift = WindowedDrift;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let timer = raise_when_due(Arc::clone(&self.windows), self.poll, signal.clone());
-        let (guard, task): (Box<dyn Send>, _) =
-            match self.poll.is_none().then(|| self.inner.watch(signal)).transpose()? {
-                None | Some(ResourceWatch::Nothing) => (Box::new(()), None),
-                Some(ResourceWatch::Guard(guard)) => (guard, None),
-                Some(ResourceWatch::Task(task)) => (Box::new(()), Some(task)),
-                Some(ResourceWatch::Both(guard, task)) => (guard, Some(task)),
-            };
+        let timer = raise_when_due(Arc::clone(&self.timetable), self.poll, signal.clone());
+        let inner = if self.poll.is_none() { self.inner.watch(signal)? } else { ResourceWatch::Nothing };
+        let (guard, task) = inner.into_parts();
         let task = task.unwrap_or_else(|| Box::pin(async { Ok(()) }));
         Ok(ResourceWatch::Both(guard, Box::pin(async { tokio::try_join!(timer, task).map(drop) })))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<WindowedDrift>, Fault> {
-        if !is_open(&self.windows) {
+        let owes_refresh = self.owes_refresh.load(Ordering::Relaxed);
+        if !self.timetable.is_in_window() || !(context.refresh_pending || owes_refresh || self.timetable.is_due()?) {
             return Ok(CheckResult::Converged);
         }
-        let owes_refresh = self.owes_refresh.load(Ordering::Relaxed);
+        let is_plan = context.purpose != Purpose::Converge;
         let context = CheckContext { refresh_pending: context.refresh_pending || owes_refresh, ..context.clone() };
         Ok(match Arc::clone(&self.inner).check(context).await? {
             CheckResult::Converged if owes_refresh => CheckResult::Drifted(WindowedDrift(None)),
-            CheckResult::Converged => CheckResult::Converged,
+            CheckResult::Converged if is_plan => CheckResult::Converged,
+            CheckResult::Converged => self.timetable.record_success().await.map(|()| CheckResult::Converged)?,
             CheckResult::Drifted(repair) => CheckResult::Drifted(WindowedDrift(Some(repair))),
             CheckResult::Unknown(reason) => CheckResult::Unknown(reason),
             CheckResult::NotReady(condition) => CheckResult::NotReady(condition),
@@ -131,11 +173,12 @@ impl Resource for WindowedResource {
             applied = Applied::Changed { summary, refreshed: true };
         }
         self.owes_refresh.store(false, Ordering::Relaxed);
+        self.timetable.record_success().await?;
         Ok(applied)
     }
 
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
-        if is_open(&self.windows) {
+        if self.timetable.is_in_window() {
             return Arc::clone(&self.inner).refresh(context.clone()).await;
         }
         self.owes_refresh.store(true, Ordering::Relaxed);
@@ -143,7 +186,7 @@ impl Resource for WindowedResource {
     }
 
     fn planned_refresh(&self) -> Option<&'static str> {
-        self.inner.planned_refresh().filter(|_| is_open(&self.windows))
+        self.inner.planned_refresh().filter(|_| self.timetable.is_in_window())
     }
 
     fn installs_package(&self) -> bool {

@@ -1,16 +1,16 @@
-# The store of exported resources keeps no facts. Puppet demands this class.
-require 'fileutils'
+# The store of exported resources gets the facts of a compilation. Deferred values need them again.
 require 'puppet/indirector/code'
 
-# mgmt removes the store, unless a signal has ended it during the compilation.
-parent = Process.ppid
-own = Process.pid
-at_exit { FileUtils.rm_rf(ENV.fetch('MGMT_PUPPET_STORE')) if Process.pid == own && Process.ppid != parent }
-
 class Puppet::Node::Facts::Mgmt < Puppet::Indirector::Code
-  desc 'Keeps nothing.'
+  desc 'Keeps the last facts in memory.'
+
+  class << self
+    attr_accessor :last
+  end
 
   def find(_request); end
 
-  def save(_request); end
+  def save(request)
+    self.class.last = request.instance
+  end
 end

@@ -1,32 +1,30 @@
-# `puppet mgmt`: describes, checks, repairs and refreshes resources for mgmt. One line of JSON comes in, one goes out.
+# `puppet mgmt`: compiles code, and describes, checks, repairs and refreshes resources. One line of JSON comes in, one goes
+# out. This process only loads code and facts. Each transaction runs in a fork, because providers keep what they have read.
+require 'fileutils'
 require 'json'
 require 'puppet/application'
 require 'puppet/util/storage'
+require 'puppet/mgmt/batch'
+require 'puppet/mgmt/declarations'
+require 'puppet/indirector/facts/mgmt'
 
 class Puppet::Application::Mgmt < Puppet::Application
-  # Facts are resolved again after this many seconds.
-  FACT_AGE_MAX = 600
   RELATIONS = %w[require before subscribe notify].freeze
 
   def app_defaults
     super.merge(default_file_terminus: :file_server)
   end
 
-  # Messages go to the report of a transaction, and nowhere else.
+  # Messages go to a report, and nowhere else.
   def setup; end
 
   def main
-    environment = Puppet::Node::Environment.create(:production, Puppet[:modulepath].split(File::PATH_SEPARATOR))
-    environment.each_plugin_directory { |directory| $LOAD_PATH << directory unless $LOAD_PATH.include?(directory) }
-    Facter.search(*environment.modules.map { |found| File.join(found.path, 'lib', 'facter') })
-    context = {
-      environments: Puppet::Environments::Static.new(environment),
-      current_environment: environment,
-      loaders: Puppet::Pops::Loaders.new(environment),
-      rich_data: true,
-    }
+    own = Process.pid
+    at_exit { FileUtils.rm_rf(ENV.fetch('MGMT_PUPPET_STORE')) if Process.pid == own }
     keep_no_state
-    Puppet.override(context) { serve }
+    requests = take_streams
+    @answers.puts 'ready'
+    requests.each_line { |line| serve(JSON.parse(line, max_nesting: false)) }
   end
 
   private
@@ -34,90 +32,88 @@ class Puppet::Application::Mgmt < Puppet::Application
   # Puppet's own runs keep state in files, and a part of a catalog must not replace that.
   def keep_no_state
     Puppet[:report] = false
+    Puppet[:transactionstorefile] = File.join(ENV.fetch('MGMT_PUPPET_STORE'), 'transactions.yaml')
     %i[load store].each { |name| Puppet::Util::Storage.define_singleton_method(name) { nil } }
   end
 
   # Providers and their commands must neither read requests nor write between the answers.
-  def serve
+  def take_streams
     requests = $stdin.dup
-    answers = $stdout.dup
-    answers.sync = true
+    @answers = $stdout.dup
+    @answers.sync = true
     $stdin.reopen(File::NULL)
     [$stdout, $stderr].each { |stream| stream.reopen(File::NULL, 'w') }
     Puppet::Util::Log.newdestination(:console)
-    answers.puts 'ready'
-    requests.each_line { |line| answers.puts JSON.generate(answer(JSON.parse(line))) }
+    requests
   end
 
-  def answer(request)
-    forget_old_facts
-    { Ok: request['action'] == 'describe' ? describe(request['resources']) : evaluate(request) }
+  def serve(request)
+    return answer { compile } if request['action'] == 'compile'
+
+    enter(@environment || environment_of_modules) unless @declarations
+    return answer { describe(request['resources']) } if request['action'] == 'describe'
+
+    prepare(request)
+    answer { batches(request).flat_map { |batch| in_fork(batch) } }
   rescue StandardError, ScriptError => e
-    { Err: text(e.message) }
+    answer { raise e }
   end
 
-  def forget_old_facts
-    now = Process.clock_gettime(Process::CLOCK_MONOTONIC)
-    return if now - (@facts_since ||= now) < FACT_AGE_MAX
-
-    Facter.flush
-    @facts = nil
-    @facts_since = now
+  def answer
+    @answers.puts JSON.generate(Ok: yield)
+  rescue StandardError, ScriptError => e
+    @answers.puts JSON.generate(Err: PuppetMgmt.text(e.message))
   end
 
-  def text(message)
-    message.to_s.dup.force_encoding('UTF-8').scrub[0, 2000]
+  def compile
+    report = Puppet::Transaction::Report.new
+    Puppet.settings.preferred_run_mode = :server
+    catalog = nil
+    report.as_logging_destination { catalog = Puppet::Resource::Catalog.indirection.find(Puppet[:certname]) }
+    @environment = catalog.environment_instance || Puppet.lookup(:current_environment)
+    warnings = report.logs.select { |log| log.level != :notice && log.source != 'Facter' }
+    {
+      catalog: Puppet.override(rich_data: true) { JSON.generate(catalog.to_data_hash, max_nesting: false) },
+      warnings: warnings.map { |log| one_line(log) }.uniq,
+    }
+  ensure
+    Puppet.settings.preferred_run_mode = :user
   end
 
-  def new_catalog
-    Puppet::Resource::Catalog.new(Puppet[:certname], Puppet.lookup(:current_environment))
+  def one_line(log)
+    text = PuppetMgmt.text(log.source == 'Puppet' ? log.to_s : "#{log.source}: #{log}")
+    text.sub('(file & line not available)', '').split.join(' ')
   end
 
-  def deferred?(data)
-    JSON.generate(data['parameters']).include?('"__ptype":"Deferred"')
+  # Without a compilation, facts are resolved when a provider asks for them.
+  def environment_of_modules
+    environment = Puppet::Node::Environment.create(:production, Puppet[:modulepath].split(File::PATH_SEPARATOR))
+    Facter.search(*environment.modules.map { |found| File.join(found.path, 'lib', 'facter') })
+    Facter.search_external(environment.modules.select(&:has_external_facts?).map(&:plugin_fact_directory))
+    Puppet.initialize_facts
+    environment
   end
 
-  # Adds a resource to a catalog that can be applied.
-  def add(catalog, data)
-    secrets, plain = data['parameters'].partition { |_, value| value.is_a?(Hash) && value['__ptype'] == 'Sensitive' }
-    parameters = name_first((plain + secrets.map { |name, value| [name, value['__pvalue']] }).to_h)
-    declared = Puppet::Resource.from_data_hash(
-      data.merge('parameters' => parameters, 'sensitive_parameters' => secrets.map(&:first)),
+  def enter(environment)
+    environment.each_plugin_directory { |directory| $LOAD_PATH << directory unless $LOAD_PATH.include?(directory) }
+    Puppet.push_context(
+      environments: Puppet::Environments::Static.new(environment),
+      current_environment: environment,
+      loaders: Puppet::Pops::Loaders.new(environment),
+      rich_data: true,
     )
-    resolve_deferred(declared) if deferred?(data)
-    declared.catalog = catalog
-    type = Puppet::Type.type(data['type'].downcase) or raise Puppet::Error, "no module has the type #{data['type']}"
-    type.new(declared).tap { |resource| catalog.add_resource(resource) }
-  end
-
-  # mgmt sorts the keys of a deferred value, and Puppet reads them by their position.
-  def name_first(value)
-    return value.map { |item| name_first(item) } if value.is_a?(Array)
-    return value unless value.is_a?(Hash)
-
-    value = value.slice('__ptype', 'name').merge(value) if value['__ptype'] == 'Deferred'
-    value.transform_values { |item| name_first(item) }
-  end
-
-  def resolve_deferred(declared)
-    catalog = new_catalog
-    catalog.add_resource(declared)
-    @facts ||= Puppet::Node::Facts.indirection.find(Puppet[:node_name_value], environment: catalog.environment_instance)
-    Puppet::Pops::Evaluator::DeferredResolver.resolve_and_replace(@facts, catalog, catalog.environment_instance)
+    @declarations = PuppetMgmt::Declarations.new(Puppet::Node::Facts::Mgmt.last)
   end
 
   def describe(resources)
-    catalog = new_catalog
+    catalog = PuppetMgmt.new_catalog
     added = resources.map do |data|
-      type = Puppet::Type.type(data['type'].downcase) or next [{ unknown: true }]
-      description = {
-        generates: type.method_defined?(:generate) || type.method_defined?(:eval_generate),
-        refreshes: type.method_defined?(:refresh),
-      }
+      type = PuppetMgmt.type_of(data) or next [{ unknown: true }]
+      description = { generates: PuppetMgmt.generates?(type), refreshes: type.method_defined?(:refresh) }
       # A deferred function may have effects, so it does not run for a description.
-      [description, deferred?(data) ? nil : add(catalog, data)]
+      [description, PuppetMgmt.deferred?(data['parameters']) ? nil : @declarations.add(catalog, data)]
     rescue StandardError => e
-      [{ error: text(e.message) }]
+      [{ error: PuppetMgmt.text(e.message) }]
     end
     added.map { |description, resource| resource ? description.merge(relations: relations(resource)) : description }
   end
@@ -134,83 +130,36 @@ class Puppet::Application::Mgmt < Puppet::Application
     end
   end
 
-  def evaluate(request)
-    catalog = new_catalog
-    # Puppet ignores `noop` in any other catalog.
-    catalog.host_config = true
-    wanted = request['resources'].map do |data|
-      add(catalog, data)
-    rescue StandardError => e
-      e
+  # Does here what each fork would have to repeat.
+  def prepare(request)
+    @known = PuppetMgmt::KnownResources.new(request['known'], @declarations) if request['known']
+    Puppet.settings.use(:main, :agent) if request['action'] == 'apply'
+    request['resources'].each do |data|
+      PuppetMgmt.type_of(data)&.defaultprovider
+      @declarations.facts if PuppetMgmt.deferred?(data['parameters'])
     end
-    known = (request['context'] || []).map { |data| disable(add(catalog, data)) }
-    report = apply(catalog, request['action'] != 'apply')
-    # What a resource has generated is part of its result. A resource with a context has a batch of its own.
-    own = report.resource_statuses.values.reject { |status| known.include?(status.resource) }
-    outcomes = wanted.map do |resource|
-      next failure(resource.message) if resource.is_a?(Exception)
-
-      result = outcome(resource, wanted.one? ? own : own.select { |status| status.resource == resource.ref }, report)
-      request['action'] == 'refresh' && result[:state] != 'failed' ? refresh(resource) : result
-    end
-    request['action'] == 'check' ? excuse_early_failures(outcomes) : outcomes
+    @known.catalog if request['resources'].any? { |data| PuppetMgmt.makes_resources?(data) }
   end
 
-  # A resource of the context is only there to be found. Returns its reference.
-  def disable(resource)
-    resource.virtual = true
-    { suitable?: true, generate: nil, eval_generate: [], pre_run_check: nil }.each do |name, result|
-      resource.define_singleton_method(name) { result } if resource.respond_to?(name)
-    end
-    resource.ref
+  # What a resource makes, and what its helpers do, is part of its result. So it has a transaction of its own.
+  def batches(request)
+    is_alone = ->(data) { data.key?('with') || PuppetMgmt.makes_resources?(data) }
+    groups = request['resources'].slice_when { |one, other| is_alone[one] || is_alone[other] }
+    groups.map { |resources| PuppetMgmt::Batch.new(request['action'], resources, @known, @declarations) }
   end
 
-  def apply(catalog, noop)
-    Puppet.settings.use(:main, :agent) unless noop
-    Puppet[:noop] = noop
-    catalog.finalize
-    report = Puppet::Transaction::Report.new
-    catalog.apply(report: report)
-    report
-  ensure
-    Puppet[:noop] = false
-  end
-
-  def failure(reason, lacks_provider = false)
-    { state: 'failed', reason: text(reason), lacks_provider: lacks_provider }
-  end
-
-  # Names no value, because modules mark few of their secrets.
-  def outcome(resource, statuses, report)
-    errors = report.logs.select { |log| log.level == :err }
-    own_errors = errors.select { |log| log.source.to_s.include?(resource.ref) }
-    if statuses.empty? || statuses.any? { |status| status.failed || status.skipped } || own_errors.any?
-      reason = (own_errors.first || errors.first)&.message || 'Puppet has skipped it'
-      return failure(reason, reason.match?(/suitable provider|is not functional/))
-    end
-    events = statuses.flat_map(&:events)
-    return { state: 'unchanged' } if events.empty?
-
-    changes = statuses.flat_map do |status|
-      status.events.map { |event| status.resource == resource.ref ? event.property.to_s : status.resource }
-    end
-    summary = changes.uniq.first(10).join(', ') + (changes.uniq.size > 10 ? ', ...' : '')
-    { state: 'changed', summary: text(summary), refreshed: events.any?(&:invalidate_refreshes) }
-  end
-
-  def refresh(resource)
-    return { state: 'unchanged' } unless resource.respond_to?(:refresh)
-
-    resource.refresh
-    { state: 'changed', summary: 'refreshed', refreshed: true }
-  rescue StandardError => e
-    failure(e.message)
-  end
-
-  def excuse_early_failures(outcomes)
-    first_change = outcomes.index { |result| result[:state] == 'changed' } or return outcomes
-    outcomes.each_with_index.map do |result, index|
-      index > first_change && result[:state] == 'failed' ? { state: 'too_early' } : result
+  def in_fork(batch)
+    IO.pipe do |reader, writer|
+      child = Process.fork do
+        @answers = writer
+        answer { batch.run }
+        exit!(0)
+      end
+      writer.close
+      line = reader.gets
+      status = Process.wait2(child).last
+      result = JSON.parse(line || JSON.generate(Err: "its transaction has ended: #{status}"))
+      result['Ok'] || batch.failures(result['Err'])
     end
   end
 end

@@ -9,7 +9,7 @@ Puppet::Type.newtype(:lab_setting) do
     end
 
     def retrieve
-      File.write("/run/checked-by-#{Process.pid}", '')
+      File.write("/run/checked-by-#{Process.ppid}", '')
       File.exist?(file) ? File.read(file) : :absent
     end
 

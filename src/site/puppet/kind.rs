@@ -1,0 +1,251 @@
+//! `puppet`: a resource of a type that only Puppet or one of its modules knows.
+
+use std::any::Any;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mgmt_engine::Id;
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource, Urgency,
+};
+use mgmt_resources::kind::{
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+};
+use mgmt_resources::system::paths::normalize_path;
+use serde_json::{Map, Value, json};
+
+use super::batches::{PuppetAction, PuppetDeclaration, PuppetOutcome, submit};
+use super::known::{KnownResources, counterparts};
+use super::program::{BASE_MODULE_PATH, NOT_INSTALLED, find_puppet};
+use super::resident::cancel_batch;
+use super::values::from_parameters;
+
+/// The kind's table entry.
+pub static INFO: KindInfo = KindInfo {
+    name: "puppet",
+    summary: "has the installed Puppet manage a resource of one of its types",
+    notes: "\
+For types that only Puppet or one of its modules knows, such as Mysql_user. A catalog makes these resources by itself.
+
+One Ruby process stays, and gets all resources that are due together as one transaction, in the order of the graph file.
+Each transaction runs in a fresh fork. A type sees the files, packages, services, accounts, mounts and jobs of the
+graph, and all resources of this kind, so a purge such as `Resources[user]` spares them.
+Without Puppet or OpenVox, the resource fails. Changes name properties, never their values. A check runs Puppet with
+`--noop`, also in `mgmt plan`.
+
+Nothing is watched: set `poll` in `meta`. A refresh does what the type does in Puppet.",
+    example: "\
+resources:
+  puppet:
+  - name: Mailalias[root]
+    parameters:
+      ensure: present
+      recipient: '[\"anna\", \"bela\"]'
+    meta:
+      poll: 1800
+",
+    fields: &[
+        field("resource", ParamType::Text, "the name", "The type and the title, as `Type[title]`."),
+        field("parameters", ParamType::TextMap, "", "Its parameters. A value that is JSON is read as JSON."),
+        field("modulepath", ParamType::Paths, "", "Directories of modules, besides those of Puppet's packages."),
+        field(
+            "context",
+            ParamType::Text,
+            "",
+            "Resources that it has to see besides those of the graph, as a JSON list of `type`, `title` and \
+             `parameters`. They are not applied.",
+        ),
+        field(
+            "with",
+            ParamType::Texts,
+            "",
+            "Resources of this kind, as `Type[title]`, that change its parameters. They run in its transaction, before it.",
+        ),
+        field("tags", ParamType::Texts, "", "For an export: the tags by which Puppet code collects it."),
+    ],
+    build,
+};
+
+#[derive(Debug)]
+pub(super) struct PuppetResource {
+    declaration: Arc<PuppetDeclaration>,
+    context: Vec<Value>,
+    /// `None` until the graph is complete.
+    known: Option<Arc<KnownResources>>,
+    /// Rises in the order of the graph file.
+    position: u64,
+}
+
+impl PartialEq for PuppetResource {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.declaration, &self.context, &self.known) == (&other.declaration, &other.context, &other.known)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct PuppetDrift(String);
+
+impl fmt::Display for PuppetDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Drift for PuppetDrift {}
+
+/// Shows the resources of this kind their graph: `known`, or else what the graph has.
+pub(crate) fn show_graph(all: &mut [(&Id, &mut BuiltResource)], known: Option<&Arc<KnownResources>>) {
+    fn own(built: &BuiltResource) -> Option<&PuppetResource> {
+        (&*built.resource as &dyn Any).downcast_ref()
+    }
+    if !all.iter().any(|(_, built)| own(built).is_some()) {
+        return;
+    }
+    let known = known.cloned().unwrap_or_else(|| {
+        // The order of the file makes no difference.
+        all.sort_by_key(|(id, built)| (own(built).is_none(), *id));
+        let declared = all.iter().flat_map(|(id, built)| match own(built) {
+            Some(resource) => vec![resource.declaration.data.clone()],
+            None => counterparts(id, &built.relations),
+        });
+        let further = all.iter().filter_map(|(_, built)| own(built)).flat_map(|resource| resource.context.clone());
+        // A context may have more to say about a resource than its counterpart.
+        let (declared, mentioned): (Vec<_>, Vec<_>) = declared.partition(|data| data["parameters"] != json!({}));
+        Arc::new(KnownResources::new(declared.into_iter().chain(further).chain(mentioned)))
+    });
+    for (_, built) in all {
+        if let Some(PuppetResource { declaration, context, position, .. }) = own(built) {
+            let (declaration, context, known) = (Arc::clone(declaration), context.clone(), Some(Arc::clone(&known)));
+            built.resource = Arc::new(PuppetResource { declaration, context, known, position: *position });
+        }
+    }
+}
+
+impl PuppetResource {
+    pub(super) fn new(data: Value, modules: impl Iterator<Item = PathBuf>, known: Option<Arc<KnownResources>>) -> Self {
+        static POSITIONS: AtomicU64 = AtomicU64::new(0);
+        let module_path = modules.chain(BASE_MODULE_PATH.map(Into::into)).collect();
+        let declaration = Arc::new(PuppetDeclaration { data, module_path });
+        Self { declaration, context: Vec::new(), known, position: POSITIONS.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    async fn run(&self, action: PuppetAction) -> Result<PuppetOutcome, Fault> {
+        if find_puppet().is_none() {
+            let type_name = self.declaration.data["type"].as_str().unwrap_or_default();
+            return Err(Fault::new(format!("this {type_name} needs Puppet. {NOT_INSTALLED}")));
+        }
+        let known = self.known.clone().ok_or_else(|| Fault::new("Puppet cannot apply it without its graph"))?;
+        match submit(action, Arc::clone(&self.declaration), known, self.position).await.map_err(Fault::new)? {
+            PuppetOutcome::Failed { reason, lacks_provider: true } => Err(Fault::missing(reason)),
+            PuppetOutcome::Failed { reason, .. } => Err(Fault::new(reason)),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// A cancelled action ends the whole batch.
+    pub(super) async fn change(&self, action: PuppetAction, context: &ApplyContext) -> Result<Applied, Fault> {
+        let outcome = tokio::select! {
+            outcome = self.run(action) => outcome?,
+            () = context.stop.wait_for(Urgency::Cancel) => {
+                cancel_batch();
+                return Err(Fault::new("Puppet was stopped"));
+            }
+        };
+        Ok(match outcome {
+            PuppetOutcome::Changed { summary, refreshed } => {
+                let summary = if action == PuppetAction::Apply { format!("changed {summary}") } else { summary };
+                Applied::Changed { summary: summary.into(), refreshed }
+            }
+            _ => Applied::Unchanged,
+        })
+    }
+}
+
+impl Resource for PuppetResource {
+    type Drift = PuppetDrift;
+
+    fn check_effect(&self) -> CheckEffect {
+        match self.declaration.data["type"].as_str() {
+            Some("Exec" | "Notify") => CheckEffect::Runs,
+            _ => CheckEffect::Compares,
+        }
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<PuppetDrift>, Fault> {
+        if context.purpose == Purpose::PlanWithoutGuards {
+            return Ok(CheckResult::Unknown("only Puppet can check it, and it may run commands".to_owned()));
+        }
+        Ok(match self.run(PuppetAction::Check).await? {
+            PuppetOutcome::Changed { summary, .. } => {
+                CheckResult::Drifted(PuppetDrift(format!("differs in {summary}")))
+            }
+            PuppetOutcome::TooEarly => CheckResult::Drifted(PuppetDrift("needs an earlier repair".to_owned())),
+            _ => CheckResult::Converged,
+        })
+    }
+
+    async fn apply(&self, _: PuppetDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        self.change(PuppetAction::Apply, context).await
+    }
+
+    async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        self.change(PuppetAction::Refresh, context).await
+    }
+
+    fn planned_refresh(&self) -> Option<&'static str> {
+        Some("would be refreshed")
+    }
+
+    fn installs_package(&self) -> bool {
+        self.declaration.data["type"] == "Package"
+    }
+}
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let reference = params.text("resource").unwrap_or_else(|| context.original_name.to_owned());
+    let is_type = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_:".contains(c));
+    let parts = reference.strip_suffix(']').and_then(|rest| rest.split_once('['));
+    let Some((type_name, title)) = parts.filter(|(type_name, _)| is_type(type_name)) else {
+        return Err(vec![ParamProblem::new("resource", "expected Type[title], such as Mailalias[root]")]);
+    };
+    let parameters = from_parameters(params.map("parameters"));
+    let others = params.text("context").map(|text| serde_json::from_str::<Vec<Value>>(&text)).transpose();
+    let others = others.map_err(|error| {
+        vec![ParamProblem::new("context", format!("expected a JSON list; see its column {}", error.column()))]
+    })?;
+    let relations = relations(type_name, title, &parameters);
+    let mut data = json!({"type": type_name, "title": title, "parameters": parameters});
+    if params.has("with") {
+        data["with"] = params.texts("with").into();
+    }
+    let resource = PuppetResource::new(data, params.texts("modulepath").into_iter().map(PathBuf::from), None);
+    let resource = Arc::new(PuppetResource { context: others.unwrap_or_default(), ..resource });
+    Ok(BuiltResource { resource, relations, warnings: Vec::new() })
+}
+
+/// What Puppet's own types give to the automatic edges and the purges of other kinds.
+fn relations(type_name: &str, title: &str, parameters: &Map<String, Value>) -> ResourceRelations {
+    let text = |key: &str| parameters.get(key).and_then(Value::as_str);
+    let mut relations = ResourceRelations::default();
+    match type_name {
+        "File" | "Concat_file" | "Vcsrepo" | "Archive" => {
+            let path = normalize_path(Path::new(text("path").unwrap_or(title)));
+            if path.is_absolute() {
+                relations.wants.push(DependencyKey::NearestParent(path.clone()));
+                // A purge would remove the copy at once.
+                let suffix = match parameters.get("backup") {
+                    Some(Value::Bool(true)) => Some(".puppet-bak"),
+                    _ => text("backup").filter(|suffix| suffix.starts_with('.') && !suffix.contains('/')),
+                };
+                let copy = suffix.map(|suffix| PathBuf::from(format!("{}{suffix}", path.display())));
+                relations.provides.extend([path].into_iter().chain(copy).map(DependencyKey::Path));
+            }
+        }
+        "User" => relations.provides.push(DependencyKey::User(text("name").unwrap_or(title).to_owned())),
+        "Group" => relations.provides.push(DependencyKey::Group(text("name").unwrap_or(title).to_owned())),
+        _ => {}
+    }
+    relations
+}

@@ -1,10 +1,11 @@
-//! A Puppet catalog beside the same graph in YAML: `cargo bench --bench catalog`.
+//! A Puppet catalog beside the same graph in YAML, and its import: `cargo bench --bench catalog`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods, reason = "a bench")]
 
 use std::fmt::Write as _;
+use std::process::Command;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_resources::HostServices;
@@ -44,7 +45,22 @@ fn texts(files: usize) -> [String; 2] {
     [json!({"catalog_format": 2, "resources": resources, "edges": edges}).to_string(), yaml + &noops]
 }
 
+/// The median time of `mgmt import` for a catalog.
+fn import_time(catalog: &str) -> Duration {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("node.json"), catalog).unwrap();
+    let import = |_| {
+        let (start, mut command) = (Instant::now(), Command::new(env!("CARGO_BIN_EXE_mgmt")));
+        let output = command.args(["import", "node.json"]).current_dir(&directory).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        start.elapsed()
+    };
+    *(0..RUNS).map(import).collect::<Vec<_>>().select_nth_unstable(RUNS / 2).1
+}
+
 fn main() {
+    let [small, large] = [2_000, 20_000].map(|files| import_time(&texts(files)[0]));
+    println!("import: 2000 files {small:.1?}; 20000 files {large:.1?}; ratio {:.1}", large.div_duration_f64(small));
     let (host, options) = (Arc::new(HostServices::with(FileWatches::start().unwrap())), AssembleOptions::default());
     for files in [1_000, 10_000] {
         let measure = |text: &String| {

@@ -72,8 +72,8 @@ impl Case {
     }
 }
 
-/// Prepares the host, applies all cases with one tool, and returns the state of each.
-fn states(host: &SystemdHost, cases: &[Case], command: &str) -> Vec<String> {
+/// Prepares the host, applies all cases with one tool, and returns the state of each and the log.
+fn states(host: &SystemdHost, cases: &[Case], command: &str) -> (Vec<String>, String) {
     let mut manifest = "Exec { path => '/usr/sbin:/usr/bin:/sbin:/bin' }\n".to_owned();
     let (mut prepare, mut show) = (String::new(), String::new());
     for case @ Case { name, .. } in cases {
@@ -93,7 +93,7 @@ fn states(host: &SystemdHost, cases: &[Case], command: &str) -> Vec<String> {
     assert!(log.contains("Applied catalog") || log.contains("converged "), "{log}");
     let states: Vec<_> = run("bash /srv/site/show.sh").split("### case\n").skip(1).map(str::to_owned).collect();
     assert_eq!(states.len(), cases.len());
-    states
+    (states, log)
 }
 
 /// Fails for each difference that the manual does not have. Returns the marked cases that do not differ.
@@ -101,12 +101,18 @@ fn compare(files: &[&str], boot: impl Fn() -> SystemdHost) -> Vec<String> {
     let (mut wrong, mut needlessly_marked) = (String::new(), Vec::new());
     for file in files {
         let cases = Case::all_in(file);
-        let [theirs, ours] = ["puppet apply", "mgmt apply --puppet"].map(|command| states(&boot(), &cases, command));
+        let [(theirs, their_log), (ours, our_log)] =
+            ["puppet apply", "mgmt apply --puppet"].map(|command| states(&boot(), &cases, command));
         let mut documented = 0;
         for (case, (theirs, ours)) in cases.iter().zip(theirs.iter().zip(&ours)) {
             match (case.part(Some("! ")).is_empty(), theirs == ours) {
                 (true, true) => {}
-                (true, false) => writeln!(wrong, "### {}\n-- Puppet\n{theirs}-- mgmt\n{ours}", case.name).unwrap(),
+                (true, false) => {
+                    let (name, logs) = (&case.name, their_log.lines().chain(our_log.lines()));
+                    let said: Vec<_> = logs.filter(|line| line.contains(name)).collect();
+                    writeln!(wrong, "### {name}\n-- Puppet\n{theirs}-- mgmt\n{ours}-- logs\n{}", said.join("\n"))
+                        .unwrap();
+                }
                 (false, true) => needlessly_marked.push(case.name.clone()),
                 (false, false) => documented += 1,
             }

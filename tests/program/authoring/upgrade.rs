@@ -70,6 +70,8 @@ fn a_run_from_cron_holds_until_the_graph_is_edited_or_accepted() {
 #[test]
 fn a_graph_that_the_earlier_release_has_not_run_is_not_held() {
     let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    // Within one tick of the file system's clock, the graph would not be newer than the list.
+    site.shell(r#"until touch other.yaml; [ -n "$(find other.yaml -newer "$(find . -path '*/apply/resources')")" ]; do :; done"#);
     site.write("other.yaml", GRAPH.replace("out/", "second/").replace("plain", "third"));
     site.ok("apply other.yaml --hostname web1");
     assert_eq!(site.read("second/ssl"), "off");

@@ -435,14 +435,17 @@ pub enum ResourceWatch {
     Guard(Box<dyn Send>),
     /// The engine runs this future while the vertex is in the graph, and may drop it at any await. `Ok` means that no
     /// more events will come; an error is a failed watch.
-    Task(BoxedFuture<Result<(), Fault>>),
+    Task(WatchTask),
     /// Both a value to hold and a future to run.
-    Both(Box<dyn Send>, BoxedFuture<Result<(), Fault>>),
+    Both(Box<dyn Send>, WatchTask),
 }
+
+/// The future of a watch.
+pub type WatchTask = BoxedFuture<Result<(), Fault>>;
 
 impl ResourceWatch {
     /// The value to hold and the future to run, for a resource that wraps another one.
-    pub fn into_parts(self) -> (Box<dyn Send>, Option<BoxedFuture<Result<(), Fault>>>) {
+    pub fn into_parts(self) -> (Box<dyn Send>, Option<WatchTask>) {
         match self {
             Self::Nothing => (Box::new(()), None),
             Self::Guard(guard) => (guard, None),

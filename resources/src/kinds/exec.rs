@@ -192,7 +192,7 @@ impl Exec {
         let (mut code, (tries, delay)) = (0, self.tries);
         for tries_left in (0..tries).rev().filter(|_| runs_cmd) {
             // A command that was killed for its time may have done half of its work.
-            let began = std::time::Instant::now();
+            let began = tokio::time::Instant::now();
             let is_in_time = || self.timeout.is_none_or(|limit| began.elapsed() < limit);
             match start(&self.command, self.returns.as_slice()).await {
                 Err(fault) if tries_left > 0 && is_in_time() && context.stop.urgency() == Urgency::None => {

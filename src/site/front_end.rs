@@ -3,7 +3,7 @@
 //!
 //! A front end has two steps, and both report problems:
 //! - [`SourceCode`] is compiled to a document. That takes seconds, and [`CodeFiles`] lists the inputs to watch.
-//! - [`ForeignFile`] translates such a document to a plain graph file with its edges. That is part of each assembly.
+//! - `ForeignFile` translates such a document to a plain graph file with its edges. That is part of each assembly.
 
 use std::sync::Arc;
 

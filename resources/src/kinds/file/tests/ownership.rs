@@ -26,12 +26,15 @@ fn owners_are_set_and_kept_as_root() {
 
 #[test]
 #[ignore = "needs root: .ci/run"]
-fn changing_the_owner_keeps_the_set_uid_bit_as_root() {
+fn a_new_owner_gets_the_set_uid_bit_only_by_mode_as_root() {
     let bench = Bench::new();
     bench.write("a", "x");
     bench.set_mode("a", 0o4755);
     bench.converge(&[("path", "a"), ("owner", "12")]);
-    assert_eq!((owner(&bench, "a").0, bench.mode("a")), (12, 0o4755));
+    assert_eq!((owner(&bench, "a").0, bench.mode("a")), (12, 0o755));
+    bench.set_mode("a", 0o4755);
+    bench.converge(&[("path", "a"), ("owner", "13"), ("mode", "4755")]);
+    assert_eq!((owner(&bench, "a").0, bench.mode("a")), (13, 0o4755));
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub(super) struct RubyProcess {
     child: Child,
     input: ChildStdin,
     answers: Receiver<String>,
-    /// What it has printed while it starts. `None` once it is ready.
+    /// The output of the process during its start. `None` once it is ready.
     messages: Option<std::fs::File>,
     directory: TempDir,
     module_path: Vec<PathBuf>,

@@ -196,7 +196,7 @@ struct CronJob {
 }
 
 impl CronJob {
-    /// Our kind writes the whole entry. That is the same if there is none, or if it has nothing that is not given.
+    /// Our kind writes the whole entry, while Puppet keeps the parts that the manifest omits. So the entry must have none.
     fn compare(&self, crontabs: &[(String, String)]) -> Verdict {
         let is_elsewhere =
             |(user, text): &(String, String)| *user != self.owner && text.lines().any(|line| line == self.marker);

@@ -64,6 +64,10 @@ impl InputGate {
     /// Whether files that were just read may be used. If not, [`InputGate::due`] tells when to read them again.
     pub(super) fn is_whole(&mut self, paths: &BTreeSet<PathBuf>, have_changed: impl FnOnce() -> bool) -> bool {
         let now = Instant::now();
+        // The file was not watched while its writer was awaited. It may have been filled, and be gone anew.
+        if self.writer.as_ref().is_some_and(|(writer, _)| !writer.is_open()) {
+            self.gone_since.clear();
+        }
         let since = self.writer.take().map_or(now, |(_, since)| since);
         self.writer = find_writers(paths).into_iter().next().map(|writer| (writer, since));
         self.is_named = self.writer.is_some() && now >= since + NAMED_AFTER;
@@ -151,6 +155,9 @@ pub(super) async fn wait_for_writer(site: &GraphSite) -> Result<bool, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::process::Stdio;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -167,5 +174,21 @@ mod tests {
         assert_eq!(start.elapsed(), GONE_TIME);
         assert!(!gate.is_whole(&BTreeSet::new(), || true), "it has changed since it was read");
         assert!(gate.is_whole(&BTreeSet::new(), || false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_a_slow_writer_does_not_count_for_a_file_that_is_then_moved_away() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, mut gate) = (folder.path().join("a"), InputGate::default());
+        std::fs::write(&path, "x").unwrap();
+        assert!(gate.is_whole(&[path.clone()].into(), || false));
+        let output = std::fs::File::create(&path).unwrap();
+        let mut writer = std::process::Command::new("cat").stdin(Stdio::piped()).stdout(output).spawn().unwrap();
+        assert!(!gate.is_whole(&[path.clone()].into(), || false));
+        sleep(GONE_TIME * 2).await;
+        writer.stdin.take().unwrap().write_all(b"x").unwrap();
+        writer.wait().unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert!(!gate.is_whole(&BTreeSet::new(), || false));
     }
 }

@@ -84,6 +84,8 @@ pub struct RunSettings {
     pub metrics: Option<std::net::SocketAddr>,
     /// Asks the operator whether a held removal may go ahead.
     pub consent: Option<ConsentPrompt>,
+    /// The operator whom the history names for each event.
+    pub operator: Option<String>,
     /// Shortens the time until a contest counts as over.
     pub timer_divisor: TimerDivisor,
     /// Only for `mgmt agent`.
@@ -119,6 +121,7 @@ impl RunSettings {
             mesh: None,
             metrics: None,
             consent: None,
+            operator: None,
             timer_divisor: TimerDivisor::NONE,
             service: None,
         }

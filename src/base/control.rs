@@ -99,8 +99,17 @@ pub enum ControlRequest {
 }
 
 impl ControlRequest {
+    /// Whether the answer is one [`MeshControlReply`].
+    pub fn has_single_reply(&self) -> bool {
+        !self.is_lasting()
+            && !matches!(
+                self,
+                Self::Status { .. } | Self::Events { .. } | Self::Mesh { question: MeshControlRequest::List { .. } }
+            )
+    }
+
     /// Whether the answer continues until the client disconnects.
-    fn is_lasting(&self) -> bool {
+    pub fn is_lasting(&self) -> bool {
         match self {
             Self::Status { .. } | Self::Host { .. } | Self::Fleet { .. } => false,
             Self::Events { follow, .. } => *follow,

@@ -60,7 +60,7 @@ fn read_short(path: &Path) -> Option<String> {
 }
 
 /// Empty if the machine has none.
-fn machine_id() -> String {
+pub fn machine_id() -> String {
     read_short(Path::new("/etc/machine-id")).unwrap_or_default()
 }
 
@@ -75,6 +75,18 @@ fn earlier_name(prefix: &Path, present_name: &str, machine_id: &str) -> Option<S
     let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut members: Vec<_> = names.filter(|name| is_same_host(name, present_name) && is_member(name)).collect();
     members.pop().filter(|_| members.is_empty())
+}
+
+/// The name under which this machine has state. `mgmt apply` saves no name, so its directory counts too.
+pub fn name_in_use(prefix: &Path) -> Option<String> {
+    let saved = earlier_name(prefix, &machine_name(), &machine_id());
+    if saved.is_some() || prefix.join(NAME_FILE).exists() {
+        return saved;
+    }
+    let names = std::fs::read_dir(prefix).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let has_state =
+        |name: &String| ["lock", "apply", "history"].iter().any(|part| prefix.join(name).join(part).exists());
+    names.filter(has_state).min_by_key(|name| (*name != machine_name(), name.clone()))
 }
 
 /// Saves the name for later commands.

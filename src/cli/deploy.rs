@@ -1,6 +1,7 @@
 //! `mgmt deploy`, `obey`, `label` and `on`. They run where the keys of an operator are, and trust no answer of the mesh.
 
 mod asking;
+pub(super) mod enrolled_site;
 mod history;
 mod keys;
 pub(super) mod label;
@@ -20,11 +21,14 @@ use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 
-use crate::cli::args::{DeployArgs, DeployCommand, HostDirArgs, OperatorArgs, ViaArgs};
+use crate::cli::args::{DeployArgs, DeployCommand, HostDirArgs, ViaArgs};
 use crate::cli::print::ResultStyle;
+use crate::cli::reach::AgentReach;
 
 use link::AgentLink;
 use session::SiteSession;
+
+pub(super) use plan::grouped_plan_lines;
 
 pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let Some(verb) = &args.verb else { return release::deploy(args) };
@@ -38,7 +42,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Continue(operator) => progress::decide(operator, DeployDecision::Continue),
         DeployCommand::Back(operator) => progress::decide(operator, DeployDecision::Back),
         DeployCommand::Rollback { number, version } => release::rollback(*number, version),
-        DeployCommand::Relay(host_dir) => link::relay(host_dir),
+        DeployCommand::Relay(host_dir) => crate::cli::relay::run(host_dir),
         DeployCommand::Rescue { unit, program, host_dir } => {
             let service = RescuedService {
                 host_dir: HostDir::from_args(host_dir)?,
@@ -56,12 +60,11 @@ pub(super) fn link_for_token(
     via: &ViaArgs,
     host_dir: &HostDirArgs,
 ) -> Result<(AgentLink, Option<ObeyedSite>), Failure> {
-    let operator = OperatorArgs { via: via.clone(), identity: Vec::new(), host_dir: host_dir.clone() };
-    let link = AgentLink::new(&operator);
-    if via.site.is_none() && (!link.is_remote() || session::known_sites()?.is_empty()) {
-        return Ok((link, None));
+    let agent = AgentReach::find(via, host_dir, via.site.as_deref())?;
+    if via.site.is_none() && (agent.remote().is_none() || session::SITES.sites()?.is_empty()) {
+        return Ok((AgentLink(agent), None));
     }
-    let session = SiteSession::open(&operator, None)?;
+    let session = SiteSession::through(agent, via.site.as_deref(), &[])?;
     let site = session.obeyed();
     Ok((session.link, Some(site)))
 }

@@ -8,3 +8,5 @@ pub(super) mod local;
 pub(super) mod logs;
 pub(super) mod pause;
 pub(super) mod undo;
+
+pub(super) use local::operator_name;

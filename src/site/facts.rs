@@ -73,6 +73,8 @@ pub struct FactSettings {
     pub labels: BTreeMap<String, String>,
     /// The private ed25519 key of the host, if it is not that of the SSH server.
     pub host_key: Option<PathBuf>,
+    /// The address of the host, if it is not that of the default route.
+    pub address: Option<IpAddr>,
 }
 
 impl FactSettings {
@@ -136,10 +138,12 @@ impl HostFacts {
     /// Collects the facts of this machine.
     pub fn collect(settings: &FactSettings) -> Self {
         let read_key = |(kind, path)| Some((kind, parse::public_key(&std::fs::read_to_string::<PathBuf>(path).ok()?)?));
+        let found = Self::from_root(Path::new("/"));
         Self {
+            address: settings.address.or(found.address),
             ssh_host_keys: settings.public_keys().into_iter().filter_map(read_key).collect(),
             labels: settings.labels.clone(),
-            ..Self::from_root(Path::new("/"))
+            ..found
         }
     }
 

@@ -40,6 +40,9 @@ pub struct Fleet {
     /// Members that did not report their facts, each with the reason.
     #[serde(default)]
     pub silent: BTreeMap<String, String>,
+    /// The hosts in the order of the file, each with its key `ssh`.
+    #[serde(skip)]
+    pub logins: Vec<(String, Option<String>)>,
     #[serde(default, rename = "format_version")]
     _format_version: u32,
 }
@@ -69,6 +72,13 @@ impl Fleet {
                 |message: String| GraphProblem::error(host.location, Printable(host.key).to_string(), message);
             let name = mgmt_store::HostName::parse(host.key).map_err(|error| problem(error.to_string()))?;
             let facts = complete_facts(name.as_str(), host.value, &local)?;
+            let login = host.value.get("ssh").map(|login| {
+                login
+                    .as_text()
+                    .map(str::to_owned)
+                    .ok_or_else(|| problem("`ssh` is a text: [USER@]TARGET[:PORT]".to_owned()))
+            });
+            fleet.logins.push((name.to_string(), login.transpose()?));
             if fleet.hosts.insert(name.to_string(), facts).is_some() {
                 return Err(problem("this host is listed twice".to_owned()));
             }
@@ -145,6 +155,7 @@ pub(crate) fn complete_facts(host: &str, node: YamlNode<'_>, local: &Json) -> Re
                 .filter_map(|pair| Some((pair.key, pair.value.as_text()?)))
         };
         match (fact.key, &given[fact.key]) {
+            ("ssh", _) => {}
             (name, _) if local.get(name).is_none() => {
                 let known = local.as_object().into_iter().flat_map(|facts| facts.keys().map(String::as_str));
                 return Err(problem(

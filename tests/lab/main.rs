@@ -64,6 +64,7 @@ mod services_together;
 mod signals;
 mod site_tools;
 mod sites;
+mod ssh;
 mod stored_state;
 mod systemd_client;
 mod tutorial;

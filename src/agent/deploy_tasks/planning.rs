@@ -39,19 +39,6 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
 }
 
-/// Replaces a word by `*`, but not a part of a longer one.
-fn without_word(text: &str, word: &str) -> String {
-    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
-    let (mut result, mut end) = (String::new(), 0);
-    for (start, _) in text.match_indices(word) {
-        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
-            result.extend([&text[end..start], "*"]);
-            end = start + word.len();
-        }
-    }
-    result + &text[end..]
-}
-
 /// The restore point of a version keeps what is too large for the undo store.
 fn without_undo_remarks(drift: &str, has_restore_point: bool) -> String {
     drift.split("; ").filter(|part| !has_restore_point || !part.contains(NO_UNDO)).collect::<Vec<_>>().join("; ")
@@ -73,6 +60,45 @@ fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult])
     }
     closed.truncate(LINES_MAX);
     closed
+}
+
+/// Replaces a word by `*`, but not a part of a longer one.
+fn without_word(text: &str, word: &str) -> String {
+    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
+    let (mut result, mut end) = (String::new(), 0);
+    for (start, _) in text.match_indices(word) {
+        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
+            result.extend([&text[end..start], "*"]);
+            end = start + word.len();
+        }
+    }
+    result + &text[end..]
+}
+
+impl PlannedOutcome {
+    /// What a plan says about a result, with the difference or the reason. `None` if nothing would happen.
+    pub fn of(result: &PlannedResult) -> Option<(Self, &str)> {
+        match result {
+            PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => None,
+            PlannedResult::WouldChange { drift, .. } => Some((Self::Changes, drift)),
+            PlannedResult::Unknown { reason } => Some((Self::Unknown, reason)),
+            PlannedResult::WouldFail { fault } => {
+                Some(fault.strip_prefix("held: ").map_or((Self::Fails, fault), |reason| (Self::Held, reason)))
+            }
+        }
+    }
+}
+
+impl HostPlan {
+    /// The plan with the first of these lines, failures first.
+    pub fn of_lines(mut lines: Vec<PlannedLine>, hostname: &str, lines_max: usize) -> Self {
+        lines.sort_by_key(|line| line.outcome.min(PlannedOutcome::Changes));
+        let likeness: BTreeSet<_> =
+            lines.iter().map(|line| (without_word(&line.resource, hostname), line.outcome)).collect();
+        let (group, changes) = (format!("{:.12}", ContentHash::of(format!("{likeness:?}"))), lines.len());
+        lines.truncate(lines_max);
+        Self { lines, changes, group, ..Self::default() }
+    }
 }
 
 impl AgentControlHandler {
@@ -179,14 +205,12 @@ impl AgentControlHandler {
                 _ if let Some(reason) = exchange.waiting.get(id) => {
                     (PlannedOutcome::Unknown, format!("it waits for {reason}"))
                 }
-                PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => continue,
-                PlannedResult::WouldChange { drift, .. } => {
-                    (PlannedOutcome::Changes, without_undo_remarks(drift, is_new))
-                }
-                PlannedResult::Unknown { reason } => (PlannedOutcome::Unknown, reason.clone()),
-                PlannedResult::WouldFail { fault } => match fault.strip_prefix("held: ") {
-                    Some(reason) => (PlannedOutcome::Held, reason.to_owned()),
-                    None => (PlannedOutcome::Fails, fault.clone()),
+                _ => match PlannedOutcome::of(result) {
+                    None => continue,
+                    Some((PlannedOutcome::Changes, drift)) => {
+                        (PlannedOutcome::Changes, without_undo_remarks(drift, is_new))
+                    }
+                    Some((outcome, text)) => (outcome, text.to_owned()),
                 },
             };
             lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text: printable(&text) }));
@@ -206,17 +230,18 @@ impl AgentControlHandler {
             outcome: PlannedOutcome::Changes,
             text: "other hosts get other values".to_owned(),
         }));
-        lines.sort_by_key(|line| line.outcome.min(PlannedOutcome::Changes));
-        let likeness: BTreeSet<_> =
-            lines.iter().map(|line| (without_word(&line.resource, &self.hostname), line.outcome)).collect();
-        let (group, changes) = (format!("{:.12}", ContentHash::of(format!("{likeness:?}"))), lines.len());
-        lines.truncate(LINES_MAX);
         let (is_quiet, collects) = (
             snapshot.quiet_since.is_some() && unwell.is_empty(),
             first_names(exchange.collected_kinds.iter().cloned()),
         );
-        let plan =
-            HostPlan { lines, changes, group, waits, is_quiet, irreversible, shares, collects, ..HostPlan::default() };
+        let plan = HostPlan {
+            waits,
+            is_quiet,
+            irreversible,
+            shares,
+            collects,
+            ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
+        };
         let (released, closed_logins) = (self.released(index), closed_logins_of(graph, index, &results));
         let (released_count, lacks_secret) = (released.len(), exchange.lacking_secret().as_deref().map(printable));
         HostPlan { released: first_names(released), released_count, closed_logins, lacks_secret, ..plan }

@@ -42,7 +42,12 @@ pub(super) fn start_engine(
     if host.is_service {
         pauses.reserve_room();
     }
-    let records = HostRecords::open(&settings.host_directory, settings.state.directory().to_owned(), host)?;
+    let records = HostRecords::open(
+        &settings.host_directory,
+        settings.state.directory().to_owned(),
+        host,
+        settings.operator.clone(),
+    )?;
     let reporter = EventReporter {
         events: Arc::clone(&events),
         counters: Arc::clone(&counters),

@@ -36,6 +36,7 @@ pub(crate) struct HostRecords {
     /// The index that needs no saving. Locked while one is saved.
     saved_index: Mutex<Weak<HostIndex>>,
     index_directory: PathBuf,
+    operator: Option<String>,
     has_repaired: Notify,
     /// One version of a site replaces another. Everything is paused for that moment, which is no event.
     pub(super) is_switching: AtomicBool,
@@ -46,6 +47,7 @@ impl HostRecords {
         directory: &Path,
         index_directory: PathBuf,
         host: &Arc<HostServices>,
+        operator: Option<String>,
     ) -> Result<Arc<Self>, Failure> {
         let (files, limits) = (HistoryFiles::open(directory)?, RetentionLimits::load(directory));
         let history = HistoryWriter::start(files, limits.history, host.is_service);
@@ -59,6 +61,7 @@ impl HostRecords {
             saved_index: Mutex::new(Arc::downgrade(&index)),
             index: watch::Sender::new(index),
             index_directory,
+            operator,
             has_repaired: Notify::new(),
             is_switching: AtomicBool::new(false),
         }))
@@ -98,7 +101,8 @@ impl HostRecords {
     }
 
     pub(super) fn record(&self, report: &Report, event: &EventRecord) {
-        self.history.push(HistoryEntry::of_event(event.clone(), self.index().get(&report.id)));
+        let entry = HistoryEntry::of_event(event.clone(), self.index().get(&report.id));
+        self.history.push(HistoryEntry { by: self.operator.clone(), ..entry });
         self.repairs.observe(report);
         self.hooks.observe(event);
         self.has_repaired.notify_one();

@@ -3,7 +3,7 @@
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
@@ -34,6 +34,9 @@ pub struct AgentSettings {
     pub graph: PathBuf,
     /// This host's name, in place of the machine's.
     pub hostname: Option<String>,
+    /// `facts.address`, in place of the address of the default route.
+    #[serde(default)]
+    pub address: Option<IpAddr>,
     /// Labels that sites and deploys select hosts by.
     pub labels: BTreeMap<String, String>,
     /// The site whose versions this host takes, as for `mgmt obey`.
@@ -95,8 +98,8 @@ pub struct MetricsKeys {
 impl AgentSettings {
     /// Whether they differ in something that an agent reads only at its start.
     pub fn need_restart_for(&self, new: &Self) -> bool {
-        (&self.graph, &self.hostname, &self.labels, &self.obey, self.noop, &self.mesh, &self.puppet)
-            != (&new.graph, &new.hostname, &new.labels, &new.obey, new.noop, &new.mesh, &new.puppet)
+        (&self.graph, &self.hostname, self.address, &self.labels, &self.obey, self.noop, &self.mesh, &self.puppet)
+            != (&new.graph, &new.hostname, new.address, &new.labels, &new.obey, new.noop, &new.mesh, &new.puppet)
     }
 }
 

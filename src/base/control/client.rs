@@ -109,19 +109,39 @@ fn decode<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
         .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot read the answer of the agent: {error}")))
 }
 
+/// Sends a request to an agent on another machine, and returns the stream of its answer.
+type RequestRelay = Box<dyn FnOnce(&ControlRequest) -> Result<UnixStream, Failure> + Send>;
+
+enum ControlWay {
+    Socket(UnixStream),
+    Relay(RequestRelay),
+}
+
 /// A connection for one request.
-#[derive(Debug)]
-pub struct ControlClient(UnixStream);
+pub struct ControlClient(ControlWay);
 
 impl ControlClient {
     fn connect(path: &Path) -> io::Result<Self> {
-        with_short_path(path, |short| UnixStream::connect(short)).map(Self)
+        with_short_path(path, |short| UnixStream::connect(short)).map(|socket| Self(ControlWay::Socket(socket)))
     }
 
-    fn send(&mut self, request: &ControlRequest) -> Result<(), Failure> {
+    /// A connection to an agent on another machine. `relay` sends the request, and returns the stream of the answer.
+    pub fn relayed(relay: impl FnOnce(&ControlRequest) -> Result<UnixStream, Failure> + Send + 'static) -> Self {
+        Self(ControlWay::Relay(Box::new(relay)))
+    }
+
+    /// Sends a request, and returns the stream of its answer.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn send(self, request: &ControlRequest) -> Result<UnixStream, Failure> {
+        let mut socket = match self.0 {
+            ControlWay::Socket(socket) => socket,
+            ControlWay::Relay(relay) => return relay(request),
+        };
         let mut line = serde_json::to_vec(request).map_err(|e| connection_failure(&e))?;
         line.push(b'\n');
-        self.0.write_all(&line).map_err(|e| connection_failure(&e))
+        socket.write_all(&line).map(|()| socket).map_err(|e| connection_failure(&e))
     }
 
     /// Sends a request and passes each line of the answer to `handle_line`, until that returns `false`.
@@ -129,12 +149,11 @@ impl ControlClient {
     /// # Errors
     /// The connection broke, or the answer is invalid.
     pub fn request<T: DeserializeOwned>(
-        mut self,
+        self,
         request: &ControlRequest,
         mut handle_line: impl FnMut(T) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        self.send(request)?;
-        let mut reader = BufReader::new(self.0);
+        let mut reader = BufReader::new(self.send(request)?);
         while let Some(line) = read_line(&mut reader)? {
             if !handle_line(line)? {
                 break;
@@ -147,16 +166,17 @@ impl ControlClient {
     ///
     /// # Errors
     /// As for [`ControlClient::request`].
-    pub fn status<T: DeserializeOwned>(mut self, all: bool, local: bool) -> Result<T, Failure> {
-        self.send(&ControlRequest::Status { all, local })?;
-        read_line(&mut BufReader::new(self.0))?.ok_or_else(|| connection_failure(&"no answer"))
+    pub fn status<T: DeserializeOwned>(self, all: bool, local: bool) -> Result<T, Failure> {
+        let answer = self.send(&ControlRequest::Status { all, local })?;
+        read_line(&mut BufReader::new(answer))?.ok_or_else(|| connection_failure(&"no answer"))
     }
 
     fn status_in_time<T: DeserializeOwned>(self, local: bool) -> Result<T, Failure> {
         // Monitoring systems give a plug-in 10 s.
         const STATUS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(8);
-        self.0.set_read_timeout(Some(STATUS_TIMEOUT)).map_err(|e| connection_failure(&e))?;
-        self.status(false, local)
+        let answer = self.send(&ControlRequest::Status { all: false, local })?;
+        answer.set_read_timeout(Some(STATUS_TIMEOUT)).map_err(|e| connection_failure(&e))?;
+        read_line(&mut BufReader::new(answer))?.ok_or_else(|| connection_failure(&"no answer"))
     }
 
     /// Asks for the status of the agent's own host. An agent that hangs is a failure.
@@ -187,12 +207,8 @@ impl ControlClient {
     ///
     /// # Errors
     /// As for [`ControlClient::request`], or the agent reports a failure.
-    pub fn request_host<T: DeserializeOwned>(
-        mut self,
-        question: super::host::HostControlRequest,
-    ) -> Result<T, Failure> {
-        self.send(&ControlRequest::Host { question })?;
-        let answer = ControlStream(BufReader::new(self.0)).next()?;
+    pub fn request_host<T: DeserializeOwned>(self, question: super::host::HostControlRequest) -> Result<T, Failure> {
+        let answer = ControlStream(BufReader::new(self.send(&ControlRequest::Host { question })?)).next()?;
         answer.ok_or_else(|| connection_failure(&"no answer. If an older mgmt runs there, restart it"))
     }
 
@@ -208,18 +224,16 @@ impl ControlClient {
     ///
     /// # Errors
     /// As for [`ControlClient::request_mesh`].
-    pub fn request_single<T: DeserializeOwned>(mut self, request: &ControlRequest) -> Result<T, Failure> {
-        self.send(request)?;
-        ControlStream(BufReader::new(self.0)).next()?.ok_or_else(|| connection_failure(&"no answer"))
+    pub fn request_single<T: DeserializeOwned>(self, request: &ControlRequest) -> Result<T, Failure> {
+        ControlStream(BufReader::new(self.send(request)?)).next()?.ok_or_else(|| connection_failure(&"no answer"))
     }
 
     /// Sends a request about the mesh that has many answers.
     ///
     /// # Errors
     /// The connection broke.
-    pub fn open_mesh_stream(mut self, request: MeshControlRequest) -> Result<ControlStream, Failure> {
-        self.send(&ControlRequest::Mesh { question: request })?;
-        Ok(ControlStream(BufReader::new(self.0)))
+    pub fn open_mesh_stream(self, request: MeshControlRequest) -> Result<ControlStream, Failure> {
+        Ok(ControlStream(BufReader::new(self.send(&ControlRequest::Mesh { question: request })?)))
     }
 }
 

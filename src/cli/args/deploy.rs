@@ -11,8 +11,7 @@ use mgmt_base::host_dir::HostDirArgs;
 
 use crate::cli::args::host::PauseTermsArgs;
 use crate::cli::args::mesh::{REACH, ViaArgs};
-use crate::cli::args::site::parse_assignment;
-use crate::cli::args::values::parse_seconds;
+use crate::cli::args::values::{parse_assignment, parse_seconds};
 use crate::cli::print::OutputArgs;
 
 /// The agent, the site and the keys of an operator.

@@ -17,6 +17,7 @@ use mgmt_base::time::{parse_past, parse_seconds};
 use crate::cli::print::OutputArgs;
 
 use super::mesh::MeshArgs;
+use super::mesh::ReachArgs;
 use super::site::SiteArgs;
 
 /// Where metrics are served.
@@ -247,15 +248,15 @@ pub struct LogsArgs {
 
 /// `mgmt page`
 #[derive(Debug, ArgGroup)]
-#[command(after_help = "Prints an address with a random path, and serves it on loopback until ^C. From a laptop:\n  \
-ssh -t -L 9234:localhost:9234 root@web1 mgmt page")]
+#[command(after_help = "Prints an address with a random path, and serves it on loopback until ^C. On your own \
+machine, it reaches the mesh as `mgmt status` does.")]
 pub struct PageArgs {
     /// Listen on PORT (0: any free one)
     #[arg(long, default_value_t = 9234)]
     pub port: u16,
     /// Host name and state directory.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// `mgmt events`
@@ -263,12 +264,12 @@ pub struct PageArgs {
 pub struct EventsArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// Read this host's history from TIME on: an age such as 7d, or a date
-    #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = parse_past, conflicts_with_all = ["follow", "via"])]
     pub since: Option<SystemTime>,
     /// Read this host's history of `kind[name]`, a pattern, or a path
-    #[arg(long, value_name = "RESOURCE", value_parser = ResourceSelector::parse, conflicts_with = "follow")]
+    #[arg(long, value_name = "RESOURCE", value_parser = ResourceSelector::parse, conflicts_with_all = ["follow", "via"])]
     pub resource: Option<ResourceSelector>,
     /// Show only the last N events
     #[arg(long, visible_alias = "tail", value_name = "N")]
@@ -289,12 +290,12 @@ pub struct EventsArgs {
 pub struct StatusArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// List all resources, not only those that are not in the desired state
     #[arg(long)]
     pub all: bool,
     /// Print one line for a monitoring system, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown)
-    #[arg(long, conflicts_with_all = ["all", "json", "format"])]
+    #[arg(long, conflicts_with_all = ["all", "json", "format", "via"])]
     pub check: bool,
     /// Show only this host, without asking the other members
     #[arg(long)]

@@ -9,6 +9,7 @@ use mgmt_mesh::control::key_watch::CUT_OFF_AFTER;
 use mgmt_mesh::control::pipe::line::ID_BYTES_MAX;
 use mgmt_mesh::control::pipe::{PIPE_REQUEST_TIMEOUT, REQUESTS_MAX, WATCHES_MAX};
 
+use crate::cli::args::mesh::ReachArgs;
 use crate::cli::args::values::parse_seconds;
 use crate::cli::print::OutputArgs;
 
@@ -54,7 +55,7 @@ pub struct KvGetArgs {
     pub freshness: FreshnessArgs,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -76,7 +77,7 @@ pub struct KvPutArgs {
     pub timeout: Duration,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -96,7 +97,7 @@ pub struct KvDeleteArgs {
     pub timeout: Duration,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -116,7 +117,7 @@ pub struct KvListArgs {
     pub freshness: FreshnessArgs,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -136,7 +137,7 @@ pub struct KvWatchArgs {
     pub latest: bool,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// Print one JSON object a line
     #[arg(long)]
     pub json: bool,
@@ -148,7 +149,7 @@ pub struct KvWatchArgs {
 pub struct KvPipeArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// The protocol of `mgmt kv pipe`, with the limits of its server.
@@ -257,7 +258,7 @@ pub struct LocksArgs {
     pub force: bool,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args as ArgGroup, Subcommand, ValueEnum};
 use mgmt_base::host_dir::HostDirArgs;
 
-use crate::cli::args::values::parse_seconds;
+use crate::cli::args::values::{parse_assignment, parse_seconds};
 use crate::cli::print::OutputArgs;
 
 /// How a run takes part in a mesh. Any of these options makes it take part in one.
@@ -77,7 +77,7 @@ pub enum RoleArg {
 pub struct AgentQueryArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -92,7 +92,7 @@ pub struct AgentQueryArgs {
 pub struct ExportsArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// Withdraw everything that HOST exports
     #[arg(long, value_name = "HOST")]
     pub forget: Option<String>,
@@ -123,7 +123,7 @@ pub struct DoctorArgs {
     pub token_file: Option<PathBuf>,
     /// The host to diagnose.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -145,6 +145,9 @@ pub struct JoinArgs {
     /// Give up after SECONDS
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "30")]
     pub patience: Duration,
+    /// Accept other hosts on ADDRESS only, now and in later runs; not while an agent runs [default: all addresses]
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: Option<String>,
     /// Take the versions of SITE, as `mgmt obey` does
     #[arg(long, value_name = "SITE")]
     pub obey: Option<mgmt_agent::obeyed_site::ObeyedSite>,
@@ -193,6 +196,9 @@ pub struct ClusterInitArgs {
     /// Accept other hosts on ADDRESS, now and in later runs [default: only processes on this machine]
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<String>,
+    /// Give this host a label, as a token does for others
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
+    pub label: Vec<(String, String)>,
     /// Role of the hosts that join with the first token
     #[arg(long, value_enum, default_value_t = RoleArg::Admin)]
     pub role: RoleArg,
@@ -223,7 +229,7 @@ pub struct ClusterLeaveArgs {
 pub struct ClusterRotateCaArgs {
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// A command about one host.
@@ -233,7 +239,7 @@ pub struct ClusterHostArgs {
     pub host: String,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// `mgmt cluster transfer`
@@ -243,7 +249,7 @@ pub struct ClusterTransferArgs {
     pub host: Option<String>,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// `mgmt cluster size`
@@ -254,7 +260,7 @@ pub struct ClusterSizeArgs {
     pub masters: Option<String>,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -288,7 +294,7 @@ pub struct ClusterRuleArgs {
     pub prefix: String,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// `mgmt token`
@@ -321,7 +327,7 @@ pub struct TokenCreateArgs {
     #[arg(long, value_name = "HOST", conflicts_with = "host")]
     pub replace: Option<String>,
     /// Give the hosts a label that they cannot change
-    #[arg(long, value_name = "NAME=VALUE", value_parser = super::site::parse_assignment)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
     pub label: Vec<(String, String)>,
     /// The agent to ask.
     #[command(flatten)]
@@ -341,7 +347,7 @@ pub struct TokenRevokeArgs {
     pub id: String,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
 }
 
 /// `mgmt snapshot`
@@ -362,7 +368,7 @@ pub struct SnapshotSaveArgs {
     pub file: PathBuf,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,
@@ -397,13 +403,28 @@ pub(super) const REACH: &str = "Mesh, site and keys";
 /// The way to an agent on another machine.
 #[derive(Debug, Clone, Default, ArgGroup)]
 pub struct ViaArgs {
-    /// Reach the mesh through ssh to HOST or USER@HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine]
+    /// Reach the mesh through ssh to HOST or USER@HOST. Keys stay here [default: $MGMT_VIA, else the agent of this machine,
+    /// else a host of `mgmt enroll`]
     #[arg(long, value_name = "HOST", help_heading = REACH)]
     pub via: Option<String>,
-    /// Run COMMAND there, such as 'sudo mgmt' [default: mgmt]
+    /// Run COMMAND there [default: mgmt, through sudo if that is needed]
     #[arg(long, value_name = "COMMAND", help_heading = REACH)]
     pub via_command: Option<String>,
+    /// Read the password for sudo from FILE [default: ask]
+    #[arg(long, value_name = "FILE", help_heading = REACH)]
+    pub sudo_password_file: Option<PathBuf>,
     /// The site: its name, or the first time NAME:SHA256:HASH [default: the only one that is known here]
     #[arg(long, value_name = "SITE", help_heading = REACH)]
     pub site: Option<String>,
+}
+
+/// An agent on this machine or on another one.
+#[derive(Debug, Clone, Default, ArgGroup)]
+pub struct ReachArgs {
+    /// Its name and its state directory.
+    #[command(flatten)]
+    pub host_dir: HostDirArgs,
+    /// The way to it.
+    #[command(flatten)]
+    pub via: ViaArgs,
 }

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mgmt_base::host_dir::HostDirArgs;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::facts::FactSettings;
 
+use crate::cli::args::mesh::ReachArgs;
+use crate::cli::args::ssh::SshArgs;
+use crate::cli::args::values::parse_assignment;
 use crate::cli::print::OutputArgs;
 
 /// What the command line adds to the facts.
@@ -23,7 +25,7 @@ pub struct FactArgs {
 impl FactArgs {
     /// The settings for collecting facts.
     pub fn settings(&self) -> FactSettings {
-        FactSettings { labels: self.label.iter().cloned().collect(), host_key: self.host_key.clone() }
+        FactSettings { labels: self.label.iter().cloned().collect(), host_key: self.host_key.clone(), address: None }
     }
 }
 
@@ -45,18 +47,12 @@ impl SiteArgs {
     }
 }
 
-pub(super) fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) =
-        text.split_once('=').filter(|(name, _)| !name.trim().is_empty()).ok_or("expected NAME=VALUE")?;
-    Ok((name.trim().to_owned(), value.to_owned()))
-}
-
 /// For which hosts a graph is read, and with which keys.
 #[derive(Debug, Clone, Args)]
 pub struct FleetArgs {
     /// Host name and state directory.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// Take the hosts and their facts from FILE, as `mgmt facts --all-hosts` writes it
     #[arg(long, value_name = "FILE")]
     pub mesh: Option<PathBuf>,
@@ -138,7 +134,7 @@ pub struct FactsArgs {
     pub all_hosts: bool,
     /// The agent to ask.
     #[command(flatten)]
-    pub host_dir: HostDirArgs,
+    pub agent: ReachArgs,
     /// Labels and host key.
     #[command(flatten)]
     pub facts: FactArgs,
@@ -213,8 +209,11 @@ pub struct RecipientArgs {
     #[arg(long, value_name = "FILE")]
     pub graph: Option<PathBuf>,
     /// There is no mesh: this host is the only one
-    #[arg(long, conflicts_with = "mesh")]
+    #[arg(long, conflicts_with_all = ["mesh", "ssh"])]
     pub local: bool,
+    /// The hosts to ask for their keys, where there is no mesh.
+    #[command(flatten)]
+    pub login: SshArgs,
     /// Leave out hosts that do not answer; they cannot open it until the next rekey
     #[arg(long)]
     pub skip_silent: bool,

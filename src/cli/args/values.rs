@@ -28,3 +28,9 @@ pub(crate) fn parse_optional_seconds(text: &str) -> Result<OptionalSeconds, Stri
         parse_seconds(text).map(|time| OptionalSeconds(Some(time)))
     }
 }
+
+pub(super) fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) =
+        text.split_once('=').filter(|(name, _)| !name.trim().is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}

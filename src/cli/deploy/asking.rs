@@ -19,7 +19,7 @@ const WORK_WAIT: Duration = Duration::from_secs(300);
 /// Asks `hosts`, or else all that the question may mean. `on_answers` gets the final answers of each round, and at
 /// the end the hosts that were silent for `wait` or are still at work.
 pub(super) fn ask_hosts(
-    link: &mut AgentLink,
+    link: &AgentLink,
     question: &FleetQuestion,
     mut hosts: Option<BTreeSet<String>>,
     wait: Duration,

@@ -62,7 +62,7 @@ fn read_content(session: &mut SiteSession, hash: ContentHash, size: u64) -> Resu
     }
 }
 
-fn read_list(session: &mut SiteSession, manifest: &DeployManifest) -> Result<BundleList, Failure> {
+pub(super) fn read_list(session: &mut SiteSession, manifest: &DeployManifest) -> Result<BundleList, Failure> {
     session.link.call::<()>(&OperatorRequest::Obtain(manifest.files))?;
     BundleList::parse(&read_content(session, manifest.files.hash, manifest.files.size)?)
         .map_err(|why| Failure::new(Exit::Failed, why))

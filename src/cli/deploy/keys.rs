@@ -1,7 +1,7 @@
 //! `mgmt deploy keys`: creates a site, and changes the keys that it obeys.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_agent::deploy::messages::Publication;
@@ -77,6 +77,35 @@ fn listed_key<'a>(argument: &'a str, may: &[KeyRight]) -> Result<(ListedKey, &'a
     ))
 }
 
+/// A new site whose first list of keys is not signed yet.
+pub(super) struct SiteDraft {
+    pub(super) list: KeyList,
+    signers: Vec<SigningKey>,
+}
+
+impl SiteDraft {
+    /// Without `identities`, the first keys sign.
+    pub(super) fn new(name: &str, keys: &[String], need: usize, identities: &[PathBuf]) -> Result<Self, Failure> {
+        let (keys, files): (Vec<_>, Vec<_>) =
+            keys.iter().map(|key| listed_key(key, &ALL_RIGHTS)).collect::<Result<_, _>>()?;
+        let files = if identities.is_empty() { files } else { identities.iter().map(AsRef::as_ref).collect() };
+        let ends = unix_ms() / 1000 + KEY_LIST_LIFE_S;
+        let list = KeyList { name: name.to_owned(), version: 1, previous: None, ends, keys, need, confirms: None };
+        list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
+        let available = files.into_iter().take(need.max(identities.len())).map(SigningKey::of_file);
+        let signers = choose_keys(&available.collect::<Result<Vec<_>, _>>()?, &[(&list, need)], KeyRight::Keys)?;
+        Ok(Self { list, signers })
+    }
+
+    /// Signs the list, and remembers the site.
+    pub(super) fn create(&self) -> Result<ObeyedSite, Failure> {
+        let list = sign_with(&self.list, &self.signers)?;
+        let site = ObeyedSite { name: self.list.name.clone(), id: list.hash(), lowest_number: 0, lowest_keys: 1 };
+        let identities = self.signers.iter().filter_map(|key| key.file.clone()).collect();
+        KnownSite { site: site.clone(), keys: vec![list], signed: 0, identities }.save().map(|()| site)
+    }
+}
+
 fn init(name: &str, keys: &[String], need: usize, operator: &OperatorArgs) -> Result<(), Failure> {
     if let Some(known) = KnownSite::load(name)? {
         let message = format!(
@@ -86,38 +115,8 @@ fn init(name: &str, keys: &[String], need: usize, operator: &OperatorArgs) -> Re
         );
         return Err(Failure::new(Exit::CannotCreate, message));
     }
-    let (keys, files): (Vec<_>, Vec<_>) =
-        keys.iter().map(|key| listed_key(key, &ALL_RIGHTS)).collect::<Result<_, _>>()?;
-    let list = KeyList {
-        name: name.to_owned(),
-        version: 1,
-        previous: None,
-        ends: unix_ms() / 1000 + KEY_LIST_LIFE_S,
-        keys,
-        need,
-        confirms: None,
-    };
-    list.validate().map_err(|why| Failure::new(Exit::Usage, why))?;
-    let files =
-        if operator.identity.is_empty() { files } else { operator.identity.iter().map(AsRef::as_ref).collect() };
-    let signers = choose_keys(
-        &files
-            .into_iter()
-            .take(need.max(operator.identity.len()))
-            .map(SigningKey::of_file)
-            .collect::<Result<Vec<_>, _>>()?,
-        &[(&list, need)],
-        KeyRight::Keys,
-    )?;
-    let list = sign_with(&list, &signers)?;
-    let site = ObeyedSite { name: name.to_owned(), id: list.hash(), lowest_number: 0, lowest_keys: 1 };
-    KnownSite {
-        site: site.clone(),
-        keys: vec![list.clone()],
-        signed: 0,
-        identities: signers.into_iter().filter_map(|key| key.file).collect(),
-    }
-    .save()?;
+    let draft = SiteDraft::new(name, keys, need, &operator.identity)?;
+    let (site, list) = (draft.create()?, draft.list);
     print_line(site.label())?;
     let advice = match list.keys.get(need) {
         Some(spare) => format!("keep '{}' offline", spare.name),

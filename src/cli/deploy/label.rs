@@ -30,7 +30,10 @@ pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
     } else if changes.iter().map(size).sum::<usize>() > CHANGES_BYTES_MAX {
         return Err(Failure::new(Exit::Usage, format!("the changes have at most {CHANGES_BYTES_MAX} bytes")));
     }
-    let mut session = SiteSession::open(&args.operator, None)?;
+    change(&mut SiteSession::open(&args.operator, None)?, args, changes)
+}
+
+pub(super) fn change(session: &mut SiteSession, args: &LabelArgs, changes: LabelChanges) -> Result<Exit, Failure> {
     let mut hosts = session.snapshot.hosts.clone();
     hosts.retain(|name, host| args.hosts.matches(name, &host.labels));
     if hosts.is_empty() {
@@ -41,7 +44,7 @@ pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
     if changes.is_empty() {
         return Ok(Exit::Done);
     }
-    show_plan(&mut session, &args.hosts, &changes)?;
+    show_plan(session, &args.hosts, &changes)?;
     if args.plan {
         return Ok(Exit::Done);
     }
@@ -61,7 +64,7 @@ pub(in crate::cli) fn run(args: &LabelArgs) -> Result<Exit, Failure> {
         })?;
         changed += chunk.len();
     }
-    await_reports(&mut session, &names, &changes)
+    await_reports(session, &names, &changes)
 }
 
 fn print_labels(hosts: &BTreeMap<String, SiteHost>, changes: &LabelChanges) -> Result<(), Failure> {

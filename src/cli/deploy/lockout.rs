@@ -35,7 +35,7 @@ fn login_user(destination: &str) -> Option<String> {
 pub(super) fn login_lines(plans: &BTreeMap<String, HostPlan>, session: &SiteSession) -> Vec<String> {
     let Some((first, _)) = plans.iter().find(|(_, plan)| !plan.closed_logins.is_empty()) else { return Vec::new() };
     let keys: BTreeSet<_> = session.own_keys().iter().map(|key| key.key.fingerprint()).collect();
-    let user = login_user(session.link.destination().unwrap_or(first)).unwrap_or_else(|| "root".to_owned());
+    let user = login_user(session.link.destination().as_ref().unwrap_or(first)).unwrap_or_else(|| "root".to_owned());
     let is_named = |patterns: &[String]| patterns.iter().any(|pattern| glob::matches(pattern, &user));
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (host, plan) in plans {

@@ -14,9 +14,10 @@ use mgmt_base::wording::state_label;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
-use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs};
+use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs, OperatorArgs};
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
+use crate::cli::reach::AgentReach;
 
 use super::asking::ask_hosts;
 use super::link::AgentLink;
@@ -70,10 +71,12 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
             };
         targets.iter().map(check).collect::<Result<Vec<_>, _>>()
     };
+    let OperatorArgs { via, host_dir, .. } = &args.operator;
+    let link = || AgentReach::find(via, host_dir, via.site.as_deref()).map(AgentLink);
     let action = match verb {
-        OnQuestion::Status => return Ok((AgentLink::new(&args.operator), FleetQuestion::Status(args.hosts.clone()))),
+        OnQuestion::Status => return Ok((link()?, FleetQuestion::Status(args.hosts.clone()))),
         OnQuestion::Facts { name } => {
-            return Ok((AgentLink::new(&args.operator), FleetQuestion::Facts(args.hosts.clone(), name.clone())));
+            return Ok((link()?, FleetQuestion::Facts(args.hosts.clone(), name.clone())));
         }
         OnQuestion::Plan => OperatorAction::Plan { files: None, guards: true },
         OnQuestion::Pause { targets, terms } => OperatorAction::Pause {

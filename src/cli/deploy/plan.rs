@@ -44,6 +44,39 @@ pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
     plan.errors.iter().cloned().chain(lines).chain(more).collect()
 }
 
+/// The plans of hosts, like ones together.
+pub(in crate::cli) fn grouped_plan_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<&String>>::new();
+    plans.iter().for_each(|(host, plan)| {
+        groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors)).or_default().push(host)
+    });
+    let mut groups: Vec<_> = groups.into_values().map(|hosts| (&plans[hosts[0]], hosts)).collect();
+    let fails = |plan: &HostPlan| !plan.errors.is_empty() || plan.resources(PlannedOutcome::Fails).next().is_some();
+    groups.sort_by_key(|(plan, hosts)| (!fails(plan), plan.changes == 0, std::cmp::Reverse(hosts.len())));
+    let mut lines = Vec::new();
+    for (number, (plan, hosts)) in groups.iter().enumerate() {
+        let who = if let [host] = hosts[..] {
+            host.clone()
+        } else {
+            format!("{} ({})", counted(hosts.len() as u64, "host"), some_of(hosts))
+        };
+        let each = if hosts.len() > 1 { format!(" each, as {}", hosts[0]) } else { String::new() };
+        lines.push(match plan.changes {
+            _ if !plan.errors.is_empty() => format!("{who}: the graph has errors"),
+            0 => format!("{who}: no changes"),
+            changes => format!(
+                "{who}{}: {}{each}",
+                if fails(plan) { " would fail" } else { "" },
+                counted(changes as u64, "change")
+            ),
+        });
+        lines.extend(
+            plan_lines(plan).into_iter().filter(|_| number < DETAILED_GROUPS_MAX).map(|line| format!("  {line}")),
+        );
+    }
+    lines
+}
+
 impl FleetPlan {
     pub(super) fn ask(session: &mut SiteSession, command: Signed<OperatorCommand>) -> Result<Self, Failure> {
         session.refresh()?;
@@ -61,7 +94,7 @@ impl FleetPlan {
                     .filter(|host| !plan.hosts.contains_key(host) && !plan.refused.contains_key(host))
                     .collect()
             });
-            ask_hosts(&mut session.link, &question, hosts, wait, |answers| {
+            ask_hosts(&session.link, &question, hosts, wait, |answers| {
                 for (host, answer) in answers {
                     match answer {
                         FleetAnswer::Answer(value) => match serde_json::from_value(value) {
@@ -124,34 +157,7 @@ impl FleetPlan {
     }
 
     pub(super) fn lines(&self, session: &SiteSession) -> Vec<String> {
-        let mut groups = BTreeMap::<_, Vec<&String>>::new();
-        self.hosts.iter().for_each(|(host, plan)| {
-            groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors)).or_default().push(host)
-        });
-        let mut groups: Vec<_> = groups.into_values().map(|hosts| (&self.hosts[hosts[0]], hosts)).collect();
-        let fails = |plan: &HostPlan| !plan.errors.is_empty() || plan.resources(PlannedOutcome::Fails).next().is_some();
-        groups.sort_by_key(|(plan, hosts)| (!fails(plan), plan.changes == 0, std::cmp::Reverse(hosts.len())));
-        let mut lines = Vec::new();
-        for (number, (plan, hosts)) in groups.iter().enumerate() {
-            let who = if let [host] = hosts[..] {
-                host.clone()
-            } else {
-                format!("{} ({})", counted(hosts.len() as u64, "host"), some_of(hosts))
-            };
-            let each = if hosts.len() > 1 { format!(" each, as {}", hosts[0]) } else { String::new() };
-            lines.push(match plan.changes {
-                _ if !plan.errors.is_empty() => format!("{who}: the graph has errors"),
-                0 => format!("{who}: no changes"),
-                changes => format!(
-                    "{who}{}: {}{each}",
-                    if fails(plan) { " would fail" } else { "" },
-                    counted(changes as u64, "change")
-                ),
-            });
-            lines.extend(
-                plan_lines(plan).into_iter().filter(|_| number < DETAILED_GROUPS_MAX).map(|line| format!("  {line}")),
-            );
-        }
+        let mut lines = grouped_plan_lines(&self.hosts);
         lines.extend(self.hosts.iter().filter_map(|(host, plan)| {
             Some(format!("{host} would wait: {}", plan.waits.as_ref().or(plan.lacks_secret.as_ref())?))
         }));

@@ -95,7 +95,7 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<Exit, Failure> {
 }
 
 pub(super) fn rollback(number: u64, args: &VersionArgs) -> Result<Exit, Failure> {
-    let mut session = SiteSession::open(&args.operator, None)?;
+    let session = SiteSession::open(&args.operator, None)?;
     let (old, author) = session.version(number)?;
     session.link.call::<()>(&OperatorRequest::Obtain(old.files))?;
     let message = format!("the files of {number}, by {author}");

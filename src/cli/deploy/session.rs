@@ -2,7 +2,6 @@
 //!
 //! The memory is `$XDG_CONFIG_HOME/mgmt/sites/NAME`. The id of the site comes from there, never from the mesh.
 
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
-use mgmt_agent::obeyed_site::{ObeyedSite, check_name};
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
@@ -23,10 +22,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cli::args::OperatorArgs;
+use crate::cli::reach::AgentReach;
+use crate::cli::reach::memory::SiteMemory;
 
 use super::link::AgentLink;
-use super::signing::{SigningKey, choose_keys, home_directory, sign_with};
+use super::signing::{SigningKey, choose_keys, sign_with};
 
+pub(super) const SITES: SiteMemory = SiteMemory("sites");
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Commands warn this long before the keys end.
 const END_WARNING_S: u64 = 30 * 86_400;
@@ -44,15 +46,6 @@ pub(super) struct KnownSite {
     pub(super) identities: Vec<PathBuf>,
 }
 
-/// `None` for a user without a home, or with that of another user.
-fn sites_directory() -> Option<PathBuf> {
-    let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let directory = config.or_else(|| Some(home_directory()?.join(".config")))?.join("mgmt/sites");
-    let is_foreign =
-        |error: std::io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory);
-    (!directory.read_dir().is_err_and(is_foreign)).then_some(directory)
-}
-
 /// The site of `--site` and of the folder, which must agree. The one with an id says more.
 fn wanted_site<'a>(option: Option<&'a str>, named: Option<&'a str>) -> Result<Option<&'a str>, Failure> {
     let Some((given, named)) = option.zip(named) else { return Ok(option.or(named)) };
@@ -66,27 +59,13 @@ fn wanted_site<'a>(option: Option<&'a str>, named: Option<&'a str>) -> Result<Op
     Ok(Some(if given.contains(':') { given } else { named }))
 }
 
-pub(super) fn known_sites() -> Result<Vec<String>, Failure> {
-    let Some(directory) = sites_directory() else { return Ok(Vec::new()) };
-    let paths = mgmt_resources::system::files::paths_in(&directory)
-        .map_err(|error| Failure::path("read", &directory, &error))?;
-    Ok(paths
-        .iter()
-        .filter_map(|path| path.file_name()?.to_str())
-        .filter(|name| check_name(name).is_ok())
-        .map(str::to_owned)
-        .collect())
-}
-
 impl KnownSite {
     pub(super) fn path(name: &str) -> Result<PathBuf, Failure> {
-        check_name(name).map_err(|why| Failure::new(Exit::Usage, why))?;
-        let remedy = "there is no directory to remember sites in: set HOME or XDG_CONFIG_HOME";
-        Ok(sites_directory().ok_or_else(|| Failure::new(Exit::CannotCreate, remedy))?.join(name))
+        SITES.path(name)
     }
 
     pub(super) fn load(name: &str) -> Result<Option<Self>, Failure> {
-        if sites_directory().is_none() {
+        if SITES.directory().is_none() {
             return Ok(None);
         }
         load_versioned(&Self::path(name)?, "Remove it, and give the site once as --site NAME:SHA256:HASH")
@@ -106,8 +85,8 @@ impl KnownSite {
     }
 
     /// The site that is named, or else the only known one, or else the one that this machine obeys.
-    fn find(wanted: Option<&str>, link: &mut AgentLink) -> Result<Self, Failure> {
-        let (names, usage) = (known_sites()?, |message: String| Failure::new(Exit::Usage, message));
+    fn find(wanted: Option<&str>, link: &AgentLink) -> Result<Self, Failure> {
+        let (names, usage) = (SITES.sites()?, |message: String| Failure::new(Exit::Usage, message));
         let site: ObeyedSite = match (wanted, &names[..]) {
             (Some(text), _) if text.contains(':') => text.parse().map_err(|why| usage(format!("--site: {why}")))?,
             (Some(name), _) if let Some(known) = Self::load(name)? => return Ok(known),
@@ -158,8 +137,14 @@ pub(super) struct SiteSession {
 impl SiteSession {
     /// Connects, and brings the lists of keys on both sides up to date. `named` is the site that a folder names.
     pub(super) fn open(args: &OperatorArgs, named: Option<&str>) -> Result<Self, Failure> {
-        let mut link = AgentLink::new(args);
-        let mut known = KnownSite::find(wanted_site(args.via.site.as_deref(), named)?, &mut link)?;
+        let wanted = wanted_site(args.via.site.as_deref(), named)?;
+        Self::through(AgentReach::find(&args.via, &args.host_dir, wanted)?, wanted, &args.identity)
+    }
+
+    /// The same through a given agent.
+    pub(super) fn through(agent: AgentReach, wanted: Option<&str>, identities: &[PathBuf]) -> Result<Self, Failure> {
+        let link = AgentLink(agent);
+        let mut known = KnownSite::find(wanted, &link)?;
         let (before, id, name) = (known.clone(), known.site.id, known.site.name.clone());
         let snapshot: SiteSnapshot = link.call(&OperatorRequest::Site { site: id, texts: true })?;
         let alarm = |why: String| {
@@ -191,7 +176,7 @@ impl SiteSession {
             );
         }
         let mut session =
-            Self { link, known, trust, snapshot, identities: args.identity.clone(), given_keys: Vec::new() };
+            Self { link, known, trust, snapshot, identities: identities.to_vec(), given_keys: Vec::new() };
         session.known.site.lowest_keys = session.trust.list().version;
         // A key that was removed may have signed any number.
         let lowest =

@@ -10,8 +10,9 @@ use mgmt_agent::deploy::signed::keys::{KeyList, KeyRight};
 use mgmt_agent::deploy::signed::text::{OperatorKey, PrivateKeyFile, Signed, SignedKind};
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::accounts::Accounts;
 use mgmt_site::document;
+
+use crate::cli::reach::memory::home_directory;
 
 const KEY_BYTES_MAX: u64 = 64 << 10;
 
@@ -23,12 +24,6 @@ pub(super) struct SigningKey {
     pub(super) file: Option<PathBuf>,
     /// That file, if it has no `.pub` file beside it.
     private: Option<Rc<PrivateKeyFile>>,
-}
-
-/// `HOME`, or else what the account files say.
-pub(super) fn home_directory() -> Option<PathBuf> {
-    let own = || Some(Accounts::new().user(&rustix::process::getuid().as_raw().to_string()).ok()?.home);
-    std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()).or_else(own)
 }
 
 fn read_private_key(path: &Path) -> std::io::Result<Option<PrivateKeyFile>> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use mgmt_agent::progress::ProgressLine;
@@ -18,6 +18,7 @@ use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::journal::{Priority, is_journal};
+use mgmt_base::wording::describe_fault;
 use mgmt_engine::report::VertexState;
 
 use crate::cli::args;
@@ -32,6 +33,52 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 /// # Errors
 /// The run could not start, or its output cannot be written.
 pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, start: Instant) -> Result<Exit, Failure> {
+    let attendance = if args.output.is_data() { Attendance::Program(None) } else { Attendance::Person(style) };
+    apply(&args, attendance, progress, start, |report| {
+        Failure::unless_closed(match args.output.is_data() {
+            true => args.output.write(&versioned(report.record()), &mut std::io::stdout()),
+            false => report.print(style),
+        })?;
+        Ok(batch::exit_code(report.outcome, true, args.common.detailed_exitcode))
+    })
+}
+
+/// Who follows a run.
+enum Attendance {
+    /// Sees each event, and may be asked for consent.
+    Person(ResultStyle),
+    /// Gets all events at the end. The history names this operator.
+    Program(Option<String>),
+}
+
+/// The result of an apply, for an operator on another machine.
+#[derive(Serialize, Deserialize)]
+pub(in crate::cli) struct ApplySummary {
+    pub(in crate::cli) changed: usize,
+    pub(in crate::cli) paused: usize,
+    /// Empty only if the host has converged.
+    pub(in crate::cli) problems: Vec<String>,
+    /// What `--json` prints.
+    pub(in crate::cli) record: serde_json::Value,
+}
+
+/// Applies a graph in the name of an operator on another machine.
+pub(in crate::cli) fn run_unattended(
+    args: &args::ApplyArgs,
+    operator: String,
+    progress: ProgressLine,
+    start: Instant,
+) -> Result<ApplySummary, Failure> {
+    apply(args, Attendance::Program(Some(operator)), progress, start, |report| Ok(report.summary()))
+}
+
+fn apply<T>(
+    args: &args::ApplyArgs,
+    attendance: Attendance,
+    progress: ProgressLine,
+    start: Instant,
+    conclude: impl FnOnce(&ApplyReport<'_>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     // Uses a state directory of its own, because an agent may be running for the same host name.
     let (mut source, host_dir, mut options, state) =
         source::prepare_run(&args.source, &args.host_dir, &args.common, Some("apply"))?;
@@ -46,7 +93,10 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     }
     let agent_args = HostDirArgs { hostname: Some(host_dir.hostname.clone()), prefix: args.host_dir.prefix.clone() };
     let events = Arc::new(Mutex::new(Vec::new()));
-    let listener = if args.output.is_data() { record_events(&events) } else { print_events(progress.clone(), style) };
+    let (listener, consent, operator) = match attendance {
+        Attendance::Person(style) => (print_events(progress.clone(), style), consent_prompt(&host_dir), None),
+        Attendance::Program(operator) => (record_events(&events), None, operator),
+    };
     let settings = RunSettings {
         known_exports: Arc::new(known_exports),
 
@@ -56,7 +106,8 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
         serve_control: false,
 
         listener: Some(listener),
-        consent: consent_prompt(&host_dir).filter(|_| !args.output.is_data()),
+        consent,
+        operator,
         ..RunSettings::new(&host_dir, state, source, options, progress)
     };
     let outcome = mgmt_agent::run::run(settings, &host, start)?;
@@ -64,14 +115,7 @@ pub fn run(args: args::ApplyArgs, progress: ProgressLine, style: ResultStyle, st
     let events = std::mem::take(&mut *events.lock().unwrap_or_else(PoisonError::into_inner));
     let age = KnownExportsAge::describe(age, &outcome.exchange);
     let agent = if outcome.counters.changes() > 0 { other_agent(&agent_args, &outcome) } else { None };
-    let report = ApplyReport { outcome: &outcome, events: &events, age, agent };
-    let printed = if args.output.is_data() {
-        args.output.write(&versioned(report.record()), &mut std::io::stdout())
-    } else {
-        report.print(style)
-    };
-    Failure::unless_closed(printed)?;
-    Ok(batch::exit_code(&outcome, true, args.common.detailed_exitcode))
+    conclude(&ApplyReport { outcome: &outcome, events: &events, age, agent })
 }
 
 fn record_events(events: &Arc<Mutex<Vec<EventRecord>>>) -> EventListener {
@@ -219,6 +263,23 @@ impl ApplyReport<'_> {
             collected_as_of: self.age.as_ref().map(|(_, record)| record),
             agent: self.agent.as_ref(),
         }
+    }
+
+    fn summary(&self) -> ApplySummary {
+        let wrong = [VertexState::Failed, VertexState::Held, VertexState::Contested];
+        let wrong = self.outcome.snapshot.vertices.iter().filter(|vertex| wrong.contains(&vertex.state));
+        let mut problems: Vec<_> = wrong
+            .map(|vertex| {
+                format!("{}: {}", vertex.id, describe_fault(vertex.fault.as_deref().unwrap_or(vertex.state.word())))
+            })
+            .collect();
+        problems.extend(self.outcome.exchange.waiting.iter().map(|(id, reason)| format!("{id}: waits for {reason}")));
+        let changed = self.count(&[VertexState::Changed]);
+        if self.unfinished() > 0 || (problems.is_empty() && batch::exit_code(self.outcome, true, false) != Exit::Done) {
+            let ending = if self.outcome.timed_out { "timed out" } else { "stopped" };
+            problems.push(format!("{ending} with {changed} changed, {} not finished", self.unfinished()));
+        }
+        ApplySummary { changed, paused: self.count(&[VertexState::Paused]), problems, record: versioned(self.record()) }
     }
 
     fn print(&self, style: ResultStyle) -> std::io::Result<()> {

@@ -1,12 +1,10 @@
 //! Reads a graph without running it: for this host, or for the hosts of a fleet with what they would announce.
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::settings::GraphSource;
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
@@ -19,10 +17,10 @@ use mgmt_site::document;
 use mgmt_site::fleet::Fleet;
 use mgmt_site::mesh_values::MeshValues;
 use mgmt_site::secrets::OperatorIdentities;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::cli::args::FleetArgs;
 use crate::cli::graph::{source, source_code};
+use crate::cli::terminal::ask_secret;
 
 /// Most rounds in which hosts announce something new.
 const ROUNDS_MAX: usize = 20;
@@ -50,7 +48,7 @@ impl SiteReader {
     /// # Errors
     /// The host name or a key cannot be used.
     pub fn new(args: &FleetArgs) -> Result<Self, Failure> {
-        let hostname = resolve_hostname(args.host_dir.hostname.as_deref())?;
+        let hostname = resolve_hostname(args.agent.host_dir.hostname.as_deref())?;
         let host = source::local_host(
             &HostDir { hostname: hostname.clone(), prefix: "/var/lib/mgmt".into() },
             &GraphSource::Empty,
@@ -158,7 +156,7 @@ pub fn load_fleet(args: &FleetArgs) -> Result<Fleet, Failure> {
             .and_then(|bytes| Fleet::parse(&bytes))
             .map_err(|problem| Failure::new(Exit::Graph, problem.line(&path.display().to_string())));
     }
-    let answer = connect_to_agent(&args.host_dir).and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
+    let answer = args.agent.connect().and_then(|agent| agent.request_mesh(MeshControlRequest::Facts));
     let MeshFacts { hosts, silent } = answer.map_err(|failure| {
         Failure::new(
             failure.exit,
@@ -191,19 +189,7 @@ pub fn read_identities(paths: &[PathBuf]) -> Result<OperatorIdentities, Failure>
     for path in paths {
         let failure = |why: &str| Failure::new(Exit::Usage, format!("cannot use the key {}: {why}", path.display()));
         let text = document::read_text(path).map_err(|problem| failure(&problem.message))?;
-        identities.add(&text, || ask_passphrase(path).ok()).map_err(failure)?;
+        identities.add(&text, || ask_secret(&format!("Passphrase for {}", path.display())).ok()).map_err(failure)?;
     }
     Ok(identities)
-}
-
-fn ask_passphrase(key: &Path) -> std::io::Result<String> {
-    let mut terminal = std::fs::File::options().read(true).write(true).open("/dev/tty")?;
-    let usual = tcgetattr(&terminal)?;
-    let mut silent = usual.clone();
-    silent.local_modes = (silent.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
-    tcsetattr(&terminal, OptionalActions::Now, &silent)?;
-    let line = write!(terminal, "Passphrase for {}: ", key.display())
-        .and_then(|()| BufReader::new(&terminal).lines().next().transpose());
-    tcsetattr(&terminal, OptionalActions::Now, &usual)?;
-    Ok(line?.unwrap_or_default())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::Path;
 
 use mgmt_agent::kinds::per_boot::BootRecords;
 use serde::Serialize;
@@ -17,7 +18,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::wording::{describe_fault, describe_planned};
 use mgmt_engine::Graph;
-use mgmt_site::assemble;
+use mgmt_site::assemble::{self, AssembledGraph};
 
 use crate::cli::args;
 use crate::cli::graph::service_view::ServiceView;
@@ -30,6 +31,48 @@ use crate::cli::print::{Colour, ResultStyle, versioned};
 /// # Errors
 /// The graph is wrong, or output cannot be written.
 pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
+    let print_problems = |assembled: &AssembledGraph| {
+        problems::print_problems(&assembled.problems);
+        Ok(())
+    };
+    let Some(plan) = make(args, None, print_problems)? else { return Ok(Exit::Graph) };
+    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+    let result = if args.output.is_data() {
+        args.output.write(&plan.to_json(), &mut out)
+    } else {
+        print(&mut out, &plan, args, style)
+    };
+    Failure::unless_closed(result.and_then(|()| out.flush()))?;
+    let is_pending = |result: &_| matches!(result, &PlannedResult::WouldChange { .. } | &PlannedResult::Unknown { .. });
+    let failing = plan.results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. }));
+    Ok(if args.detailed_exitcode {
+        Exit::from_result(failing, plan.results.iter().any(is_pending), true)
+    } else {
+        Exit::Done
+    })
+}
+
+/// A graph, and what would happen to each of its vertices.
+pub(in crate::cli) struct GraphPlan {
+    pub(in crate::cli) graph: Graph,
+    pub(in crate::cli) results: Vec<PlannedResult>,
+    age: ExportsAge,
+}
+
+impl GraphPlan {
+    /// What `--json` prints.
+    pub(in crate::cli) fn to_json(&self) -> serde_json::Value {
+        versioned(record(self))
+    }
+}
+
+/// `None` if the graph has errors. `inspect` sees it before any guard runs. `applied_as` is the path under which a copy
+/// of the graph is applied, and so owes its refreshes.
+pub(in crate::cli) fn make(
+    args: &args::PlanArgs,
+    applied_as: Option<&Path>,
+    inspect: impl FnOnce(&AssembledGraph) -> Result<(), Failure>,
+) -> Result<Option<GraphPlan>, Failure> {
     let service = ServiceView::find(&args.host_dir)?;
     let mut source = args.source.resolve_or_service(&service)?;
     let host_dir = HostDir::from_args(&args.host_dir)?;
@@ -56,12 +99,12 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
     let assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
     drop(site);
-    problems::print_problems(&assembled.problems);
+    inspect(&assembled)?;
     let age = KnownExportsAge::describe(age, &assembled.exchange);
-    let Some(graph) = assembled.graph else { return Ok(Exit::Graph) };
+    let Some(graph) = assembled.graph else { return Ok(None) };
     crate::cli::graph::run::prepare_process()?;
     let runtime = mgmt_agent::run::runtime()?;
-    let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), source.file());
+    let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), applied_as.or(source.file()));
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
@@ -84,31 +127,14 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
             }
         }
     }
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    let result = if args.output.is_data() {
-        args.output.write(&versioned(record(&graph, &results, age)), &mut out)
-    } else {
-        print(&mut out, &graph, &results, args, age, style)
-    };
-    Failure::unless_closed(result.and_then(|()| out.flush()))?;
-    let pending = results
-        .iter()
-        .any(|result| matches!(result, PlannedResult::WouldChange { .. } | PlannedResult::Unknown { .. }));
-    let failing = results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. }));
-    Ok(if args.detailed_exitcode { Exit::from_result(failing, pending, true) } else { Exit::Done })
+    Ok(Some(GraphPlan { graph, results, age }))
 }
 
 /// The age of what is known of other hosts' exports, as text and as JSON.
 type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
-fn print(
-    out: &mut impl Write,
-    graph: &Graph,
-    results: &[PlannedResult],
-    args: &args::PlanArgs,
-    age: ExportsAge,
-    style: ResultStyle,
-) -> std::io::Result<()> {
+fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: ResultStyle) -> std::io::Result<()> {
+    let GraphPlan { graph, results, age } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
     }
@@ -157,7 +183,7 @@ struct PlanRecord<'a> {
     counts: BTreeMap<String, usize>,
     resources: Vec<ResourceRecord<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    collected_as_of: Option<ExportsAgeRecord>,
+    collected_as_of: Option<&'a ExportsAgeRecord>,
 }
 
 #[derive(Serialize)]
@@ -176,7 +202,7 @@ enum ResultDetails<'a> {
     WouldFail { fault: &'a str },
 }
 
-fn record<'a>(graph: &'a Graph, results: &'a [PlannedResult], age: ExportsAge) -> PlanRecord<'a> {
+fn record(GraphPlan { graph, results, age }: &GraphPlan) -> PlanRecord<'_> {
     let resource = |number: usize| ResourceRecord {
         resource: graph.vertices()[number].id.to_string(),
         answer: results[number].name(),
@@ -194,6 +220,6 @@ fn record<'a>(graph: &'a Graph, results: &'a [PlannedResult], age: ExportsAge) -
         graph: graph.name(),
         counts: counts(results).into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect(),
         resources: graph.order().into_iter().map(resource).collect(),
-        collected_as_of: age.map(|(_, record)| record),
+        collected_as_of: age.as_ref().map(|(_, record)| record),
     }
 }

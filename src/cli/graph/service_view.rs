@@ -89,6 +89,16 @@ impl ServiceView {
         self.running(graph).is_some()
     }
 
+    /// The settings of the service, if there is one.
+    pub fn settings(&self) -> Option<&AgentSettings> {
+        self.service.as_ref().map(|(_, settings)| settings)
+    }
+
+    /// The name that the settings give to this host.
+    pub fn hostname(&self) -> Option<String> {
+        self.settings()?.hostname.clone()
+    }
+
     /// Whether the service repairs nothing.
     pub fn is_noop(&self) -> bool {
         self.service.as_ref().is_some_and(|(_, settings)| settings.noop)
@@ -102,6 +112,7 @@ impl ServiceView {
                 tracing::warn!("labels of the service may be missing: {}", Escaped(problem));
             }
             options.facts.labels.clone_from(&settings.labels);
+            options.facts.address = settings.address;
             options.facts.host_key = options.facts.host_key.take().or_else(|| record.host_key.clone());
             options.front_end.complete_from(&settings.puppet);
             options.set.splice(..0, record.set.iter().cloned());

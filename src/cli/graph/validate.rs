@@ -27,7 +27,7 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
     args.files.iter().try_for_each(|file| source::check_language(file))?;
     let reader = SiteReader::new(&args.fleet)?;
     let fleet = (args.all_hosts || args.fleet.mesh.is_some()).then(|| load_fleet(&args.fleet)).transpose()?;
-    let service = ServiceView::find(&args.fleet.host_dir)?;
+    let service = ServiceView::find(&args.fleet.agent.host_dir)?;
     let files = match args.files.is_empty() && args.puppet.puppet.is_none() {
         true => vec![service.graph()?.display().to_string()],
         false => args.files.clone(),
@@ -41,13 +41,14 @@ pub fn run(args: &args::ValidateArgs) -> Result<Exit, Failure> {
         if fleet.is_none() {
             service.complete(Some(Path::new(file)), &mut site.options.site);
         }
-        let _catalog = site.compile_source_code(Path::new(file), is_code, args.fleet.host_dir.hostname.as_deref())?;
+        let _catalog =
+            site.compile_source_code(Path::new(file), is_code, args.fleet.agent.host_dir.hostname.as_deref())?;
         let Some(fleet) = &fleet else {
             site.site.earlier_rules = EarlierRules::Compare;
             reports.push(ValidationReport::new(file, None, site.assemble_here(&KnownExports::default())));
             continue;
         };
-        let is_for_one = !args.all_hosts && args.fleet.host_dir.hostname.is_some();
+        let is_for_one = !args.all_hosts && args.fleet.agent.host_dir.hostname.is_some();
         if is_for_one {
             check_member(fleet, &reader.hostname)?;
         }

@@ -25,7 +25,7 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
             "metrics", "audit", "setup", "agent",
         ],
     ),
-    ("Many hosts", &["deploy", "on", "label", "obey"]),
+    ("Many hosts", &["enroll", "deploy", "on", "label", "obey"]),
     ("The mesh", &["demo", "members", "join", "token", "cluster", "exports", "kv", "lock", "locks", "snapshot"]),
     ("For the shell", &["completions", "man"]),
 ];

@@ -5,14 +5,14 @@ mod service;
 use std::io::Write;
 use std::net::SocketAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use mgmt_base::control::members::MemberList;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::{ControlClient, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_mesh::admin::doctor::{self, ConnectionResult, Finding, TrustedCluster};
 use mgmt_mesh::credentials::member_credentials::MemberCredentials;
@@ -22,6 +22,7 @@ use mgmt_mesh::state_dir::MeshStateDir;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
+use crate::cli::reach::RelayRequest;
 
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;
@@ -30,7 +31,16 @@ const ADDRESSES_MAX: usize = 4;
 #[derive(Serialize)]
 struct DoctorRecord<'a> {
     ok: bool,
-    findings: &'a [Finding],
+    findings: &'a [ShownFinding],
+}
+
+/// A [`Finding`] of this machine or of another one.
+#[derive(Serialize, Deserialize)]
+pub(in crate::cli) struct ShownFinding {
+    check: String,
+    ok: bool,
+    found: String,
+    remedy: Option<String>,
 }
 
 /// Runs `mgmt doctor`.
@@ -38,22 +48,26 @@ struct DoctorRecord<'a> {
 /// # Errors
 /// The arguments are wrong, or output cannot be written. Problems of the mesh are findings, not errors.
 pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let host_dir = HostDir::from_args(&args.host_dir)?;
-    let findings = match &args.host {
-        Some(host) => diagnose_host(args, host, &host_dir)?,
-        None => diagnose_own_host(args, &host_dir)?,
+    let read = |file: &std::path::PathBuf| {
+        std::fs::read_to_string(file)
+            .map_err(|e| Failure::new(Exit::Usage, format!("cannot read {}: {e}", file.display())))
+    };
+    let token = args.token.clone().or(args.token_file.as_ref().map(read).transpose()?);
+    let findings = match args.agent.reach()?.remote() {
+        Some(agent) => agent.ask(&RelayRequest::Doctor { host: args.host.clone(), token })?.0,
+        None => diagnose(&args.agent.host_dir, args.host.as_deref(), token)?,
     };
     let has_problem = findings.iter().any(|finding| !finding.ok);
     if args.output.is_data() {
         args.output.print(&print::versioned(DoctorRecord { ok: !has_problem, findings: &findings }), out)?;
     } else {
-        for Finding { check, ok, found, remedy } in &findings {
+        for ShownFinding { check, ok, found, remedy } in &findings {
             let mark = match (ok, remedy) {
                 (true, None) => "ok   ",
                 (true, Some(_)) => "warn ",
                 (false, _) => "WRONG",
             };
-            let mut line = format!("{mark} {check:<12} {}\n", Escaped(found));
+            let mut line = format!("{mark} {:<12} {}\n", Escaped(check).to_string(), Escaped(found));
             if let Some(remedy) = remedy {
                 line += &format!("{:19}{}\n", "", Escaped(remedy));
             }
@@ -63,28 +77,37 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
     Ok(if has_problem { Exit::Failed } else { Exit::Done })
 }
 
-fn diagnose_own_host(args: &mesh::DoctorArgs, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
-    let status =
-        connect_to_agent(&args.host_dir).and_then(ControlClient::local_status).map_err(|failure| failure.message);
+/// The findings about this host, or about its connection to another one.
+pub(in crate::cli) fn diagnose(
+    args: &HostDirArgs,
+    host: Option<&str>,
+    token: Option<String>,
+) -> Result<Vec<ShownFinding>, Failure> {
+    let host_dir = HostDir::from_args(args)?;
+    let findings = match host {
+        Some(host) => diagnose_host(args, host, token, &host_dir)?,
+        None => diagnose_own_host(args, &host_dir)?,
+    };
+    let show = |Finding { check, ok, found, remedy }| ShownFinding { check: check.to_owned(), ok, found, remedy };
+    Ok(findings.into_iter().map(show).collect())
+}
+
+fn diagnose_own_host(args: &HostDirArgs, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
+    let status = connect_to_agent(args).and_then(ControlClient::local_status).map_err(|failure| failure.message);
     let mut findings = doctor::check_own_host(&host_dir.path(), &status);
-    findings.extend(service::check_service(&args.host_dir, status.as_ref().ok()));
+    findings.extend(service::check_service(args, status.as_ref().ok()));
     if status.ok().and_then(|status| status.mesh?.node).is_some_and(|node| !node.removed) {
-        findings.extend(doctor::check_members(
-            &connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?,
-        ));
+        findings.extend(doctor::check_members(&connect_to_agent(args)?.request_mesh(MeshControlRequest::Members)?));
     }
     Ok(findings)
 }
 
-fn diagnose_host(args: &mesh::DoctorArgs, host: &str, host_dir: &HostDir) -> Result<Vec<Finding>, Failure> {
-    let token = match (&args.token, &args.token_file) {
-        (Some(token), _) => Some(token.clone()),
-        (None, Some(file)) => Some(
-            std::fs::read_to_string(file)
-                .map_err(|e| Failure::new(Exit::Usage, format!("cannot read {}: {e}", file.display())))?,
-        ),
-        (None, None) => None,
-    };
+fn diagnose_host(
+    args: &HostDirArgs,
+    host: &str,
+    token: Option<String>,
+    host_dir: &HostDir,
+) -> Result<Vec<Finding>, Failure> {
     let token = token.map(|text| text.trim().parse::<JoinToken>()).transpose();
     let token = token.map_err(|e| Failure::new(Exit::Usage, e))?;
     let state_dir = host_dir.path().join("mesh").exists().then(|| MeshStateDir::open(&host_dir.path()));
@@ -120,7 +143,7 @@ fn diagnose_host(args: &mesh::DoctorArgs, host: &str, host_dir: &HostDir) -> Res
 
 /// The addresses of a host: from the agent's member list, from the saved address book, or by name lookup.
 async fn host_addresses(
-    args: &mesh::DoctorArgs,
+    args: &HostDirArgs,
     host: &str,
     state_dir: Option<&MeshStateDir>,
 ) -> Result<Vec<SocketAddr>, Failure> {
@@ -141,7 +164,7 @@ async fn host_addresses(
 }
 
 /// The address of a member as the running agent knows it.
-fn member_address(args: &mesh::DoctorArgs, host: &str) -> Option<SocketAddr> {
-    let list: MemberList = connect_to_agent(&args.host_dir).ok()?.request_mesh(MeshControlRequest::Members).ok()?;
+fn member_address(args: &HostDirArgs, host: &str) -> Option<SocketAddr> {
+    let list: MemberList = connect_to_agent(args).ok()?.request_mesh(MeshControlRequest::Members).ok()?;
     list.members.into_iter().find(|member| member.host == host)?.address?.parse().ok()
 }

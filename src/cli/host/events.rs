@@ -2,14 +2,15 @@
 
 use std::io::Write as _;
 
+use mgmt_base::control::ControlRequest;
 use mgmt_base::control::event_lines::EventLine;
-use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use serde::Serialize;
 
+use crate::cli::reach::AgentReach;
 use crate::cli::{args, print};
 
 /// Runs `mgmt events`.
@@ -26,12 +27,17 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         }
         _ => failure,
     };
-    connect_to_agent(&args.host_dir).map_err(with_hint)?.request(&request, |line: EventLine| {
+    let agent =
+        if args.local { AgentReach::named(&args.agent.via, &args.agent.host_dir) } else { args.agent.reach()? };
+    agent.connect().map_err(with_hint)?.request(&request, |line: EventLine| {
         let line = if args.json { print::versioned(record(&line)).to_string() } else { text(&line) };
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;
         Ok(true)
     })?;
-    Ok(Exit::Done)
+    match agent.remote().filter(|_| args.follow) {
+        Some(_) => Err(Failure::new(Exit::Unavailable, "the agent has stopped, or the connection to its host broke")),
+        None => Ok(Exit::Done),
+    }
 }
 
 /// One line of `--json`.

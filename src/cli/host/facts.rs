@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::members::MeshFacts;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Printable;
@@ -28,15 +27,18 @@ struct FactsRecord<'a> {
 /// Output cannot be written.
 pub fn run(args: &args::FactsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     if args.all_hosts {
-        let fleet: Verbatim<MeshFacts> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Facts)?;
+        let fleet: Verbatim<MeshFacts> = args.agent.connect()?.request_mesh(MeshControlRequest::Facts)?;
         for (host, why) in &fleet.silent {
             tracing::warn!("the facts of {} are missing: {}", Printable(host), Printable(why));
         }
         args.output.print(&print::versioned(&fleet), out)?;
         return Ok(if fleet.silent.is_empty() { Exit::Done } else { Exit::TryAgain });
     }
+    if args.agent.via.via.is_some() {
+        return Err(Failure::new(Exit::Usage, "--via needs --all-hosts; for one host, run `mgmt on HOST -- facts`"));
+    }
     let mut options = SiteOptions { facts: args.facts.settings(), ..SiteOptions::default() };
-    ServiceView::find(&args.host_dir)?.complete(None, &mut options);
+    ServiceView::find(&args.agent.host_dir)?.complete(None, &mut options);
     let facts = HostFacts::collect(&options.facts);
     if args.output.is_data() {
         args.output.print(&FactsRecord { format_version: 1, facts: &facts }, out)?;

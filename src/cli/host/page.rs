@@ -10,28 +10,28 @@ use std::sync::Arc;
 use base64::Engine;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_agent::service::http::{HttpAnswer, HttpRequest, HttpServer};
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::hex::hex;
-use mgmt_base::host_dir::HostDirArgs;
 use sha2::{Digest, Sha256};
 
 use crate::cli::args::PageArgs;
 use crate::cli::print;
+use crate::cli::reach::AgentReach;
 
 const MARKUP: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
 const SCRIPT: &str = include_str!("page/page.js");
 
 struct HostPage {
-    agent: HostDirArgs,
+    agent: AgentReach,
     port: u16,
     secret: String,
 }
 
 pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    connect_to_agent(&args.host_dir)?.check_alive()?;
+    let agent = args.agent.reach()?;
+    agent.connect()?.check_alive()?;
     let failure = |error| {
         Failure::new(
             Exit::Unavailable,
@@ -53,7 +53,7 @@ pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, 
             // This host has no IPv6.
             Err(_) => None,
         };
-        let page = Arc::new(HostPage { agent: args.host_dir.clone(), port, secret: hex(&secret) });
+        let page = Arc::new(HostPage { agent, port, secret: hex(&secret) });
         print::text(&format!("http://localhost:{port}/{}/\n", page.secret), out)?;
         print_message("The address is the password. ^C ends the page.\n");
         loop {
@@ -93,7 +93,9 @@ impl HostPage {
                     MARKUP.replace("/*style*/", STYLE).replace("/*script*/", SCRIPT),
                 )
             },
-            Some((_, "state")) => match connect_to_agent(&self.agent)
+            Some((_, "state")) => match self
+                .agent
+                .connect()
                 .and_then(|agent| agent.request_host::<serde_json::Value>(HostControlRequest::Overview))
             {
                 Ok(overview) => HttpAnswer::success("application/json", overview.to_string()),

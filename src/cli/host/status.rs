@@ -19,6 +19,7 @@ use mgmt_engine::report::VertexState;
 use crate::cli::args;
 use crate::cli::host::monitoring::{PluginResult, agent_problems};
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
+use crate::cli::reach::AgentReach;
 
 /// The states in which a resource keeps its host from being converged.
 const UNSETTLED: [VertexState; 4] =
@@ -29,7 +30,9 @@ const UNSETTLED: [VertexState; 4] =
 /// # Errors
 /// There is no agent, or output cannot be written.
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(args.all, args.local)?;
+    let agent =
+        if args.local { AgentReach::named(&args.agent.via, &args.agent.host_dir) } else { args.agent.reach()? };
+    let status: Verbatim<AgentStatus> = agent.connect()?.status(args.all, args.local)?;
     print_status(&status, &args.output, style).map(|()| Exit::Done)
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_base::control::admin::{AdminApproval, MasterTarget, NewToken, RuleList, StoreChanged};
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
@@ -24,6 +24,7 @@ use crate::cli::args::mesh;
 use crate::cli::mesh::join::block_on;
 use crate::cli::mesh::token::{join_line, warn_if_only_local};
 use crate::cli::print;
+use crate::cli::reach::AgentReach;
 
 /// Longest time that creating a mesh may take.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,27 +55,32 @@ struct RecoveryRecord {
 /// # Errors
 /// There is no agent or mesh, the request failed, or output cannot be written.
 pub fn run(verb: &mesh::ClusterCommand, out: &mut dyn Write, versions: FeatureLevels) -> Result<Exit, Failure> {
-    let (host_dir, request) = match verb {
+    let (agent, request) = match verb {
         mesh::ClusterCommand::Init(args) => return init(args, out, versions),
         mesh::ClusterCommand::Recover(args) => return recover(args, out),
         mesh::ClusterCommand::GrantAdmin(args) => return grant_admin(args, out),
         mesh::ClusterCommand::Size(args) => return size(args, out),
         mesh::ClusterCommand::Rules(args) => return rules(args, out),
-        mesh::ClusterCommand::Leave(args) => (&args.host_dir, MeshControlRequest::Leave { yes: args.yes }),
-        mesh::ClusterCommand::Remove(args) => (&args.host_dir, MeshControlRequest::Remove { host: args.host.clone() }),
+        mesh::ClusterCommand::Leave(args) => {
+            (AgentReach::Local(args.host_dir.clone()), MeshControlRequest::Leave { yes: args.yes })
+        }
+        mesh::ClusterCommand::Remove(args) => {
+            (args.agent.reach()?, MeshControlRequest::Remove { host: args.host.clone() })
+        }
         mesh::ClusterCommand::Transfer(args) => {
-            (&args.host_dir, MeshControlRequest::Transfer { host: args.host.clone() })
+            (args.agent.reach()?, MeshControlRequest::Transfer { host: args.host.clone() })
         }
-        mesh::ClusterCommand::RotateCa(args) => (&args.host_dir, MeshControlRequest::RotateCa),
-        mesh::ClusterCommand::Allow(args) => {
-            (&args.host_dir, MeshControlRequest::Allow { pattern: args.pattern.clone(), prefix: args.prefix.clone() })
-        }
+        mesh::ClusterCommand::RotateCa(args) => (args.agent.reach()?, MeshControlRequest::RotateCa),
+        mesh::ClusterCommand::Allow(args) => (
+            args.agent.reach()?,
+            MeshControlRequest::Allow { pattern: args.pattern.clone(), prefix: args.prefix.clone() },
+        ),
         mesh::ClusterCommand::Disallow(args) => (
-            &args.host_dir,
+            args.agent.reach()?,
             MeshControlRequest::Disallow { pattern: args.pattern.clone(), prefix: args.prefix.clone() },
         ),
     };
-    let answer: Option<StoreChanged> = connect_to_agent(host_dir)?.request_mesh(request)?;
+    let answer: Option<StoreChanged> = agent.connect()?.request_mesh(request)?;
     // A finished change prints nothing, unless the user has to do something more.
     if let Some(advice) = answer.and_then(|answer| answer.advice) {
         print::text(&format!("{advice}\n"), out)?;
@@ -98,6 +104,9 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
     settings.isolated = true;
     one_shot::check_no_identity(&settings)?;
     host_dir.remember_name(&args.host_dir);
+    if !args.label.is_empty() {
+        DeployDirectory::new(&host_dir.path()).give_labels(args.label.iter().cloned().collect())?;
+    }
     let (role, ttl_s, uses) = (crate::cli::mesh::token::role_name(args.role), args.ttl.as_secs(), args.uses);
     let record = one_shot::run_as_member(settings, CREATE_TIMEOUT, async |node| {
         let token = create_token(node, &role, ttl_s, uses, None, false).await?;
@@ -127,8 +136,9 @@ fn init(args: &mesh::ClusterInitArgs, out: &mut dyn Write, versions: FeatureLeve
 }
 
 fn grant_admin(args: &mesh::ClusterHostArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let answer =
-        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
+    // Each master approves for itself, so it matters which one is asked.
+    let master = AgentReach::named(&args.agent.via, &args.agent.host_dir).connect()?;
+    let answer = master.request_mesh(MeshControlRequest::GrantAdmin { host: args.host.clone() })?;
     let message = match answer {
         AdminApproval::Partial { missing, others } => {
             format!("approved; within ten minutes, run the same command on {missing} of: {}\n", printable(&others))
@@ -180,8 +190,7 @@ fn recover(args: &mesh::ClusterRecoverArgs, out: &mut dyn Write) -> Result<Exit,
 
 fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let masters = args.masters.as_ref().and_then(|masters| masters.parse().ok());
-    let answer: Verbatim<MasterTarget> =
-        connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Size { masters })?;
+    let answer: Verbatim<MasterTarget> = args.agent.connect()?.request_mesh(MeshControlRequest::Size { masters })?;
     if args.output.is_data() {
         args.output.print(&print::versioned(answer), out)?;
     } else if masters.is_none() {
@@ -191,7 +200,7 @@ fn size(args: &mesh::ClusterSizeArgs, out: &mut dyn Write) -> Result<Exit, Failu
 }
 
 fn rules(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let list: Verbatim<RuleList> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Rules)?;
+    let list: Verbatim<RuleList> = args.agent.connect()?.request_mesh(MeshControlRequest::Rules)?;
     if args.output.is_data() {
         args.output.print(&print::versioned(list), out)?;
         return Ok(Exit::Done);

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use mgmt_base::control::admin::StoreChanged;
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::exports::{ExportList, ExportsForgotten, HostRemark, ListedExport, StoredExport};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
@@ -21,7 +20,7 @@ use crate::cli::print;
 /// # Errors
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &mesh::ExportsArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let agent = connect_to_agent(&args.host_dir)?;
+    let agent = args.agent.connect()?;
     if let Some(host) = &args.forget {
         let answer: Verbatim<ExportsForgotten> =
             agent.request_mesh(MeshControlRequest::Forget { host: host.clone() })?;

@@ -19,6 +19,8 @@ use mgmt_mesh::startup::start_decision::StartDecision;
 use mgmt_store::model::record::FeatureLevels;
 
 use crate::cli::args::mesh as args_mesh;
+use crate::cli::args::values::parse_listen_address;
+use crate::cli::graph::service_view::ServiceView;
 use crate::cli::print;
 
 /// Longest token that is read from standard input.
@@ -33,20 +35,30 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     let instruction = JoinInstruction::parse(&args.seeds, &token)?;
     let mut host_dir = HostDir::from_args(&args.host_dir)?;
     let earlier_name = host_dir.hostname.clone();
-    // A clone may have kept the machine id. It must not join under the name of its original.
-    if args.host_dir.hostname.is_none() && !host_name::is_same_host(&earlier_name, &host_name::machine_name()) {
+    let listen = args.listen.as_deref().map(parse_listen_address).transpose()?;
+    let of_settings = ServiceView::find(&args.host_dir)?.hostname().filter(|_| args.host_dir.hostname.is_none());
+    if let Some(name) = of_settings {
+        host_dir.hostname = name;
+    } else if args.host_dir.hostname.is_none() && !host_name::is_same_host(&earlier_name, &host_name::machine_name()) {
+        // A clone may have kept the machine id. It must not join under the name of its original.
         host_dir.hostname = host_name::resolve(None, None)?;
     }
     let agent = |name: &str| {
         connect_to_agent(&HostDirArgs { hostname: Some(name.to_owned()), prefix: Some(host_dir.prefix.clone()) })
     };
     let next_step = if let Ok(agent) = agent(&host_dir.hostname) {
+        if listen.is_some() {
+            return Err(Failure::new(
+                Exit::Usage,
+                "an agent runs, so --listen has no effect: stop it, or set `mesh.listen`",
+            ));
+        }
         let limit_ms = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
         let Joined { role } =
             agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
         format!("its role is {role}")
     } else {
-        join_without_agent(&instruction, &host_dir, args.patience, versions)?;
+        join_without_agent(&instruction, &host_dir, listen, args.patience, versions)?;
         match agent(&earlier_name) {
             Ok(_) => format!("restart the agent, which still runs as {earlier_name}"),
             Err(_) => "start its agent with: mgmt run FILE, or mgmt run empty".to_owned(),
@@ -69,12 +81,13 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
 fn join_without_agent(
     instruction: &JoinInstruction,
     host_dir: &HostDir,
+    listen: Option<SocketAddr>,
     timeout: Duration,
     versions: FeatureLevels,
 ) -> Result<(), Failure> {
     let state = LockedHostDir::acquire(host_dir, None)?;
     let flags = one_shot::one_shot_flags(instruction.seeds.clone(), Some(instruction.token.to_string()), false);
-    let settings = short_term_settings(host_dir, &state, flags, None, versions)?;
+    let settings = short_term_settings(host_dir, &state, flags, listen, versions)?;
     match settings.decide_start() {
         Ok(StartDecision::Refuse(failure)) => return Err(failure),
         Ok(StartDecision::JoinSeeds { .. }) => {}

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::keys::{KeyPage, KeyReading, KeyRecord, KeyWritten, KeysDeleted, ReadPosition, WatchLine};
 use mgmt_base::control::mesh::{JsonBytes, MeshControlRequest};
 use mgmt_base::diagnostic::Escaped;
@@ -48,7 +47,7 @@ fn latest_timeout_ms(freshness: keys::FreshnessArgs) -> Option<u64> {
 
 fn get(args: &keys::KvGetArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = MeshControlRequest::Get { key: args.key.clone(), latest_ms: latest_timeout_ms(args.freshness) };
-    let answer: Verbatim<KeyReading> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer: Verbatim<KeyReading> = args.agent.connect()?.request_mesh(request)?;
     print_age(&answer.position);
     let value = answer.record.bytes();
     if args.output.is_data() {
@@ -98,7 +97,7 @@ fn put(args: &keys::KvPutArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         lease_s,
         limit_ms: millis(args.timeout),
     };
-    let answer: Verbatim<KeyWritten> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer: Verbatim<KeyWritten> = args.agent.connect()?.request_mesh(request)?;
     print_result(args.output, answer, out)
 }
 
@@ -130,7 +129,7 @@ fn delete(args: &keys::KvDeleteArgs, out: &mut dyn Write) -> Result<Exit, Failur
         (None, start) => (start.clone().unwrap_or_default(), true),
     };
     let request = MeshControlRequest::Delete { key: key.clone(), all, limit_ms: millis(args.timeout) };
-    let answer: Verbatim<KeysDeleted> = connect_to_agent(&args.host_dir)?.request_mesh(request)?;
+    let answer: Verbatim<KeysDeleted> = args.agent.connect()?.request_mesh(request)?;
     let is_missing = answer.deleted == 0 && !all;
     print_result(args.output, answer, out)?;
     if is_missing {
@@ -145,7 +144,7 @@ fn list(args: &keys::KvListArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         latest_ms: latest_timeout_ms(args.freshness),
         values: !args.keys,
     };
-    let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(request)?;
+    let mut stream = args.agent.connect()?.open_mesh_stream(request)?;
     if args.output.is_data() {
         let mut all = KeyPage { position: None, keys: Vec::new() };
         while let Some(page) = stream.next::<KeyPage<Verbatim<KeyRecord>>>()? {
@@ -170,8 +169,8 @@ fn list(args: &keys::KvListArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
 
 fn watch(args: &keys::KvWatchArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let after = args.from.map(|from| from.saturating_sub(1));
-    let mut stream = connect_to_agent(&args.host_dir)?
-        .open_mesh_stream(MeshControlRequest::Watch { start: args.start.clone(), after })?;
+    let mut stream =
+        args.agent.connect()?.open_mesh_stream(MeshControlRequest::Watch { start: args.start.clone(), after })?;
     let mut was_cut_off = false;
     while let Some(event) = stream.next::<Verbatim<WatchLine>>()? {
         if args.json {

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::keys::{LockBroken, LockList};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::Escaped;
@@ -17,7 +16,7 @@ use crate::cli::print;
 /// # Errors
 /// There is no agent or mesh, the request was refused, or output cannot be written.
 pub fn run(args: &LocksArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let agent = connect_to_agent(&args.host_dir)?;
+    let agent = args.agent.connect()?;
     let (data, text) = if let Some(name) = &args.break_lock {
         let request =
             MeshControlRequest::BreakLock { name: name.clone(), holder: args.holder.clone(), force: args.force };

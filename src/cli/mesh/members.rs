@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
@@ -16,7 +15,7 @@ use crate::cli::print::{self, cell};
 /// # Errors
 /// There is no agent or mesh, or output cannot be written.
 pub fn run(args: &mesh::AgentQueryArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let members: Verbatim<MemberList> = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Members)?;
+    let members: Verbatim<MemberList> = args.agent.connect()?.request_mesh(MeshControlRequest::Members)?;
     if args.output.is_data() {
         args.output.print(&print::versioned(members), out)?;
     } else {

@@ -1,17 +1,20 @@
 //! `mgmt snapshot`: saves the data of the mesh to a file, and loads it into a new mesh.
 
 use std::io::Write;
+use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mgmt_base::control::admin::BackupSummary;
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::json::Verbatim;
 use mgmt_mesh::admin::backup::{self, RestoreReport};
+use mgmt_resources::system::files::sync_directory;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
+use crate::cli::reach::{RelayRequest, RelayedAgent};
 
 /// Runs a `mgmt snapshot` command.
 ///
@@ -23,7 +26,11 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             // The agent has another working directory.
             let file = std::path::absolute(&args.file)
                 .map_err(|e| Failure::new(Exit::Usage, format!("{}: {e}", args.file.display())))?;
-            let answer = connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::Save { file })?;
+            let agent = args.agent.reach()?;
+            let answer = match agent.remote() {
+                Some(agent) => fetch(agent, &file)?,
+                None => agent.connect()?.request_mesh(MeshControlRequest::Save { file })?,
+            };
             print_summary(args.output, answer, "saved", out)
         }
         mesh::SnapshotCommand::Inspect(args) => {
@@ -41,6 +48,22 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
             print_summary(args.output, summary.into(), "restored", out)
         }
     }
+}
+
+/// Saves a backup from another machine. The file appears only when it is whole.
+fn fetch(agent: &RelayedAgent, file: &Path) -> Result<Verbatim<BackupSummary>, Failure> {
+    if file.symlink_metadata().is_ok() {
+        return Err(Failure::new(Exit::Usage, format!("{} already exists: choose another name", file.display())));
+    }
+    let (unwritable, directory) = (|error| Failure::path("write", file, &error), file.parent().unwrap_or(file));
+    let mut draft = tempfile::NamedTempFile::new_in(directory).map_err(unwritable)?;
+    let (summary, text) = agent.ask(&RelayRequest::Snapshot)?;
+    let bytes = BASE64_STANDARD.decode(text.trim_ascii_end());
+    let bytes = bytes.map_err(|_| Failure::new(Exit::Unavailable, "the host has sent no backup"))?;
+    draft.write_all(&bytes).and_then(|()| draft.as_file().sync_all()).map_err(unwritable)?;
+    backup::inspect(draft.path()).map_err(|error| backup::backup_failure(&error))?;
+    draft.persist_noclobber(file).map_err(|error| unwritable(error.error))?;
+    sync_directory(directory).map(|()| summary).map_err(unwritable)
 }
 
 fn print_summary(

@@ -3,9 +3,9 @@
 use std::io::Write;
 
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_base::control::ControlRequest;
 use mgmt_base::control::admin::{NewToken, TokenList, TokenRevoked};
 use mgmt_base::control::mesh::MeshControlRequest;
-use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_consensus::pki::token::JoinToken;
@@ -33,8 +33,7 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
     match verb {
         mesh::TokenCommand::Create(args) => create(args, out),
         mesh::TokenCommand::List(args) => {
-            let tokens: Verbatim<TokenList> =
-                connect_to_agent(&args.host_dir)?.request_mesh(MeshControlRequest::TokenList)?;
+            let tokens: Verbatim<TokenList> = args.agent.connect()?.request_mesh(MeshControlRequest::TokenList)?;
             if args.output.is_data() {
                 args.output.print(&print::versioned(tokens), out)?;
             } else {
@@ -43,7 +42,8 @@ pub fn run(verb: &mesh::TokenCommand, out: &mut dyn Write) -> Result<Exit, Failu
             Ok(Exit::Done)
         }
         mesh::TokenCommand::Revoke(args) => {
-            connect_to_agent(&args.host_dir)?
+            args.agent
+                .connect()?
                 .request_mesh::<TokenRevoked>(MeshControlRequest::TokenRevoke { id: args.id.clone() })?;
             Ok(Exit::Done)
         }
@@ -72,7 +72,7 @@ fn create(args: &mesh::TokenCreateArgs, out: &mut dyn Write) -> Result<Exit, Fai
     if args.label.iter().map(|(name, value)| name.len() + value.len() + 6).sum::<usize>() > LABEL_BYTES_MAX {
         return Err(Failure::new(Exit::Usage, format!("the labels of a token have at most {LABEL_BYTES_MAX} bytes")));
     }
-    let (mut link, site) = crate::cli::deploy::link_for_token(&args.via, &args.host_dir)?;
+    let (link, site) = crate::cli::deploy::link_for_token(&args.via, &args.host_dir)?;
     let answer = link.request(&ControlRequest::Mesh { question: request })?;
     // The line is pasted into a shell of root, and the member that has answered may be in the wrong hands.
     let is_valid = |token: &Verbatim<NewToken>| {

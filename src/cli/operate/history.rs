@@ -69,7 +69,7 @@ impl HistoryQuery<'_> {
 }
 
 pub(in crate::cli) fn events(args: &EventsArgs) -> Result<Exit, Failure> {
-    let host = &OperatedHost::find(&args.host_dir)?;
+    let host = &OperatedHost::find(&args.agent.host_dir)?;
     if !host.directory.exists() {
         return Err(Failure::new(
             Exit::Unavailable,

@@ -208,7 +208,7 @@ impl OperatedHost {
 }
 
 /// The person behind this command, as far as sudo tells it.
-pub(super) fn operator_name() -> String {
+pub(in crate::cli) fn operator_name() -> String {
     let uid = rustix::process::getuid().as_raw();
     let by_sudo = ["SUDO_USER", "DOAS_USER"].into_iter().flat_map(std::env::var).find(|name| !name.is_empty());
     Printable(&by_sudo.or_else(|| Accounts::new().user_name(uid)).unwrap_or_else(|| uid.to_string())).to_string()

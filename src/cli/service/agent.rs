@@ -49,6 +49,7 @@ pub(in crate::cli) fn run(
     }
     (options.noop, options.site) = (settings.noop, args.site.options());
     (options.site.facts.labels, options.site.follows_mesh) = (settings.labels.clone(), !settings.mesh.no_network);
+    options.site.facts.address = settings.address;
     options.site.front_end.clone_from(&settings.puppet);
     let mut host = source::local_host(&host_dir, &graph, settings.noop)?;
     let services = Arc::get_mut(&mut host).expect("nothing else uses the host yet");

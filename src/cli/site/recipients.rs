@@ -19,6 +19,7 @@ use crate::cli::args::RecipientArgs;
 use crate::cli::graph::fleet::{OpenedSite, SiteReader, load_fleet};
 use crate::cli::graph::operators::{OPERATORS_FILE, read_operators};
 use crate::cli::graph::problems;
+use crate::cli::ssh::survey_fleet;
 
 /// More hosts than this are only counted.
 const NAMED_HOSTS_MAX: usize = 20;
@@ -80,8 +81,11 @@ impl SiteSecrets {
         let (mut fleet, local_facts) = (Fleet::default(), HostFacts::collect(&reader.options.facts).to_json());
         if args.local {
             fleet.hosts.insert(reader.hostname.clone(), local_facts.clone());
+        } else if let Some(list) = &args.login.ssh {
+            fleet = survey_fleet(&args.login, list, args.fleet.agent.via.sudo_password_file.clone())?;
         } else {
-            let other_way = if args.fleet.mesh.is_none() { ". For this host alone: --local" } else { "" };
+            let other_way =
+                if args.fleet.mesh.is_none() { ". Or ask them: --ssh HOSTS. For this host alone: --local" } else { "" };
             fleet =
                 load_fleet(&args.fleet).map_err(|failure| Failure::new(failure.exit, failure.message + other_way))?;
         }

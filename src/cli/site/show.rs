@@ -32,9 +32,9 @@ struct ExpansionRecord<'a> {
 /// Assembles the graph for the host that the arguments name, and prints its problems.
 fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
     args.file.iter().try_for_each(|file| source::check_language(file))?;
-    let service = ServiceView::find(&args.fleet.host_dir)?;
+    let service = ServiceView::find(&args.fleet.agent.host_dir)?;
     let file = args.file.as_ref().map_or_else(|| service.graph(), |file| Ok(file.into()))?;
-    let (host_dir, reader) = (HostDir::from_args(&args.fleet.host_dir)?, SiteReader::new(&args.fleet)?);
+    let (host_dir, reader) = (HostDir::from_args(&args.fleet.agent.host_dir)?, SiteReader::new(&args.fleet)?);
     let mut site = reader.open(&file)?;
     let assembled = if args.fleet.mesh.is_some() {
         let fleet = load_fleet(&args.fleet)?;
@@ -44,7 +44,7 @@ fn assemble(args: &ShowSiteArgs) -> Result<AssembledGraph, Failure> {
     } else {
         service.complete(Some(&file), &mut site.options.site);
         site.options.hostname.clone_from(&host_dir.hostname);
-        site.assemble_here(&source::load_known_exports(&host_dir, &args.fleet.host_dir)?.0)
+        site.assemble_here(&source::load_known_exports(&host_dir, &args.fleet.agent.host_dir)?.0)
     };
     problems::print_problems(&assembled.problems);
     Ok(assembled)

@@ -91,12 +91,8 @@ fn run_file(reader: &SiteReader, path: &Path, graph: &Path) -> Result<Vec<TestRe
 /// # Errors
 /// There is no test, or a file of tests is wrong.
 pub fn run(args: &TestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let fleet = FleetArgs {
-        host_dir: Default::default(),
-        mesh: None,
-        identity: args.identity.clone(),
-        site: Default::default(),
-    };
+    let fleet =
+        FleetArgs { agent: Default::default(), mesh: None, identity: args.identity.clone(), site: Default::default() };
     let (reader, mut results) = (SiteReader::new(&fleet)?, Vec::new());
     for path in &args.paths {
         let (mut found, before) = (Vec::new(), results.len());

@@ -265,7 +265,7 @@ async fn request_member_info(endpoint: &Endpoint, address: SocketAddr) -> Result
 
 /// Sends a small packet of an unknown connection. A member answers that it does not know the connection. A real
 /// handshake cannot be used for this, because its packets must have at least 1,200 bytes.
-async fn probe_network(address: SocketAddr) -> ProbeResult {
+pub async fn probe_network(address: SocketAddr) -> ProbeResult {
     let local_address: SocketAddr = if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let Ok(socket) = UdpSocket::bind(local_address).await else { return ProbeResult::NoAnswer };
     if socket.connect(address).await.is_err() {

@@ -28,8 +28,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use crate::content_hash::ContentHash;
 use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
+use crate::deploy::signed::selector::HostLabels;
 use crate::obeyed_site::ObeyedSite;
-use crate::service::versioned::load_versioned;
+use crate::service::versioned::{load_versioned, save_versioned};
 
 use super::labels::PinnedLabels;
 use super::state::{HostDeployState, StateChange};
@@ -76,6 +77,14 @@ impl DeployDirectory {
     /// As for [`load_versioned`].
     pub fn labels(&self) -> Result<Option<PinnedLabels>, Failure> {
         load_versioned(&self.path("labels"), "Remove it: the host then reads its labels from the mesh")
+    }
+
+    /// Gives labels to a host that founds a mesh, and so has no token.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn give_labels(&self, labels: HostLabels) -> Result<(), Failure> {
+        save_versioned(&self.path("labels"), &PinnedLabels { labels, ..PinnedLabels::default() })
     }
 
     /// A directory that is removed when it is dropped.

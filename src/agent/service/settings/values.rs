@@ -23,6 +23,11 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "noop" | "mesh.new_cluster" | "mesh.leave_on_exit" | "mesh.mesh_converged" | "mesh.no_network" => {
             json!(convert::boolean(node)?)
         }
+        "address" => json!(
+            text()?
+                .parse::<std::net::IpAddr>()
+                .map_err(|_| invalid("expected an IP address, without a port".to_owned()))?
+        ),
         "obey" => json!(text()?.parse::<ObeyedSite>().map_err(invalid)?),
         "removals" => json!(convert::removal_limit(node)?),
         "undo.versions" | "undo.files" | "undo.days" | "history.days" => json!(convert::count(node)?),

@@ -20,6 +20,7 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
             "",
             "The name of this host, if not that of the machine at the first start. Another name is another host.",
         ),
+        key_doc("address", "", "`facts.address`, if not the address of the default route."),
         key_doc("labels", "", "A map of names and values, for `hosts` and `facts.labels`."),
         key_doc("obey", "", "The site whose versions this host takes, as `mgmt deploy keys` prints it."),
         key_doc("noop", "false", "Report drift, and change nothing."),

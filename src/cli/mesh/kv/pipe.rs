@@ -5,13 +5,14 @@
 use std::io::{BufRead as _, Read, Write};
 use std::net::Shutdown;
 
+use mgmt_base::control::ControlStream;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::control::pipe_ends::PipeEnds;
-use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
 use serde::de::IgnoredAny;
 
 use crate::cli::args::keys;
+use crate::cli::reach::AgentReach;
 
 /// Bytes copied at a time.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -21,11 +22,15 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// # Errors
 /// There is no agent or mesh, the agent stops, or output cannot be written.
 pub(super) fn run(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
-    let mut stream = match pass_pipes(args) {
+    let agent = args.agent.reach()?;
+    if agent.remote().is_some() {
+        return copy_through_socket(&agent);
+    }
+    let mut stream = match pass_pipes(&agent) {
         Ok(stream) => stream,
         Err(failure) => {
             tracing::debug!("copying input and output, because they cannot be passed: {}", failure.message);
-            return copy_through_socket(args);
+            return copy_through_socket(&agent);
         }
     };
     match stream.next::<Option<i32>>()?.ok_or_else(agent_stopped)? {
@@ -39,18 +44,18 @@ fn agent_stopped() -> Failure {
 }
 
 /// Passes standard input and output to the agent. After a failure they are unused. An older agent closes the connection.
-fn pass_pipes(args: &keys::KvPipeArgs) -> Result<ControlStream, Failure> {
+fn pass_pipes(agent: &AgentReach) -> Result<ControlStream, Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Unavailable, error.to_string());
     let ends = PipeEnds::of_this_process().map_err(failed)?;
-    let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::PassPipes)?;
+    let mut stream = agent.connect()?.open_mesh_stream(MeshControlRequest::PassPipes)?;
     stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     ends.send(stream.socket()).map_err(failed)?;
     stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     Ok(stream)
 }
 
-fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
-    let mut stream = connect_to_agent(&args.host_dir)?.open_mesh_stream(MeshControlRequest::Pipe)?;
+fn copy_through_socket(agent: &AgentReach) -> Result<Exit, Failure> {
+    let mut stream = agent.connect()?.open_mesh_stream(MeshControlRequest::Pipe)?;
     stream.next::<IgnoredAny>()?.ok_or_else(agent_stopped)?;
     let mut reader = stream.into_inner();
     let mut writer = reader.get_ref().try_clone().map_err(|e| Failure::output(&e))?;
@@ -68,10 +73,14 @@ fn copy_through_socket(args: &keys::KvPipeArgs) -> Result<Exit, Failure> {
     out.write_all(&buffered).and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;
     match copy(reader.get_mut(), &mut out) {
         // A running agent ends the connection only after the last answer.
-        Ok(()) if end_of_input.try_recv().is_ok() && connect_to_agent(&args.host_dir).is_ok() => Ok(Exit::Done),
+        Ok(()) if end_of_input.try_recv().is_ok() && is_alive(agent) => Ok(Exit::Done),
         Ok(()) | Err(CopyError::Read) => Err(agent_stopped()),
         Err(CopyError::Write(error)) => Err(Failure::output(&error)),
     }
+}
+
+fn is_alive(agent: &AgentReach) -> bool {
+    agent.connect().is_ok_and(|client| agent.remote().is_none() || client.check_alive().is_ok())
 }
 
 enum CopyError {

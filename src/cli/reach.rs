@@ -1,0 +1,92 @@
+//! Chooses the agent that a command about the fleet talks to: that of `--via`, of `MGMT_VIA`, of this machine, or of a
+//! host that `mgmt enroll` has remembered. Commands about this host must not use it.
+
+pub(super) mod memory;
+mod relayed;
+
+use std::sync::Arc;
+
+use mgmt_base::control::{ControlClient, connect_to_agent};
+use mgmt_base::failure::{Exit, Failure};
+
+use crate::cli::args::{HostDirArgs, ReachArgs, ViaArgs};
+use crate::cli::login::{SshTarget, SudoPassword};
+
+use memory::KnownMesh;
+
+pub(super) use relayed::{RelayRequest, RelayRoute, RelayedAgent};
+
+/// The way to an agent.
+#[derive(Clone)]
+pub(super) enum AgentReach {
+    Local(HostDirArgs),
+    Remote(Arc<RelayedAgent>),
+}
+
+impl ReachArgs {
+    pub(super) fn reach(&self) -> Result<AgentReach, Failure> {
+        AgentReach::find(&self.via, &self.host_dir, self.via.site.as_deref())
+    }
+
+    /// A connection for one request.
+    pub(super) fn connect(&self) -> Result<ControlClient, Failure> {
+        self.reach()?.connect()
+    }
+}
+
+impl AgentReach {
+    /// `site` chooses among the remembered meshes.
+    pub(super) fn find(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>) -> Result<Self, Failure> {
+        let means_this_machine =
+            host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
+        if via.destination().is_some() || means_this_machine {
+            return Ok(Self::named(via, host_dir));
+        }
+        let sites = KnownMesh::sites()?;
+        if sites.is_empty() || connect_to_agent(host_dir).is_ok() {
+            return Ok(Self::Local(host_dir.clone()));
+        }
+        let site = match (site.and_then(|site| site.split(':').next()), &sites[..]) {
+            (Some(site), _) => site,
+            (None, [only]) => only,
+            (None, _) => {
+                let message = format!("several sites are known here: name one of {} with --site", sites.join(", "));
+                return Err(Failure::new(Exit::Usage, message));
+            }
+        };
+        let password = SudoPassword::new(via.sudo_password_file.clone());
+        Ok(match KnownMesh::load(site)? {
+            Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
+            None => Self::Local(host_dir.clone()),
+        })
+    }
+
+    /// The agent of `--via` or `MGMT_VIA`, or else that of this machine. Never a remembered one.
+    pub(super) fn named(via: &ViaArgs, host_dir: &HostDirArgs) -> Self {
+        let Some(destination) = via.destination() else { return Self::Local(host_dir.clone()) };
+        let route = RelayRoute::new(SshTarget { destination, port: None }, via.via_command.clone(), host_dir);
+        let password = SudoPassword::new(via.sudo_password_file.clone());
+        Self::Remote(Arc::new(RelayedAgent::new(vec![route], None, password)))
+    }
+
+    /// A connection for one request.
+    pub(super) fn connect(&self) -> Result<ControlClient, Failure> {
+        match self {
+            Self::Local(host_dir) => connect_to_agent(host_dir),
+            Self::Remote(agent) => {
+                let agent = Arc::clone(agent);
+                Ok(ControlClient::relayed(move |request| agent.open(request)))
+            }
+        }
+    }
+
+    pub(super) fn remote(&self) -> Option<&RelayedAgent> {
+        if let Self::Remote(agent) = self { Some(agent) } else { None }
+    }
+}
+
+impl ViaArgs {
+    fn destination(&self) -> Option<String> {
+        self.via.clone().or_else(|| std::env::var("MGMT_VIA").ok()).filter(|host| !host.is_empty())
+    }
+}

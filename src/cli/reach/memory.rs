@@ -1,0 +1,83 @@
+//! What the operator's machine remembers below `$XDG_CONFIG_HOME/mgmt`: in `meshes/SITE`, the way into a mesh.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use mgmt_agent::obeyed_site::check_name;
+use mgmt_agent::service::versioned::{load_versioned, save_versioned};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_resources::system::accounts::Accounts;
+use mgmt_resources::system::files::paths_in;
+use serde::{Deserialize, Serialize};
+
+use crate::cli::login::SshTarget;
+
+/// `HOME`, or else what the account files say.
+pub(in crate::cli) fn home_directory() -> Option<PathBuf> {
+    let own = || Some(Accounts::new().user(&rustix::process::getuid().as_raw().to_string()).ok()?.home);
+    std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()).or_else(own)
+}
+
+/// A directory with one file for each site.
+#[derive(Clone, Copy)]
+pub(in crate::cli) struct SiteMemory(pub(in crate::cli) &'static str);
+
+impl SiteMemory {
+    /// `None` for a user without a home, or with that of another user.
+    pub(in crate::cli) fn directory(self) -> Option<PathBuf> {
+        let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let directory = config.or_else(|| Some(home_directory()?.join(".config")))?.join("mgmt").join(self.0);
+        let is_foreign =
+            |error: std::io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory);
+        (!directory.read_dir().is_err_and(is_foreign)).then_some(directory)
+    }
+
+    pub(in crate::cli) fn sites(self) -> Result<Vec<String>, Failure> {
+        let Some(directory) = self.directory() else { return Ok(Vec::new()) };
+        let paths = paths_in(&directory).map_err(|error| Failure::path("read", &directory, &error))?;
+        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        Ok(names.filter(|name| check_name(name).is_ok()).map(str::to_owned).collect())
+    }
+
+    pub(in crate::cli) fn path(self, site: &str) -> Result<PathBuf, Failure> {
+        check_name(site).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let remedy = "there is no directory to remember sites in: set HOME or XDG_CONFIG_HOME";
+        Ok(self.directory().ok_or_else(|| Failure::new(Exit::CannotCreate, remedy))?.join(site))
+    }
+}
+
+const MESHES: SiteMemory = SiteMemory("meshes");
+
+/// The mesh of a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::cli) struct KnownMesh {
+    /// A host that answers with another id is not used: it may have lost its state, and founded a mesh of its own.
+    pub(in crate::cli) cluster: String,
+    /// The admins with their names, the one that has answered last first.
+    pub(in crate::cli) admins: Vec<(String, SshTarget)>,
+}
+
+impl KnownMesh {
+    pub(super) fn sites() -> Result<Vec<String>, Failure> {
+        MESHES.sites()
+    }
+
+    pub(in crate::cli) fn path(site: &str) -> Result<PathBuf, Failure> {
+        MESHES.path(site)
+    }
+
+    pub(in crate::cli) fn load(site: &str) -> Result<Option<Self>, Failure> {
+        load_versioned(&Self::path(site)?, "Remove it, and run `mgmt enroll` with the hosts again")
+    }
+
+    pub(in crate::cli) fn save(&self, site: &str) -> Result<(), Failure> {
+        save_versioned(&Self::path(site)?, self)
+    }
+
+    /// Saves later commands the wait for the hosts that have not answered.
+    pub(super) fn prefer(site: &str, target: &SshTarget) -> Result<(), Failure> {
+        let Some(mut mesh) = Self::load(site)? else { return Ok(()) };
+        mesh.admins.sort_by_key(|(_, other)| other != target);
+        mesh.save(site)
+    }
+}

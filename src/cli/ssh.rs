@@ -1,0 +1,148 @@
+//! Work on hosts that need nothing but sshd: `plan --ssh`, `apply --ssh`, and the steps of `mgmt enroll`.
+//!
+//! The operator's side logs in, brings this program to the host, and starts it there as a worker of root. Every host is
+//! surveyed before anything is changed.
+
+mod connection;
+mod hosts;
+mod program;
+pub(super) mod protocol;
+mod report;
+pub(super) mod run;
+pub(super) mod worker;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
+use mgmt_base::diagnostic::Escaped;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_name;
+use mgmt_site::fleet::Fleet;
+
+use crate::cli::args::SshArgs;
+use crate::cli::login::{Sharing, SshTarget, SudoPassword};
+
+use connection::WorkerConnection;
+use hosts::ListedHost;
+use program::Programs;
+use protocol::{Survey, WorkerRequest};
+
+pub(super) use report::{Setback, SetbackKind, Setbacks};
+
+const HOSTS_AT_ONCE: usize = 16;
+
+/// What every login of one command needs.
+pub(super) struct Access {
+    programs: Programs,
+    pub(super) password: SudoPassword,
+}
+
+/// A host that has answered.
+pub(super) struct SurveyedHost {
+    pub(super) target: SshTarget,
+    /// Those of the list.
+    pub(super) labels: HostLabels,
+    pub(super) survey: Survey,
+    pub(super) worker: WorkerConnection,
+}
+
+/// Calls `work` for all items, for some at the same time. The results have the order of the items.
+pub(super) fn in_parallel<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let items: Vec<_> = items.into_iter().enumerate().collect();
+    let (threads, items, results) =
+        (items.len().min(HOSTS_AT_ONCE), Mutex::new(items.into_iter()), Mutex::new(BTreeMap::new()));
+    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while let Some((number, item)) = next() {
+                    let result = work(item);
+                    results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
+                }
+            });
+        }
+    });
+    results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+}
+
+impl Access {
+    pub(super) fn new(programs: &[PathBuf], password_file: Option<PathBuf>) -> Result<Self, Failure> {
+        crate::cli::graph::source::raise_file_limit();
+        Ok(Self { programs: Programs::read(programs)?, password: SudoPassword::new(password_file) })
+    }
+
+    /// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
+    pub(super) fn survey(
+        &self,
+        list: &str,
+        choice: Option<&HostSelector>,
+    ) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
+        let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
+        let mut listed = hosts::read(list)?;
+        // The name of a bare address is known only after the login.
+        listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
+        let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
+        for (name, result) in in_parallel(listed, |host| (host.shown_name(), self.survey_one(host))) {
+            match result {
+                Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
+                Ok(_) => {}
+                Err(setback) => setbacks.add(&name, setback),
+            }
+        }
+        if hosts.is_empty() && setbacks.is_empty() {
+            let choice = choice.map(ToString::to_string).unwrap_or_default();
+            return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
+        }
+        check_distinct(&hosts).map(|()| (hosts, setbacks))
+    }
+
+    fn survey_one(&self, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
+        let ListedHost { name, target, labels } = listed;
+        let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, self, Sharing::AsConfigured)?);
+        let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
+        // A host must not pass for another one, whose secrets would be encrypted for it.
+        let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
+        if !is_valid || name.is_some_and(|name| !host_name::is_same_host(&name, &survey.name)) {
+            return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
+        }
+        Ok((SurveyedHost { target, labels, survey, worker }, is_named))
+    }
+}
+
+fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
+    let (mut names, mut machines) = (BTreeMap::new(), BTreeMap::new());
+    for SurveyedHost { target, survey, .. } in hosts {
+        let message = if let Some(other) =
+            machines.insert(&survey.machine_id, target).filter(|_| !survey.machine_id.is_empty())
+        {
+            format!(
+                "{other} and {target} have the same machine id. List a host only once. On a clone, run: \
+                 rm /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup"
+            )
+        } else if let Some(other) = names.insert(&survey.name, target) {
+            format!("{other} and {target} are both called {}: give them names, as NAME=TARGET", survey.name)
+        } else {
+            continue;
+        };
+        return Err(Failure::new(Exit::Usage, Escaped(&message)));
+    }
+    Ok(())
+}
+
+/// The facts of the hosts of `--ssh`, with their names and labels as `apply --ssh` has them.
+pub(super) fn survey_fleet(args: &SshArgs, list: &str, password_file: Option<PathBuf>) -> Result<Fleet, Failure> {
+    let (hosts, setbacks) = Access::new(&args.program, password_file)?.survey(list, None)?;
+    let mut fleet = Fleet::default();
+    for SurveyedHost { labels, mut survey, .. } in hosts {
+        survey.labels.extend(labels);
+        survey.facts.insert("labels".to_owned(), mgmt_base::json::to_json(survey.labels));
+        fleet.hosts.insert(survey.name, survey.facts.into());
+    }
+    fleet.silent.extend(setbacks.iter().map(|(name, setback)| (name.clone(), setback.why.clone())));
+    Ok(fleet)
+}

@@ -1,0 +1,153 @@
+//! Reads a list of hosts: from the command line, a `fleet.yaml`, a file with one on each line, or an inventory of Ansible.
+
+mod inventory;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use mgmt_agent::deploy::signed::selector::HostLabels;
+use mgmt_base::diagnostic::{Escaped, GraphProblem};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_name;
+use mgmt_site::document;
+use mgmt_site::fleet::Fleet;
+use serde::Deserialize as _;
+
+use crate::cli::login::SshTarget;
+
+const FILE_ENDINGS: [&str; 5] = [".yaml", ".yml", ".ini", ".txt", ".json"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ListedHost {
+    /// `None` for a bare address: the host keeps the name of its machine.
+    pub(super) name: Option<String>,
+    pub(super) target: SshTarget,
+    pub(super) labels: HostLabels,
+}
+
+impl ListedHost {
+    /// `[NAME=][USER@]TARGET[:PORT]`
+    fn parse(entry: &str) -> Result<Self, String> {
+        let (name, login) =
+            entry.split_once('=').map_or((None, entry), |(name, login)| (Some(name.trim()), login.trim()));
+        let (user, place) = login.rsplit_once('@').map_or((None, login), |(user, place)| (Some(user), place));
+        let (host, port) =
+            match place.rsplit_once(':').filter(|_| place.parse::<IpAddr>().is_err() && !place.ends_with(']')) {
+                Some((host, port)) => (host, Some(port.parse().map_err(|_| format!("'{entry}' has no valid port"))?)),
+                None => (place, None),
+            };
+        Self::new(name, user, host.trim_start_matches('[').trim_end_matches(']'), port)
+    }
+
+    fn new(name: Option<&str>, user: Option<&str>, host: &str, port: Option<u16>) -> Result<Self, String> {
+        let is_word = |word: &str| {
+            let is_plain = |letter: char| letter.is_ascii_alphanumeric() || ".-_:%@\\".contains(letter);
+            !word.is_empty() && !word.starts_with('-') && word.chars().all(is_plain)
+        };
+        let destination = user.map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"));
+        if !is_word(host) || !user.is_none_or(is_word) {
+            return Err(format!("'{destination}' is no host: write [NAME=][USER@]TARGET[:PORT]"));
+        }
+        let name = name.or(Some(host)).filter(|name| name.parse::<IpAddr>().is_err());
+        let name =
+            name.map(|name| host_name::resolve(Some(name), None)).transpose().map_err(|failure| failure.message)?;
+        if name.as_deref().is_some_and(|name| host_name::is_same_host(name, "localhost")) {
+            return Err("localhost is no name for a host of a fleet: write NAME=localhost".to_owned());
+        }
+        Ok(Self { name, target: SshTarget { destination, port }, labels: HostLabels::new() })
+    }
+
+    pub(super) fn shown_name(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.target.to_string())
+    }
+}
+
+/// The hosts of a list, in its order.
+pub(super) fn read(list: &str) -> Result<Vec<ListedHost>, Failure> {
+    let usage = |why: String| Failure::new(Exit::Usage, Escaped(&why));
+    let is_name_of_file = list.contains('/') || FILE_ENDINGS.iter().any(|ending| list.to_lowercase().ends_with(ending));
+    let hosts = if is_name_of_file || Path::new(list).is_file() { of_file(list) } else { of_entries(list.split(',')) };
+    let (hosts, mut names) = (hosts.map_err(usage)?, BTreeMap::new());
+    for host in &hosts {
+        if let Some(other) = names.insert(host.shown_name(), &host.target) {
+            return Err(usage(format!("{} is in the list twice, for {other} and {}", host.shown_name(), host.target)));
+        }
+    }
+    if hosts.is_empty() { Err(usage(format!("the list '{list}' has no hosts"))) } else { Ok(hosts) }
+}
+
+fn of_entries<'a>(entries: impl Iterator<Item = &'a str>) -> Result<Vec<ListedHost>, String> {
+    entries.map(str::trim).filter(|entry| !entry.is_empty()).map(ListedHost::parse).collect()
+}
+
+fn of_file(name: &str) -> Result<Vec<ListedHost>, String> {
+    let (path, describe) = (Path::new(name), |problem: GraphProblem| problem.line(name).to_string());
+    if path.is_dir() {
+        return inventory::read(path);
+    }
+    let bytes = document::read(path).map_err(describe)?;
+    let text = document::decode(&bytes).map_err(describe)?;
+    let lines = || text.lines().map(|line| line.split('#').next().unwrap_or_default().trim_end());
+    let is_script = text.starts_with("#!") && path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
+    let is_entry = |line: &str| !line.trim().contains(' ') && !line.contains(['[', '{']) && !line.ends_with(':');
+    if is_script {
+        inventory::read(path)
+    } else if lines().any(|line| line.starts_with("hosts:")) {
+        of_fleet(&bytes).map_err(describe)?.map_err(|why| format!("{name}: {why}"))
+    } else if lines().all(is_entry) {
+        of_entries(lines()).map_err(|why| format!("{name}: {why}"))
+    } else {
+        inventory::read(path)
+    }
+}
+
+/// `address` is no target: a host behind NAT reports one that leads elsewhere.
+fn of_fleet(bytes: &[u8]) -> Result<Result<Vec<ListedHost>, String>, GraphProblem> {
+    let fleet = Fleet::parse(bytes)?;
+    let host = |(name, login): &(String, Option<String>)| {
+        let host = ListedHost::parse(&format!("{name}={}", login.as_ref().unwrap_or(name)))?;
+        let labels = HostLabels::deserialize(&fleet.hosts[name]["labels"]).map_err(|error| error.to_string())?;
+        Ok(ListedHost { labels, ..host })
+    };
+    Ok(fleet.logins.iter().map(host).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(list: &str) -> String {
+        let show =
+            |host: &ListedHost| format!("{:?} {} {:?}", host.name.as_deref().unwrap_or("-"), host.target, host.labels);
+        read(list).map_or_else(|failure| failure.message, |hosts| hosts.iter().map(show).collect::<Vec<_>>().join("; "))
+    }
+
+    #[test]
+    fn entries_are_hosts_or_refused() {
+        let lists = [
+            "Web_1, db=ops@10.0.0.1:2222,,::1,v6=[fe80::1]:22",
+            "a,A",
+            "localhost",
+            "a=-oProxyCommand=x",
+            "a;reboot",
+            "a:b",
+            ",",
+            "missing.yaml",
+        ];
+        expect_test::expect![[r#""#]].assert_eq(&lists.map(shown).join("\n"));
+    }
+
+    #[test]
+    fn files_are_read_as_people_save_them() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let of_text = |text: &str| {
+            std::fs::write(file.path(), text).unwrap();
+            shown(file.path().to_str().unwrap())
+        };
+        assert_eq!(of_text("\u{feff}# all\r\nb # first\r\n\r\na=root@c\r\n"), r#""b" b {}; "a" root@c {}"#);
+        let fleet = "\u{feff}hosts:\r\n  b: {ssh: 'ops@c:23', labels: {tier: 1}}\r\n  A: {address: 10.0.2.15}\r\n";
+        assert_eq!(of_text(fleet), r#""b" ops@c port 23 {"tier": "1"}; "a" a {}"#);
+    }
+}

@@ -1,0 +1,175 @@
+//! Applies a site on hosts that have planned it, and fetches each result, also over a new connection.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::failure::{Exit, Failure, print_message};
+use mgmt_base::plural::some_of;
+use mgmt_base::time::unix_ms;
+use tokio::time::Instant;
+
+use crate::cli::graph::apply::ApplySummary;
+use crate::cli::login::Sharing;
+use crate::cli::operate::dialog::print_line;
+use crate::cli::ssh::connection::WorkerConnection;
+use crate::cli::ssh::protocol::{ApplyJob, JobState, WorkerRequest};
+use crate::cli::ssh::{Access, Setback, SetbackKind, SurveyedHost, in_parallel};
+
+use super::{PlannedHost, SshRun, host_options};
+
+/// How long a host that was lost during its apply is tried again.
+const RECONNECT_TIME: Duration = Duration::from_secs(60);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// A run that a lost worker was just starting appears within this time.
+const START_TIME: Duration = Duration::from_secs(5);
+/// After this time, a slow host is named.
+const NAMED_AFTER: Duration = Duration::from_secs(10);
+/// The hosts that go alone, each for another set of changes. A fleet of unlike hosts must not be done one by one.
+const ALONE_MAX: usize = 5;
+/// As on the host: let resources finish, cancel them, kill them. The next signal ends the wait.
+const STOPS_MAX: usize = 3;
+
+/// The signals so far.
+static STOPS: AtomicUsize = AtomicUsize::new(0);
+
+/// The host with the most changes among those whose changes no host has tried.
+pub(super) fn next_alone(hosts: &[PlannedHost], tried: &BTreeSet<String>) -> Option<usize> {
+    let is_open = |host: &PlannedHost| {
+        host.applied.is_none() && host.plan.summary.changes > 0 && !tried.contains(&host.plan.summary.group)
+    };
+    let open = hosts.iter().enumerate().filter(|(_, host)| is_open(host) && tried.len() < ALONE_MAX);
+    let best = open.min_by_key(|(_, PlannedHost { plan, .. })| {
+        (plan.summary.resources(PlannedOutcome::Fails).next().is_some(), std::cmp::Reverse(plan.summary.changes))
+    });
+    best.map(|(number, _)| number)
+}
+
+pub(super) fn apply_all(run: &mut SshRun, job: &ApplyJob) -> Result<(), Failure> {
+    count_signals().map_err(|error| Failure::new(Exit::Unavailable, format!("cannot handle signals: {error}")))?;
+    let (mut tried, mut stopped_at) = (BTreeSet::new(), None);
+    while let Some(number) = next_alone(&run.hosts, &tried).filter(|_| stopped_at.is_none()) {
+        let host = &mut run.hosts[number];
+        let name = host.host.survey.name.clone();
+        if let Err(setback) = apply_host(host, &run.access, job).and_then(|()| check_login(&host.host, &run.access)) {
+            run.setbacks.add(&name, setback);
+            stopped_at = Some((number, name));
+        } else if host.applied.as_ref().is_some_and(|applied| applied.paused == 0) {
+            // A pause may have kept the very change from this host that does harm.
+            tried.insert(host.plan.summary.group.clone());
+        }
+    }
+    let rest = run.hosts.iter_mut().enumerate();
+    let rest =
+        rest.filter(|(number, host)| host.applied.is_none() && stopped_at.as_ref().is_none_or(|(at, _)| at != number));
+    let results = in_parallel(rest, |(_, host)| {
+        let result = match &stopped_at {
+            Some((_, first)) if STOPS.load(Ordering::Relaxed) == 0 => {
+                Err(SetbackKind::NotStarted.because(format!("{first} went first. To leave it out, use --on")))
+            }
+            _ => apply_host(host, &run.access, job),
+        };
+        (host.host.survey.name.clone(), result)
+    });
+    for (name, result) in results {
+        result.unwrap_or_else(|setback| run.setbacks.add(&name, setback));
+    }
+    if run.output.is_data() {
+        return Ok(());
+    }
+    let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
+    let paused = some_of(paused.map(|host| &host.host.survey.name));
+    if !paused.is_empty() {
+        print_line(format!("paused resources were left alone on {paused}"))?;
+    }
+    run.setbacks.print()
+}
+
+/// From now on, signals are passed on to the hosts. Without that, a host would continue after ^C.
+fn count_signals() -> std::io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let mut signals = runtime.block_on(async { ProcessSignals::listen() })?;
+    let count = move || {
+        loop {
+            runtime.block_on(signals.next());
+            print_message(match STOPS.fetch_add(1, Ordering::Relaxed) {
+                0 => "\nRunning resources finish, and no others start. Another ^C cancels them.\n",
+                1 => "\nRunning resources are cancelled. Another ^C kills them.\n",
+                _ => "\nRunning resources are killed. Another ^C ends the wait for the hosts.\n",
+            });
+        }
+    };
+    std::thread::Builder::new().spawn::<_, ()>(count).map(drop)
+}
+
+/// A login that was open before the change would outlast a firewall or a setting of sshd that locks everyone out.
+fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
+    let open = || WorkerConnection::open(&host.target, access, Sharing::NewConnection);
+    // sshd may be restarting.
+    let second_try = |_| {
+        std::thread::sleep(2 * RECONNECT_INTERVAL);
+        open()
+    };
+    open().or_else(second_try).map(drop).map_err(|setback| {
+        SetbackKind::Failed.because(format!("it has converged, but a new login does not work: {}", setback.why))
+    })
+}
+
+fn apply_host(planned: &mut PlannedHost, access: &Access, job: &ApplyJob) -> Result<(), Setback> {
+    if STOPS.load(Ordering::Relaxed) > 0 {
+        return Err(SetbackKind::NotStarted.because("interrupted"));
+    }
+    let (host, run) = (&mut planned.host, format!("{}-{}", unix_ms(), std::process::id()));
+    let job = ApplyJob { options: host_options(host, &job.options), ..job.clone() };
+    match host.worker.ask::<()>(&WorkerRequest::Start { run: run.clone(), job }) {
+        Err(setback) if setback.kind != SetbackKind::NotReached => return Err(setback),
+        _ => {}
+    }
+    let applied = planned.applied.insert(await_result(host, access, &run)?);
+    if applied.problems.is_empty() { Ok(()) } else { Err(SetbackKind::Failed.because(applied.problems.join("\n"))) }
+}
+
+fn await_result(host: &mut SurveyedHost, access: &Access, run: &str) -> Result<ApplySummary, Setback> {
+    let (start, mut heard_at, mut running_at, mut is_named) = (Instant::now(), Instant::now(), Instant::now(), false);
+    let unknown =
+        |why: &str| SetbackKind::Unknown.because(format!("{why}. `mgmt plan --ssh` shows what is left to do"));
+    loop {
+        let stops = STOPS.load(Ordering::Relaxed);
+        if stops > STOPS_MAX {
+            return Err(unknown("the wait was ended"));
+        }
+        match host.worker.ask(&WorkerRequest::Await { run: run.to_owned(), stops }) {
+            Ok(JobState::Ended(result)) => return result.map_err(|why| SetbackKind::Failed.because(why)),
+            Ok(JobState::Running) => (heard_at, running_at) = (Instant::now(), Instant::now()),
+            Ok(JobState::Absent) if running_at.elapsed() > START_TIME => {
+                return Err(unknown("the apply has left no result: it was killed, or the host has rebooted"));
+            }
+            Ok(JobState::Absent) => {}
+            Err(lost) if lost.kind != SetbackKind::NotReached => return Err(unknown(&lost.why)),
+            Err(mut lost) => {
+                if stops == 0 {
+                    tracing::warn!("{}: the connection is lost; trying again", host.survey.name);
+                }
+                host.worker = loop {
+                    if heard_at.elapsed() > RECONNECT_TIME || STOPS.load(Ordering::Relaxed) > STOPS_MAX {
+                        return Err(unknown(&format!(
+                            "the apply was started, and the connection is lost: {}",
+                            lost.why
+                        )));
+                    }
+                    match WorkerConnection::open(&host.target, access, Sharing::NewConnection) {
+                        Ok(worker) => break worker,
+                        Err(setback) => lost = setback,
+                    }
+                    std::thread::sleep(RECONNECT_INTERVAL);
+                };
+                running_at = Instant::now();
+            }
+        }
+        if start.elapsed() > NAMED_AFTER && !std::mem::replace(&mut is_named, true) {
+            print_message(format_args!("waiting for {}\n", host.survey.name));
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! `mgmt ssh-worker`: the end of `--ssh` and `enroll` on the host. It runs as root, and answers one request at a time.
+//!
+//! What is not yet the host's lies in `PREFIX/.ssh`: the locks, copies of sites, and the results of runs.
+
+mod enrollment;
+mod job;
+mod lock;
+mod network;
+mod site;
+mod survey;
+
+use std::io::{self, BufRead as _, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+
+use mgmt_agent::progress::ProgressLine;
+use mgmt_base::control::mesh::MeshControlReply;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::json::to_json;
+use mgmt_resources::system::files::paths_in;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::cli::args::SshWorkerArgs;
+use crate::cli::login::MARKER;
+
+use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest};
+use lock::HostLock;
+use network::Echoes;
+use site::StagedSite;
+
+const PREFIX: &str = "/var/lib/mgmt";
+const WORK_DIRECTORY: &str = "/var/lib/mgmt/.ssh";
+/// The heartbeats that may be missed.
+const SILENT_BEATS_MAX: u32 = 6;
+
+#[derive(Default)]
+struct Worker {
+    /// From the survey.
+    name: Option<String>,
+    lock: Option<HostLock>,
+    site: Option<StagedSite>,
+    echoes: Echoes,
+}
+
+pub(in crate::cli) fn run(args: &SshWorkerArgs, progress: ProgressLine, start: Instant) -> Result<Exit, Failure> {
+    // Commands start as they do in the service, whoever has logged in.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    std::env::set_current_dir("/").map_err(|error| Failure::path("enter", Path::new("/"), &error))?;
+    if let Some(directory) = &args.job {
+        return job::run(directory, progress, start);
+    }
+    let say = |text: &dyn std::fmt::Display| {
+        writeln!(io::stdout(), "{MARKER}{text}").map_err(|error| Failure::output(&error))
+    };
+    say(&WORKER_GREETING)?;
+    if let Err(error) = remove_old_programs() {
+        tracing::warn!("cannot remove older programs: {error}");
+    }
+    let (mut worker, lines) = (Worker::default(), read_lines());
+    while let Ok(line) = lines.recv_timeout(HEARTBEAT_INTERVAL * SILENT_BEATS_MAX) {
+        if !line.trim().is_empty() {
+            // The error of the parser could quote a token.
+            let request =
+                serde_json::from_str(&line).map_err(|_| Failure::new(Exit::Outdated, "the request is not valid"));
+            let answer = request.and_then(|request| worker.answer(request));
+            say(&to_json(answer.map_or_else(MeshControlReply::failed, MeshControlReply::Ok)))?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn read_lines() -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        loop {
+            let mut line = String::new();
+            let read = io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line);
+            // Half a request is none.
+            if read.is_err() || !line.ends_with('\n') || sender.send(line).is_err() {
+                return;
+            }
+        }
+    });
+    lines
+}
+
+/// Keeps this program and the newest other one. A draft may be the upload of another operator, unless it is old.
+fn remove_old_programs() -> io::Result<()> {
+    const DRAFT_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(3600);
+    let own = std::env::current_exe()?;
+    let is_named_by_hash = |path: &Path| path.file_name().is_some_and(|name| name.len() == 64);
+    let Some(directory) = own.parent().filter(|_| is_named_by_hash(&own)) else { return Ok(()) };
+    let age = |path: PathBuf| {
+        Some((mgmt_engine::Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).ok()?, path))
+    };
+    let mut others: Vec<_> = paths_in(directory)?.into_iter().filter(|path| *path != own).filter_map(age).collect();
+    others.sort();
+    let (programs, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, path)| is_named_by_hash(path));
+    let is_draft = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"draft-"));
+    let drafts = rest.into_iter().filter(|(age, path)| *age > DRAFT_AGE_MAX && is_draft(path));
+    programs.into_iter().skip(1).chain(drafts).try_for_each(|(_, path)| std::fs::remove_file(path))
+}
+
+fn out_of_order() -> Failure {
+    Failure::new(Exit::Bug, "the requests are out of order")
+}
+
+impl Worker {
+    fn host_dir(&self) -> Result<HostDir, Failure> {
+        Ok(HostDir { hostname: self.name.clone().ok_or_else(out_of_order)?, prefix: PREFIX.into() })
+    }
+
+    /// For a request that changes the host.
+    fn locked_host_dir(&self) -> Result<HostDir, Failure> {
+        self.lock.as_ref().ok_or_else(out_of_order).and_then(|_| self.host_dir())
+    }
+
+    fn answer(&mut self, request: WorkerRequest) -> Result<Value, Failure> {
+        Ok(match request {
+            WorkerRequest::Survey { name } => {
+                self.name = Some(survey::choose_name(name)?);
+                to_json(survey::survey(&self.host_dir()?)?)
+            }
+            WorkerRequest::Lock { wait } => {
+                self.lock = Some(HostLock::for_operator(wait)?);
+                Value::Null
+            }
+            WorkerRequest::Stage { list, contents } => match StagedSite::new(&self.host_dir()?, list, &contents)? {
+                Ok(site) => {
+                    self.site = Some(site);
+                    Value::Array(Vec::new())
+                }
+                Err(lacking) => to_json(lacking),
+            },
+            WorkerRequest::Plan { options } => {
+                to_json(self.site.as_ref().ok_or_else(out_of_order)?.plan(&self.host_dir()?, &options)?)
+            }
+            WorkerRequest::Start { run, job } => {
+                job::start(&self.locked_host_dir()?, self.site.take().ok_or_else(out_of_order)?, &run, job)?;
+                // The run has a lock of its own. This worker may outlive its connection.
+                self.lock = None;
+                Value::Null
+            }
+            WorkerRequest::Await { run, stops } => to_json(job::await_end(&run, stops)?),
+            WorkerRequest::Echo(addresses) => to_json(self.echoes.listen_at(&addresses)?),
+            WorkerRequest::Probe(addresses) => to_json(network::probe(&addresses)?),
+            WorkerRequest::Enroll(enrollment) => {
+                self.echoes.listen_at(&[])?;
+                to_json(enrollment::enroll(&self.locked_host_dir()?, &enrollment)?)
+            }
+            WorkerRequest::Upgrade => to_json(enrollment::upgrade(&self.locked_host_dir()?)?),
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! An apply that outlives its login. It runs as the unit `mgmt-apply`, and leaves its result in the directory of its run.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use mgmt_agent::progress::ProgressLine;
+use mgmt_agent::service::versioned::{load_versioned, save_versioned};
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_base::host_name;
+use mgmt_engine::Clock;
+use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in};
+use rustix::process::{Signal, kill_process};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::cli::args::CliCommand;
+use crate::cli::graph::apply::{self, ApplySummary};
+use crate::cli::ssh::protocol::{ApplyJob, JobState};
+
+use super::lock::HostLock;
+use super::site::{StagedSite, applied_site, parse_command, relative_to};
+use super::{PREFIX, WORK_DIRECTORY};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// One request waits this long, so that the operator can pass on a ^C.
+const AWAIT_TIME: Duration = Duration::from_millis(300);
+const START_TIME_MAX: Duration = Duration::from_secs(30);
+/// The results of runs, and the copies of workers that were killed, are removed after this time.
+const KEPT_TIME: Duration = Duration::from_secs(86_400);
+/// That of a service.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DAMAGED: &str = "Apply again";
+
+/// The file `job` of a run. It may have the values of `--set`, and is removed when the run has read it.
+#[derive(Serialize, Deserialize)]
+struct JobFile {
+    hostname: String,
+    graph: String,
+    job: ApplyJob,
+}
+
+fn run_directory(run: &str) -> Result<PathBuf, Failure> {
+    let is_valid = run.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    is_valid.then(|| Path::new(WORK_DIRECTORY).join(format!("run-{run}"))).ok_or_else(super::out_of_order)
+}
+
+pub(super) fn remove_old_directories() -> io::Result<()> {
+    let age = |path: &Path| Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).ok();
+    let paths = paths_in(Path::new(WORK_DIRECTORY))?.into_iter();
+    let mut old = paths.filter(|path| path.is_dir() && age(path).is_some_and(|age| age > KEPT_TIME));
+    old.try_for_each(|path| ignore_missing(fs::remove_dir_all(path)))
+}
+
+/// Returns when the run holds its lock.
+pub(super) fn start(host_dir: &HostDir, site: StagedSite, run: &str, job: ApplyJob) -> Result<(), Failure> {
+    let directory = run_directory(run)?;
+    let file = JobFile { hostname: host_dir.hostname.clone(), graph: site.graph, job };
+    save_versioned(&site.directory.path().join("job"), &file)?;
+    fs::rename(site.directory.keep(), &directory).map_err(|error| Failure::path("create", &directory, &error))?;
+    let cannot =
+        |why: &dyn std::fmt::Display| Failure::new(Exit::Unavailable, format!("cannot start the apply: {why}"));
+    spawn(&directory).map_err(|error| cannot(&error))?;
+    let deadline = Instant::now() + START_TIME_MAX;
+    while HostLock::process_of(run)?.is_none() && !directory.join("result").exists() && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn spawn(directory: &Path) -> io::Result<()> {
+    let has_systemd = matches!(sd_notify::booted(), Ok(true));
+    let mut command = Command::new(if has_systemd { "systemd-run" } else { "env" });
+    // SELinux lets systemd start `env`, but no program below /var. Daemons that commands start live on.
+    let unit = ["--quiet", "--collect", "--unit=mgmt-apply", "--property=KillMode=process", "/usr/bin/env"];
+    command.args(unit.into_iter().filter(|_| has_systemd)).arg(std::env::current_exe()?);
+    command.args(["ssh-worker", "--job"]).arg(directory).env_clear().env("PATH", PATH).stdin(Stdio::null());
+    if !has_systemd {
+        return command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop);
+    }
+    match command.output()? {
+        output if output.status.success() => Ok(()),
+        output => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    }
+}
+
+pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
+    let (directory, deadline) = (run_directory(run)?, Instant::now() + AWAIT_TIME);
+    loop {
+        // In this order: a run writes its result before it releases the lock.
+        let process = HostLock::process_of(run)?;
+        let result = load_versioned(&directory.join("result"), DAMAGED)?;
+        // A file for each signal, so that a request which is repeated over a new connection sends none twice.
+        let is_new = |number: &usize| File::create_new(directory.join(format!("stop-{number}"))).is_ok();
+        match (process, result) {
+            (None, Some(result)) => return Ok(JobState::Ended(result)),
+            // It may have ended just now.
+            (Some(process), None) if (0..stops).any(|number| is_new(&number)) => {
+                kill_process(process, Signal::TERM).ok();
+            }
+            _ => {}
+        }
+        if Instant::now() >= deadline {
+            return Ok(if process.is_some() { JobState::Running } else { JobState::Absent });
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// The process of a run.
+pub(super) fn run(directory: &Path, progress: ProgressLine, start: Instant) -> Result<Exit, Failure> {
+    // Under systemd, it leads a session already.
+    rustix::process::setsid().ok();
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
+    let lock = HostLock::for_run(name.trim_start_matches("run-"));
+    let result = lock.as_ref().map_err(Clone::clone).and_then(|_| apply_site(directory, progress, start));
+    save_versioned(&directory.join("result"), &result.map_err(|failure| failure.message))?;
+    Ok(Exit::Done)
+}
+
+fn apply_site(directory: &Path, progress: ProgressLine, start: Instant) -> Result<ApplySummary, Failure> {
+    let file: JobFile = load_versioned(&directory.join("job"), DAMAGED)?.ok_or_else(super::out_of_order)?;
+    let host_dir = HostDir { hostname: file.hostname, prefix: PREFIX.into() };
+    let (site, replaced) = (applied_site(&host_dir), directory.join("replaced"));
+    let install = || {
+        fs::remove_file(directory.join("job"))?;
+        host_name::remember(&host_dir.prefix, &host_dir.hostname)?;
+        create_private_directories(&host_dir.path().join("ssh"))?;
+        ignore_missing(fs::rename(&site, &replaced))?;
+        fs::rename(directory.join("site"), &site)?;
+        ignore_missing(fs::remove_dir_all(&replaced))
+    };
+    install().map_err(|error| Failure::path("replace", &site, &error))?;
+    let CliCommand::Apply(args) = parse_command("apply", &host_dir, &site.join(&file.graph), &file.job.options)? else {
+        return Err(super::out_of_order());
+    };
+    relative_to(&site, &apply::run_unattended(&args, file.job.operator, progress, start)?)
+}

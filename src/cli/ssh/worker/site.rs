@@ -1,0 +1,169 @@
+//! The copy of a site on the host, and its plan. The copy of the last apply stays in `PREFIX/NAME/ssh/site`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use clap::Parser as _;
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
+use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
+use mgmt_agent::run::plan::PlannedResult;
+use mgmt_base::diagnostic::Severity;
+use mgmt_base::diff::format_diff;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::host_dir::HostDir;
+use mgmt_resources::system::files::create_private_directories;
+use mgmt_site::assemble::AssembledGraph;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::cli::args::{CliArgs, CliCommand};
+use crate::cli::graph::plan::{self, GraphPlan};
+use crate::cli::ssh::protocol::SitePlan;
+
+use super::WORK_DIRECTORY;
+
+/// The lines of a plan that are shown. `--json` has all resources.
+const LINES_MAX: usize = 200;
+
+pub(super) struct StagedSite {
+    /// Has the copy as `site`.
+    pub(super) directory: tempfile::TempDir,
+    /// The path of the graph in the site.
+    pub(super) graph: String,
+}
+
+pub(super) fn applied_site(host_dir: &HostDir) -> PathBuf {
+    host_dir.path().join("ssh/site")
+}
+
+/// The arguments of `plan` or `apply` for this host.
+pub(super) fn parse_command(
+    verb: &str,
+    host_dir: &HostDir,
+    graph: &Path,
+    options: &[String],
+) -> Result<CliCommand, Failure> {
+    let (graph, prefix) = (graph.to_string_lossy(), host_dir.prefix.to_string_lossy());
+    let words = ["mgmt", verb, &graph, "--hostname", &host_dir.hostname, "--prefix", &prefix];
+    let args = CliArgs::try_parse_from(words.into_iter().chain(options.iter().map(String::as_str)));
+    args.map(|args| args.verb).map_err(|error| Failure::new(Exit::Usage, error))
+}
+
+/// Makes the paths of a copy relative, so that they are those of the operator's folder, and equal on all hosts.
+pub(super) fn relative_to<T: Serialize + DeserializeOwned>(site: &Path, value: &T) -> Result<T, Failure> {
+    let text = serde_json::to_string(value).map(|text| text.replace(&format!("{}/", site.display()), ""));
+    text.and_then(|text| serde_json::from_str(&text)).map_err(|error| Failure::new(Exit::Bug, error))
+}
+
+impl StagedSite {
+    /// Returns the hashes of the files that are neither sent nor in the applied site, if there are any.
+    pub(super) fn new(
+        host_dir: &HostDir,
+        list: BundleList,
+        sent: &BTreeMap<ContentHash, String>,
+    ) -> Result<Result<Self, BTreeSet<ContentHash>>, Failure> {
+        let work = Path::new(WORK_DIRECTORY);
+        let stage = || {
+            create_private_directories(work)?;
+            super::job::remove_old_directories()?;
+            let directory = tempfile::Builder::new().prefix("site-").tempdir_in(work)?;
+            let lacking = unpack(&list, &applied_site(host_dir), sent, &directory.path().join("site"))?;
+            Ok(if lacking.is_empty() { Ok(Self { directory, graph: list.graph.clone() }) } else { Err(lacking) })
+        };
+        stage().map_err(|error: io::Error| Failure::path("copy the site to", work, &error))
+    }
+
+    pub(super) fn plan(&self, host_dir: &HostDir, options: &[String]) -> Result<SitePlan, Failure> {
+        let site = self.directory.path().join("site");
+        let CliCommand::Plan(args) = parse_command("plan", host_dir, &site.join(&self.graph), options)? else {
+            return Err(super::out_of_order());
+        };
+        let mut warnings = Vec::new();
+        let planned = plan::make(&args, Some(&applied_site(host_dir).join(&self.graph)), |assembled| {
+            warnings = problems(assembled, Severity::Warning);
+            check_graph(assembled, &site)
+        });
+        match planned {
+            Ok(planned) => {
+                relative_to(&site, &describe(&planned.ok_or_else(super::out_of_order)?, &host_dir.hostname, warnings))
+            }
+            Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.message)?)),
+        }
+    }
+}
+
+/// A file that has not changed is linked, so it keeps its time.
+fn unpack(
+    list: &BundleList,
+    old: &Path,
+    sent: &BTreeMap<ContentHash, String>,
+    new: &Path,
+) -> io::Result<BTreeSet<ContentHash>> {
+    let mut lacking = BTreeSet::new();
+    fs::create_dir(new)?;
+    for (name, entry) in &list.entries {
+        let (before, path) = (old.join(name), new.join(name));
+        match entry {
+            BundleEntry::Directory => fs::create_dir(path)?,
+            BundleEntry::Link(target) => std::os::unix::fs::symlink(target, path)?,
+            BundleEntry::File { hash, executable, .. } => {
+                let mode = if *executable { 0o755 } else { 0o644 };
+                let is_alike = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o7777 == mode;
+                let is_same = before.symlink_metadata().is_ok_and(is_alike)
+                    && fs::read(&before).is_ok_and(|bytes| ContentHash::of(bytes) == *hash);
+                if is_same && fs::hard_link(&before, &path).is_ok() {
+                    continue;
+                }
+                match sent.get(hash).and_then(|text| BASE64_STANDARD.decode(text).ok()) {
+                    Some(bytes) => fs::write(&path, bytes)
+                        .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))?,
+                    None => _ = lacking.insert(*hash),
+                }
+            }
+        }
+    }
+    Ok(lacking)
+}
+
+fn problems(assembled: &AssembledGraph, severity: Severity) -> Vec<String> {
+    let problems = assembled.problems.shown().iter().filter(|problem| problem.severity == severity);
+    problems.map(|problem| assembled.problems.headline(problem)).collect()
+}
+
+/// Refuses what would seem to work without a mesh, or in a copy that is replaced.
+fn check_graph(assembled: &AssembledGraph, site: &Path) -> Result<(), Failure> {
+    let invalid = |why: String| Err(Failure::new(Exit::Graph, why));
+    let Some(graph) = &assembled.graph else { return invalid(problems(assembled, Severity::Error).join("\n")) };
+    if assembled.needs_mesh {
+        let parts = "exports, `collect`, `kv`, `once`, values of other hosts or a `cluster/` semaphore";
+        return invalid(format!("the site needs a mesh, because it has {parts}: use `mgmt enroll` and `mgmt deploy`"));
+    }
+    for (vertex, relations) in graph.vertices().iter().zip(&assembled.relations) {
+        if let Some(path) = relations.owns.iter().chain(&relations.also_writes).find(|path| path.starts_with(site)) {
+            let why = "is in the copy of the site, which each apply replaces: give an absolute path";
+            return invalid(format!("{}: {} {why}", vertex.id, path.display()));
+        }
+    }
+    Ok(())
+}
+
+fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SitePlan {
+    let (mut lines, mut diffs) = (Vec::new(), Vec::new());
+    for number in planned.graph.order() {
+        let resource = planned.graph.vertices()[number].id.to_string();
+        if let PlannedResult::WouldChange { change: Some(change), .. } = &planned.results[number] {
+            diffs.push((resource.clone(), format_diff(change, usize::MAX)));
+        }
+        lines.extend(PlannedOutcome::of(&planned.results[number]).map(|(outcome, text)| PlannedLine {
+            resource,
+            outcome,
+            text: text.to_owned(),
+        }));
+    }
+    SitePlan { summary: HostPlan::of_lines(lines, hostname, LINES_MAX), warnings, diffs, record: planned.to_json() }
+}

@@ -1,0 +1,109 @@
+//! Beside Ansible: its inventory, a jump host, and the time of the same work.
+
+use std::time::Instant;
+
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::requirements::print_result;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::{ALONE, MEDIUM};
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+use super::{SSH_NEEDS, SshHosts};
+
+const INVENTORY: &str = "[web]
+web[1:2]
+[db]
+hidden ansible_host=10.77.0.3 ansible_port=2222 ansible_user=root ntp=pool
+[prod:children]
+web
+";
+
+#[test]
+fn an_inventory_of_ansible_names_hosts_also_behind_a_jump_host() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["web1", "web2", "db"], &["ansible-core"]);
+    hosts.laptop.write("/srv/inventory", INVENTORY);
+    hosts.write_site("resources: {file: [{path: /etc/who, content: '{{ host }} {{ facts.labels | join(\"+\") }}'}]}");
+    hosts.expect("mgmt plan /srv/site --ssh /srv/inventory", 64, &["ansible-inventory cannot read it"]);
+    hosts.laptop.sh("apt-get install -qy --no-install-recommends ansible-core");
+    hosts["db"].sh("echo Port 2222 >/etc/ssh/sshd_config.d/port.conf; systemctl restart ssh");
+    hosts.network.cut(&[4], &[3]);
+    hosts.expect(r"printf 'Host 10.77.0.3\nProxyJump web1\nHostKeyAlias db\n' >.ssh/config", 0, &[]);
+    hosts.expect("LANG=C.UTF-8 mgmt apply /srv/site --ssh /srv/inventory", 0, &["are ignored: ntp", "3 changed"]);
+    assert_eq!(["web2", "db"].map(|name| hosts[name].read("/etc/who").unwrap()), ["web2 prod+web", "hidden db"]);
+    hosts.expect("LANG=C.UTF-8 mgmt plan /srv/site --ssh /srv/inventory --on db=true", 0, &["hidden: no changes"]);
+    hosts.expect("echo '[web' >bad; LANG=C.UTF-8 mgmt plan /srv/site --ssh bad", 64, &["cannot read it"]);
+}
+
+/// The same 50 resources as a graph and as a playbook: 30 files, 10 directories, 4 lines, 2 users, 3 packages, a service.
+fn equal_sites() -> (String, String) {
+    let (mut graph, mut tasks) =
+        (String::from("resources:\n"), String::from("- hosts: all\n  gather_facts: false\n  tasks:\n"));
+    let mut add = |kind: &str, items: Vec<(String, String)>| {
+        graph += &format!("  {kind}:\n");
+        for (resource, task) in items {
+            graph += &format!("  - {resource}\n");
+            tasks += &format!("  - {task}\n");
+        }
+    };
+    let directories = (0..10).map(|n| {
+        (
+            format!("{{path: /srv/d{n}/, state: exists, mode: '0755'}}"),
+            format!("file: {{path: /srv/d{n}, state: directory, mode: '0755'}}"),
+        )
+    });
+    let files = (0..30).map(|n| format!("/srv/d{}/f{n}, content: 'text {n}', mode: '0644'}}", n % 10));
+    add(
+        "file",
+        directories.chain(files.map(|rest| (format!("{{path: {rest}"), format!("copy: {{dest: {rest}")))).collect(),
+    );
+    let lines = (0..4).map(|n| format!("/etc/hosts, line: '192.0.2.{n} h{n}'}}"));
+    add(
+        "line",
+        lines
+            .zip(0..)
+            .map(|(rest, n)| (format!("{{name: l{n}, file: {rest}"), format!("lineinfile: {{path: {rest}")))
+            .collect(),
+    );
+    add("user", ["u1", "u2"].map(|name| (format!("{{name: {name}}}"), format!("user: {{name: {name}}}"))).into());
+    add(
+        "pkg",
+        ["bash", "tar", "sed"].map(|name| (format!("{{name: {name}}}"), format!("apt: {{name: {name}}}"))).into(),
+    );
+    add("svc", vec![("{name: ssh, state: running}".to_owned(), "systemd: {name: ssh, state: started}".to_owned())]);
+    (graph, tasks)
+}
+
+#[test]
+#[ignore = "long: .ci/release ssh"]
+fn six_hosts_are_timed_beside_ansible() {
+    needs!(ALONE, SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let (hosts, list) =
+        (SshHosts::boot(&["a", "b", "c", "d", "e", "f"], &["ansible-core", "python3-apt"]), "a,b,c,d,e,f");
+    hosts.laptop.sh("apt-get install -qy --no-install-recommends ansible-core");
+    hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("apt-get install -qy python3-apt")));
+    let (graph, playbook) = equal_sites();
+    hosts.write_site(&graph);
+    hosts.laptop.write("/srv/play.yaml", &playbook);
+    let time = |what: &str, line: &str, text: &str| {
+        let start = Instant::now();
+        let output = hosts.expect(line, 0, &[text]);
+        print_result(&format!("{what}: {:.2} s", start.elapsed().as_secs_f64()));
+        output
+    };
+    let apply = format!("mgmt apply /srv/site --ssh {list}");
+    time("apply --ssh, first run", &apply, "6 changed");
+    let ansible = format!("LANG=C.UTF-8 ANSIBLE_PIPELINING=1 ansible-playbook -f 6 -i {list} /srv/play.yaml | cat");
+    for _ in 0..3 {
+        time("apply --ssh, nothing to do", &apply, "6 unchanged");
+        let output = time("ansible-playbook, nothing to do", &ansible, "PLAY RECAP");
+        assert_eq!(
+            output.split_whitespace().collect::<Vec<_>>().join(" ").matches("ok=50 changed=0").count(),
+            6,
+            "{output}"
+        );
+    }
+    hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
+    time("enroll", &format!("mgmt enroll {list}"), "1 master may fail");
+    time("deploy with a soak of 1 s", "mgmt deploy /srv/site --soak 1s", "1 is done: 6 of 6 hosts");
+}

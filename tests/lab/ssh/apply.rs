@@ -1,0 +1,147 @@
+//! `mgmt plan --ssh` and `mgmt apply --ssh`.
+
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::MEDIUM;
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+use super::{SSH_NEEDS, SshHosts};
+
+const APPLY: &str = "mgmt apply /srv/site --ssh a,b";
+/// A command that runs until the test ends it, and a file after it.
+const SLOW: &str = "resources:
+  exec:
+  - {name: slow, cmd: 'touch /run/began; until [ -e /run/go ]; do sleep 0.1; done; pwd >/run/slow', shell: /bin/sh, creates: /run/slow}
+  file:
+  - {path: /run/after, content: done, after: ['exec[slow]']}
+";
+const CLOSE_PORT: &str =
+    "nft 'add table inet t; add chain inet t c { type filter hook input priority 0; }; add rule inet t c tcp dport 22";
+
+/// Starts an apply, and waits until it is inside of the slow command on `a`. It is not slow on `b`.
+fn start_slow_apply(hosts: &SshHosts) {
+    hosts["a"].sh("rm -f /run/began /run/go /run/slow /run/after");
+    hosts["b"].sh("rm -f /run/began /run/slow /run/after; touch /run/go");
+    hosts.start("apply", APPLY);
+    hosts["a"].wait_for("ls /run", "began");
+}
+
+#[test]
+fn the_result_of_a_disturbed_apply_is_the_real_one() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &["hello"]);
+    hosts.write_site(SLOW);
+
+    start_slow_apply(&hosts);
+    hosts.expect("mgmt apply /srv/site --ssh a", 75, &["busy: a: another"]);
+    hosts["a"].sh(&format!("{CLOSE_PORT} reject with tcp reset'"));
+    hosts.wait_for("cat apply.log", "the connection is lost");
+    hosts["a"].sh("nft flush ruleset; systemctl restart ssh");
+    hosts["a"].wait_for("pgrep -cf 'ssh-worker$'", "2");
+    hosts["a"].sh("loginctl terminate-user root || :; pkill -9 -f 'ssh-worker$' || :; touch /run/go");
+    hosts.finish("apply", 0, &["2 changed"]);
+    assert_eq!(hosts["a"].sh("cat /run/slow /run/after"), "/\ndone");
+
+    // On a terminal, ^C ends ssh too.
+    start_slow_apply(&hosts);
+    hosts.expect("kill -INT $(cat apply.pid); pkill -x ssh", 0, &[]);
+    hosts["a"].wait_for("journalctl -u mgmt-apply", "TERM");
+    hosts["a"].sh("touch /run/go");
+    hosts.finish("apply", 1, &["failed: a: stopped with 1 changed, 1 not finished", "not started: b"]);
+    hosts["a"].sh("test -e /run/slow && ! test -e /run/after");
+    hosts["b"].sh("! test -e /run/began");
+
+    start_slow_apply(&hosts);
+    hosts["a"].sh("systemctl kill -s KILL mgmt-apply");
+    hosts.finish("apply", 69, &["unknown: a: the apply has left no result", "not started: b"]);
+
+    // The laptop dies while apt installs a package.
+    hosts["a"].write(
+        "/etc/apt/apt.conf.d/slow",
+        "DPkg::Pre-Invoke {\"touch /run/apt; until [ -e /run/go ]; do sleep 0.1; done\";};",
+    );
+    hosts.write_site("resources: {pkg: [{name: hello}]}");
+    hosts.start("apply", "mgmt apply /srv/site --ssh a");
+    hosts["a"].wait_for("ls /run/apt", "/run/apt\n");
+    hosts.expect("kill -9 $(cat apply.pid); pkill -9 -x ssh; mgmt apply /srv/site --ssh a", 75, &["busy"]);
+    hosts["a"].sh("touch /run/go");
+    hosts.wait_for("mgmt apply /srv/site --ssh a", "1 unchanged");
+    assert_eq!(hosts["a"].sh("dpkg --audit; hello"), "Hello, world!\n");
+
+    // A connection that ssh shares must not hide the lock-out.
+    hosts.write_site("resources: {file: [{path: /etc/ssh/sshd_config.d/x.conf, content: 'DenyUsers root', notify: ['svc[ssh]']}], svc: [{name: ssh}]}");
+    let shared = r"printf 'ControlMaster auto\nControlPath /run/%%h\nControlPersist 60\n' >.ssh/config";
+    hosts.expect(
+        &format!("{shared}; {APPLY} >log 2>&1; echo code $?; cat log"),
+        0,
+        &["code 1", "a new login does not work", "not started: b"],
+    );
+    hosts["b"].sh("! test -e /etc/ssh/sshd_config.d/x.conf");
+}
+
+#[test]
+fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let hosts = SshHosts::boot(&["a", "b"], &["sudo", "dash"]);
+    let (a, b, on_a) = (&hosts["a"], &hosts["b"], "$(ls /var/lib/mgmt/.programs/*)");
+    a.sh("hostname debian; echo old >/etc/motd");
+    hosts.write_site("resources: {file: [{path: /etc/motd, source: motd}]}");
+    hosts.laptop.write("/srv/site/motd", "one\n");
+    hosts.expect(
+        "mgmt plan /srv/site --ssh a,b --full-diff --detailed-exitcode",
+        2,
+        &["2 hosts (a, b): 1 change each", "-old\n", "+one\n"],
+    );
+    assert_eq!(a.sh("cat /etc/motd; ls /var/lib/mgmt"), "old\n");
+    hosts.expect(&format!("{APPLY},off=10.77.0.99"), 69, &["not reached: off: ", "2 changed, 1 not reached"]);
+    assert!(a.sh(&format!("{on_a} who /etc/motd")).contains("root@laptop"));
+    assert!(a.sh(&format!("{on_a} undo /etc/motd --yes; cat /etc/motd")).ends_with("old\n"));
+    hosts.laptop.write("/srv/site/motd", "two\n");
+    hosts.expect(APPLY, 0, &["paused resources were left alone on a", "1 changed, 1 unchanged"]);
+    assert_eq!(a.sh("cat /etc/motd") + &b.sh("cat /etc/motd"), "old\ntwo\n");
+    hosts.expect(&format!("{APPLY} --on b --json"), 0, &[r#""host":"b""#, r#""result":"unchanged""#]);
+    hosts.expect("mgmt apply /srv/site --ssh other=a", 69, &["it has state under the name a"]);
+    hosts.expect("mgmt apply /srv/site --ssh a,c=10.77.0.1", 69, &["it has state under the name a"]);
+    hosts.expect("mgmt apply /srv/site --ssh b,10.77.0.2", 64, &["the same machine id"]);
+    hosts.expect(&format!("{APPLY} --on web1"), 64, &["no host of the list"]);
+    hosts.expect(
+        "mv .ssh/known_hosts known; mgmt plan /srv/site --ssh a; c=$?; mv known .ssh/known_hosts; exit $c",
+        69,
+        &["Host key"],
+    );
+
+    hosts.write_site("layers: [s.yaml.age]\nresources: {file: [{path: /etc/s, content: '{{ s }}', mode: '0600'}]}");
+    let encrypt = "cd /srv/site; cp ~/.ssh/id_ed25519.pub operators.pub; echo 's: hush' >s.yaml; mgmt secret encrypt s.yaml --ssh b";
+    hosts.expect(encrypt, 0, &["encrypted for b, 1 operator"]);
+    hosts.expect("mgmt apply /srv/site --ssh a", 1, &["rekey"]);
+    assert!(
+        !hosts.expect(&format!("mgmt secret rekey /srv/site --ssh a,b && {APPLY} --json"), 0, &[]).contains("hush")
+    );
+    assert_eq!(a.sh("cat /etc/s"), "hush");
+
+    for (resources, code, text) in [
+        ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),
+        ("exec: [{name: e, cmd: 'touch made', creates: made}]", 65, "exec[e]: made is in the copy of the site"),
+        ("svc: [{name: e, stat: running, state: on}]", 65, "invalid: a, b: graph.yaml:1:"),
+    ] {
+        hosts.write_site(&format!("resources: {{{resources}, file: [{{path: /etc/new, content: new}}]}}"));
+        hosts.expect(APPLY, code, &[text]);
+    }
+    hosts.write_site("resources: {file: [{path: /etc/new, content: new}]}");
+    hosts.add_user("b", "dash", "NOPASSWD: /bin/ls");
+    hosts.expect("echo x >pw; mgmt apply /srv/site --ssh ops@b --sudo-password-file pw", 69, &["refused: b: "]);
+    b.sh("printf 'Defaults requiretty\\nops ALL=(ALL) NOPASSWD: ALL\\n' >/etc/sudoers.d/ops");
+    hosts.expect("mgmt apply /srv/site --ssh ops@b", 69, &["must have a tty", "requiretty"]);
+    b.sh("printf '#!/bin/sh\\necho aarch64\\n' >/usr/local/bin/uname; chmod +x /usr/local/bin/uname");
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its processor is aarch64", "--program"]);
+    b.sh("rm /usr/local/bin/uname; chmod o+w /var/lib/mgmt");
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["other users than root could replace"]);
+    b.sh("chmod o-w /var/lib/mgmt");
+    b.write("/etc/mgmt/graph.d/own.yaml", "resources: {file: [{path: /etc/own, content: own}]}");
+    hosts.expect("mgmt enroll a,b", 0, &["runs its graph.d/own.yaml until", "2 of 2"]);
+    hosts.expect(APPLY, 69, &["refused: a, b: its service obeys the site prod"]);
+    b.sh("mgmt obey --none");
+    hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its agent runs graph.d/own.yaml"]);
+    [a, b].map(|host| host.sh("! test -e /etc/new"));
+    assert!(a.sh("mgmt undo /etc/motd --list; mgmt status").contains("paused"));
+}

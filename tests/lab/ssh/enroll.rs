@@ -1,0 +1,198 @@
+//! `mgmt enroll`, and the commands of an operator afterwards.
+
+use mgmt_base::control::members::{MemberList, MemberRole, MemberState};
+
+use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::requirements::print_result;
+use crate::tools::site_hosts::SITE_NEEDS;
+use crate::tools::slots::HEAVY;
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+use super::{PASSWORD, SSH_NEEDS, SshHosts};
+
+const SITE: &str = "resources:
+  file:
+  - {path: /etc/who, content: '{{ host }} {{ facts.address }}'}
+  - {path: /etc/role, content: web, hosts: [role=web]}
+  - {path: /etc/role, content: db, hosts: ['db*']}
+";
+const FLEET: &str = "hosts:
+  web1: {labels: {role: web}}
+  web2: {ssh: ops@web2, labels: {role: web}}
+  db1: {ssh: ops@db1}
+  db2: {ssh: 10.77.0.4}
+";
+/// The files whose change would mean that a host was touched, and the start of its agent.
+const TOUCHED: &str = "stat -c '%n %i %z' /usr/local/bin/mgmt /etc/systemd/system/mgmt.service /var/lib/mgmt/.name \
+    /var/lib/mgmt/*/peer.toml /var/lib/mgmt/*/deploy/obey; mgmt status --local --json | grep -m 1 started";
+
+/// Exactly these members are up, and three of them are admins and masters.
+#[track_caller]
+fn assert_members(hosts: &SshHosts, options: &str, names: &[&str]) {
+    let list: MemberList =
+        serde_json::from_str(&hosts.expect(&format!("mgmt -q members --json {options}"), 0, &[])).unwrap();
+    let mut members: Vec<_> = list.members.iter().map(|member| &*member.host).collect();
+    members.sort_unstable();
+    let masters = list.members.iter().filter(|member| member.role == MemberRole::Master).count();
+    let admins = list.members.iter().filter(|member| member.admin).count();
+    let are_up = list.members.iter().all(|member| member.state == MemberState::Up);
+    assert_eq!((&members[..], admins, masters, are_up), (names, 3, 3, true), "{list:?}");
+}
+
+/// Four hosts that differ in all that a login can meet. All have the same address on their default route.
+fn unlike_hosts() -> SshHosts {
+    let hosts = SshHosts::boot(&["web1", "web2", "db1", "db2"], &["sudo", "tcsh", "fish"]);
+    hosts.add_user("web2", "tcsh", "ALL");
+    hosts["web2"].sh(r"echo 'echo Welcome; echo -n half a line' >~ops/.cshrc");
+    hosts.add_user("db1", "fish", "NOPASSWD: ALL");
+    hosts["db1"]
+        .sh("for d in /tmp /home; do mount --bind $d $d; mount -o remount,bind,noexec $d; done; hostname debian");
+    hosts["db2"].sh("hostname debian; mount --bind /var/lib /var/lib; mount -o remount,bind,noexec /var/lib");
+    for (_, host) in &hosts.hosts {
+        host.sh("ip link add nat type veth peer name outside; ip link set outside up; ip link set nat up
+            ip address add 10.0.2.15/24 dev nat; ip route replace default dev nat");
+    }
+    hosts.laptop.write("/srv/fleet.yaml", FLEET);
+    hosts.laptop.write("/srv/password", &format!("{PASSWORD}\r\n"));
+    hosts.write_site(SITE);
+    hosts
+}
+
+#[test]
+fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_laptop() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let (hosts, enroll) = (unlike_hosts(), "mgmt enroll /srv/fleet.yaml --sudo-password-file /srv/password");
+    hosts.expect("mgmt enroll /srv/fleet.yaml", 69, &["web2: sudo needs a password", "nothing was changed"]);
+    hosts.expect(
+        "echo wrong >wrong; mgmt enroll /srv/fleet.yaml --sudo-password-file wrong",
+        69,
+        &["has refused the password"],
+    );
+    hosts.expect("mgmt enroll 10.77.0.3,10.77.0.4", 64, &["are both called debian"]);
+    hosts.expect(&format!("{enroll} --plan; ls .config"), 2, &["install, found the mesh", "calls itself debian"]);
+    let watch = "while :; do cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' >>/run/seen; sleep 0.1; done";
+    hosts["web2"].write("/run/watch", watch);
+    hosts["web2"].sh("systemd-run -u watch sh /run/watch");
+    let output = hosts.expect(enroll, 0, &["4 of 4 hosts obey prod:SHA256:", "1 master may fail"]);
+    print_result(&output);
+    let seen = hosts["web2"].sh("systemctl stop watch; cat /run/seen; journalctl");
+    assert!(
+        seen.contains("ssh-worker")
+            && [PASSWORD, "mgmt1_"].iter().all(|secret| !(seen.clone() + &output).contains(secret))
+    );
+    assert_members(&hosts, "", &["db1", "db2", "web1", "web2"]);
+    hosts.expect("mgmt deploy /srv/site --soak 1s", 0, &["1 is done: 4 of 4 hosts"]);
+    for ((name, host), number) in hosts.hosts.iter().zip(1..) {
+        assert_eq!(
+            host.sh("cat /etc/who /etc/role"),
+            format!("{name} 10.77.0.{number}{}", name.trim_end_matches(['1', '2']))
+        );
+    }
+    let touched = || Vec::from_iter(hosts.hosts.iter().map(|(_, host)| host.sh(TOUCHED)));
+    let before = touched();
+    assert_eq!(hosts.expect(enroll, 0, &["4 of 4 hosts"]).matches("nothing").count(), 4);
+    assert_eq!(touched(), before);
+    operate(&hosts);
+
+    hosts.laptop.write("/srv/fleet.yaml", &FLEET.replace("web1: {labels: {role: web", "web1: {labels: {role: lb"));
+    hosts.expect(enroll, 69, &["refused: web1: it has other labels than the list (role=web)"]);
+    hosts.expect(&format!("{enroll} --relabel && mgmt label web1"), 0, &["role=web -> role=lb", "web1: role=lb"]);
+
+    let site = output.split_whitespace().find(|word| word.starts_with("prod:")).unwrap().trim_end_matches(';');
+    let bob = "export HOME=/srv/bob; mkdir -p $HOME/.ssh; test -e $HOME/.ssh/id_ed25519 || ssh-keygen -qt ed25519 -N '' -f $HOME/.ssh/id_ed25519";
+    hosts.expect(&format!("{bob}; mgmt enroll web1"), 69, &["web1 obeys a site that is not this one", site]);
+    hosts.expect(
+        &format!("{bob}; mgmt enroll web1 --site {site} && mgmt deploy status"),
+        0,
+        &["deploy keys add", "through web1"],
+    );
+}
+
+/// Every command about the fleet works without a variable, and none about this host reaches another one.
+fn operate(hosts: &SshHosts) {
+    for (line, text) in [
+        ("mgmt status", "prod: through web1"),
+        ("mgmt doctor", "ok "),
+        ("mgmt doctor db1", "answers after"),
+        ("mgmt facts --all-hosts", "10.77.0.4"),
+        ("mgmt token create && mgmt token list", "--obey prod:"),
+        ("mgmt cluster allow 'db*' app/ && mgmt cluster rules", "app/*"),
+        ("mgmt kv put app/a one && mgmt kv list app/", "app/a"),
+        ("echo 'GET app/a' | mgmt kv pipe", "one"),
+        ("mgmt snapshot save backup && mgmt snapshot inspect backup", "intact: revision"),
+        ("mgmt on '*' -- status", "db2"),
+        ("mgmt members --via ops@web2 --sudo-password-file /srv/password", "db2"),
+        ("mgmt members --via ops@db1", "db2"),
+    ] {
+        hosts.expect(line, 0, &[text]);
+    }
+    hosts.expect("mgmt snapshot save backup", 64, &["already exists"]);
+    ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"]
+        .map(|line| hosts.expect(line, 69, &["no agent runs"]));
+    hosts.laptop.write("/srv/secret/graph.yaml", "layers: [s.yaml.age]\nresources: {}\n");
+    let encrypt =
+        "cd /srv/secret; cp ~/.ssh/id_ed25519.pub operators.pub; echo 'a: b' >s.yaml; mgmt secret encrypt s.yaml";
+    hosts.expect(encrypt, 0, &["encrypted for db1, db2, web1, web2, 1 operator"]);
+    hosts.start("events", "mgmt events --follow");
+    hosts.start("page", "mgmt page");
+    hosts.wait_for("ssh db2 rm /etc/role; grep db2 events.log | grep -c role | grep -x '[2-9]' && echo seen", "seen");
+    hosts.wait_for("curl -s $(grep http page.log)state", "db2");
+    hosts.expect("kill $(cat events.pid page.pid)", 0, &[]);
+    hosts["web1"].wait_for("pgrep -cf '^mgmt deploy relay' | sed s/^/relays:/", "relays:0");
+}
+
+#[test]
+fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
+    needs!(HEAVY.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, SITE_NEEDS, SSH_NEEDS);
+    let (hosts, all) = (SshHosts::boot(&["a", "b", "c", "d", "e"], &[]), ["a", "b", "c", "d"]);
+    hosts["e"].sh("nft 'add table inet t; add chain inet t c { type filter hook input priority 0; }; add rule inet t c meta l4proto udp drop'");
+    for step in ["STEPS", "has founded", "b is a member", "c is a member"] {
+        hosts.start("killed", "mgmt enroll a,b,c,d");
+        hosts.expect(&format!("until grep -qs -e '{step}' -e 'ended with' killed.log; do sleep 0.01; done; kill -9 $(cat killed.pid); :"), 0, &[]);
+        hosts.wait_for("cat killed.log", "ended with");
+    }
+    ["one", "two"].map(|name| hosts.start(name, "mgmt enroll d,c,b,a"));
+    hosts.wait_for("cat one.log two.log | grep -c 'ended with'", "2");
+    let codes =
+        hosts.expect("grep -h 'ended with' one.log two.log | sort; cat one.log two.log", 0, &["4 of 4 hosts obey"]);
+    assert!(
+        ["0\nended with 0\n", "0\nended with 75\n"].iter().any(|end| codes.starts_with(&format!("ended with {end}"))),
+        "{codes}"
+    );
+    hosts.expect("mgmt enroll a,b,c,d,e", 69, &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts"]);
+    hosts["e"].sh("! test -e /etc/mgmt");
+    assert_members(&hosts, "", &all);
+
+    // The first admin is off, and then back in a mesh of its own.
+    let prefer_a = r#"cp first .config/mgmt/meshes/prod"#;
+    hosts.expect("cp .config/mgmt/meshes/prod first; mgmt status", 0, &["through a"]);
+    hosts.write_site("resources: {file: [{path: /etc/one, content: one}]}");
+    hosts["a"].sh("systemctl stop ssh mgmt");
+    hosts.wait_for("mgmt members", "down");
+    hosts.expect(&format!("{prefer_a}; mgmt deploy /srv/site --soak 1s"), 0, &["through b", "1 is done: 3 of"]);
+    hosts["a"].sh("rm -r /var/lib/mgmt; mgmt cluster init; systemctl start mgmt ssh");
+    hosts.expect(&format!("{prefer_a}; mgmt deploy status"), 0, &["through b", "done"]);
+    hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: it is a member of another mesh"]);
+    hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
+    hosts.expect("mgmt enroll a,b,c,d", 0, &["in place of the member", "version 1 is applied at once", "4 of 4"]);
+    hosts["a"].wait_for("cat /etc/one", "one");
+    assert_members(&hosts, "", &all);
+    upgrade(&hosts);
+}
+
+fn upgrade(hosts: &SshHosts) {
+    let hashes =
+        || hosts.hosts[..4].iter().map(|(_, host)| host.sh("sha256sum </proc/$(systemctl show -P MainPID mgmt)/exe"));
+    let old = hosts.laptop.sh("sha256sum </usr/local/bin/mgmt");
+    let new =
+        hosts.expect("cp /usr/local/bin/mgmt new; echo >>new; head -c 100000 new >broken; sha256sum <new", 0, &[]);
+    hosts.expect("mgmt enroll d --upgrade --program broken", 69, &["refused: d: the program does not run there"]);
+    hosts.expect("./new enroll a,b,c,d", 0, &["runs another mgmt: see --upgrade"]);
+    hosts["d"].sh("mount --bind -o ro /usr/local/bin /usr/local/bin");
+    hosts.expect("./new enroll a,b,c,d --upgrade", 1, &["failed: d: ", "Read-only", "the upgrade has stopped at d"]);
+    assert!(hashes().all(|hash| hash == old));
+    hosts["d"].sh("umount /usr/local/bin");
+    hosts.expect("./new enroll a,b,c,d --upgrade", 0, &["4 of 4"]);
+    assert!(hashes().all(|hash| hash == new));
+    assert_eq!(hosts["d"].sh("ls /var/lib/mgmt/.programs | wc -l"), "2\n");
+}

@@ -23,7 +23,7 @@ use mgmt_base::host_dir::HostDir;
 
 use crate::cli::args::{DeployArgs, DeployCommand, HostDirArgs, ViaArgs};
 use crate::cli::print::ResultStyle;
-use crate::cli::reach::AgentReach;
+use crate::cli::reach::{AgentReach, Subject};
 
 use link::AgentLink;
 use session::SiteSession;
@@ -60,7 +60,7 @@ pub(super) fn link_for_token(
     via: &ViaArgs,
     host_dir: &HostDirArgs,
 ) -> Result<(AgentLink, Option<ObeyedSite>), Failure> {
-    let agent = AgentReach::find(via, host_dir, via.site.as_deref())?;
+    let agent = AgentReach::find(via, host_dir, via.site.as_deref(), Subject::Mesh)?;
     if via.site.is_none() && (agent.remote().is_none() || session::SITES.sites()?.is_empty()) {
         return Ok((AgentLink(agent), None));
     }

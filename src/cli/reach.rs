@@ -23,9 +23,24 @@ pub(super) enum AgentReach {
     Remote(Arc<RelayedAgent>),
 }
 
+/// What a command is about. The machine of an operator may have an agent that has nothing to do with the fleet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// An agent with a graph or a mesh can answer.
+    HostOrMesh,
+    /// The member of any mesh can answer.
+    Mesh,
+    /// Only a member of the remembered mesh can answer.
+    Site,
+}
+
 impl ReachArgs {
     pub(super) fn reach(&self) -> Result<AgentReach, Failure> {
-        AgentReach::find(&self.via, &self.host_dir, self.via.site.as_deref())
+        self.reach_for(Subject::Mesh)
+    }
+
+    pub(super) fn reach_for(&self, subject: Subject) -> Result<AgentReach, Failure> {
+        AgentReach::find(&self.via, &self.host_dir, self.via.site.as_deref(), subject)
     }
 
     /// A connection for one request.
@@ -36,15 +51,29 @@ impl ReachArgs {
 
 impl AgentReach {
     /// `site` chooses among the remembered meshes.
-    pub(super) fn find(via: &ViaArgs, host_dir: &HostDirArgs, site: Option<&str>) -> Result<Self, Failure> {
+    pub(super) fn find(
+        via: &ViaArgs,
+        host_dir: &HostDirArgs,
+        site: Option<&str>,
+        subject: Subject,
+    ) -> Result<Self, Failure> {
         let means_this_machine =
             host_dir.hostname.is_some() || host_dir.prefix.is_some() || std::env::var_os("MGMT_PREFIX").is_some();
         if via.destination().is_some() || means_this_machine {
             return Ok(Self::named(via, host_dir));
         }
-        let sites = KnownMesh::sites()?;
-        if sites.is_empty() || connect_to_agent(host_dir).is_ok() {
-            return Ok(Self::Local(host_dir.clone()));
+        let (sites, local) = (KnownMesh::sites()?, Self::Local(host_dir.clone()));
+        if sites.is_empty() {
+            return Ok(local);
+        }
+        let status = local.connect().and_then(ControlClient::local_status).unwrap_or_default();
+        let cluster = status.mesh.and_then(|mesh| mesh.node).map(|node| node.cluster);
+        let has_graph = status.graph.vertices > 0 || status.graph.error.is_some();
+        if site.is_none()
+            && subject != Subject::Site
+            && (cluster.is_some() || (subject == Subject::HostOrMesh && has_graph))
+        {
+            return Ok(local);
         }
         let site = match (site.and_then(|site| site.split(':').next()), &sites[..]) {
             (Some(site), _) => site,
@@ -55,9 +84,9 @@ impl AgentReach {
             }
         };
         let password = SudoPassword::new(via.sudo_password_file.clone());
-        Ok(match KnownMesh::load(site)? {
+        Ok(match KnownMesh::load(site)?.filter(|mesh| Some(&mesh.cluster) != cluster.as_ref()) {
             Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
-            None => Self::Local(host_dir.clone()),
+            None => local,
         })
     }
 

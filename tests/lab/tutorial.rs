@@ -32,10 +32,15 @@ fn the_tutorial_works_as_shown() {
     let tutorial = read("docs/tutorial.md");
     assert!(!tutorial.contains("```sh"), "commands in an `sh` block would not be run");
     let mut reader = PageReader::boot(&["web1", "web2"], &["nginx", "openssh-server"]);
-    for host in ["web1", "web2"] {
-        reader.prepare(host, &format!("{INSTALL_SSHD} && mgmt setup"));
-    }
-    reader.follow(&tutorial);
+    reader.prepare("web1", &format!("{INSTALL_SSHD} && mgmt setup && echo 192.0.2.2 web2 >>/etc/hosts"));
+    reader.prepare("web2", &format!("{INSTALL_SSHD} && rm /usr/local/bin/mgmt"));
+    reader.follow_with_event(&tutorial, "6. A second host", |reader| {
+        let key = reader.prepare("web1", "cat ~/.ssh/id_ed25519.pub");
+        for host in ["web1", "web2"] {
+            reader.prepare(host, &format!("mkdir -p ~/.ssh && echo '{}' >~/.ssh/authorized_keys", key.trim()));
+        }
+        reader.prepare("web1", "ssh-keyscan -t ed25519 -T 120 web1 web2 >~/.ssh/known_hosts");
+    });
 }
 
 #[test]

@@ -140,6 +140,7 @@ impl AgentControlHandler {
             format_version: 1,
             hostname: self.hostname.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            build: crate::service::program::build_id(),
             pid: std::process::id(),
             started: rfc3339(self.started),
             graph: GraphStatus { name: graph, file, vertices: vertices as u64, edges: edges as u64, error },

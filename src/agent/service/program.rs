@@ -1,6 +1,6 @@
 //! The program file of the service: whether another one is installed, and how it takes over this process.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,17 @@ use nix::sys::signal::{SigSet, Signal};
 /// The program that runs, even after its file was replaced.
 pub const RUNNING_PROGRAM: &str = "/proc/self/exe";
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The first digits of the hash that the linker has given to this program. It tells builds of one version apart, and needs
+/// only the first page of the file.
+pub fn build_id() -> Option<String> {
+    /// The end of the header of that note in an ELF file: its type and its owner.
+    const NOTE: &[u8] = b"\x03\0\0\0GNU\0";
+    let mut page = [0; 4096];
+    std::fs::File::open(RUNNING_PROGRAM).ok()?.read_exact(&mut page).ok()?;
+    let start = page.windows(NOTE.len()).position(|part| part == NOTE)? + NOTE.len();
+    page.get(start..start + 4).map(mgmt_base::hex::hex)
+}
 
 /// The path by which this program was started.
 #[derive(Debug, Clone)]

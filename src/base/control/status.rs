@@ -18,6 +18,8 @@ pub struct AgentStatus {
     pub hostname: String,
     /// The version of the program.
     pub version: String,
+    /// The hash of its build, if it has one.
+    pub build: Option<String>,
     pub pid: u32,
     pub started: String,
     pub graph: GraphStatus,

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::cli::args::{OnArgs, OnQuestion, OnQuestionArgs, OperatorArgs};
 use crate::cli::operate::dialog::print_line;
 use crate::cli::print;
-use crate::cli::reach::AgentReach;
+use crate::cli::reach::{AgentReach, Subject};
 
 use super::asking::ask_hosts;
 use super::link::AgentLink;
@@ -72,7 +72,7 @@ fn prepare(args: &OnArgs, verb: &OnQuestion) -> Result<(AgentLink, FleetQuestion
         targets.iter().map(check).collect::<Result<Vec<_>, _>>()
     };
     let OperatorArgs { via, host_dir, .. } = &args.operator;
-    let link = || AgentReach::find(via, host_dir, via.site.as_deref()).map(AgentLink);
+    let link = || AgentReach::find(via, host_dir, via.site.as_deref(), Subject::Site).map(AgentLink);
     let action = match verb {
         OnQuestion::Status => return Ok((link()?, FleetQuestion::Status(args.hosts.clone()))),
         OnQuestion::Facts { name } => {

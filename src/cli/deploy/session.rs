@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cli::args::OperatorArgs;
-use crate::cli::reach::AgentReach;
 use crate::cli::reach::memory::SiteMemory;
+use crate::cli::reach::{AgentReach, Subject};
 
 use super::link::AgentLink;
 use super::signing::{SigningKey, choose_keys, sign_with};
@@ -138,7 +138,7 @@ impl SiteSession {
     /// Connects, and brings the lists of keys on both sides up to date. `named` is the site that a folder names.
     pub(super) fn open(args: &OperatorArgs, named: Option<&str>) -> Result<Self, Failure> {
         let wanted = wanted_site(args.via.site.as_deref(), named)?;
-        Self::through(AgentReach::find(&args.via, &args.host_dir, wanted)?, wanted, &args.identity)
+        Self::through(AgentReach::find(&args.via, &args.host_dir, wanted, Subject::Site)?, wanted, &args.identity)
     }
 
     /// The same through a given agent.

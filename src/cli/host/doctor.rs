@@ -22,7 +22,7 @@ use mgmt_mesh::state_dir::MeshStateDir;
 
 use crate::cli::args::mesh;
 use crate::cli::print;
-use crate::cli::reach::RelayRequest;
+use crate::cli::reach::{RelayRequest, Subject};
 
 /// Number of addresses tried for one host.
 const ADDRESSES_MAX: usize = 4;
@@ -53,7 +53,7 @@ pub fn run(args: &mesh::DoctorArgs, out: &mut dyn Write) -> Result<Exit, Failure
             .map_err(|e| Failure::new(Exit::Usage, format!("cannot read {}: {e}", file.display())))
     };
     let token = args.token.clone().or(args.token_file.as_ref().map(read).transpose()?);
-    let findings = match args.agent.reach()?.remote() {
+    let findings = match args.agent.reach_for(Subject::HostOrMesh)?.remote() {
         Some(agent) => agent.ask(&RelayRequest::Doctor { host: args.host.clone(), token })?.0,
         None => diagnose(&args.agent.host_dir, args.host.as_deref(), token)?,
     };

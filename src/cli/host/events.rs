@@ -10,7 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use serde::Serialize;
 
-use crate::cli::reach::AgentReach;
+use crate::cli::reach::{AgentReach, Subject};
 use crate::cli::{args, print};
 
 /// Runs `mgmt events`.
@@ -27,8 +27,11 @@ pub fn run(args: &args::EventsArgs) -> Result<Exit, Failure> {
         }
         _ => failure,
     };
-    let agent =
-        if args.local { AgentReach::named(&args.agent.via, &args.agent.host_dir) } else { args.agent.reach()? };
+    let agent = if args.local {
+        AgentReach::named(&args.agent.via, &args.agent.host_dir)
+    } else {
+        args.agent.reach_for(Subject::HostOrMesh)?
+    };
     agent.connect().map_err(with_hint)?.request(&request, |line: EventLine| {
         let line = if args.json { print::versioned(record(&line)).to_string() } else { text(&line) };
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|e| Failure::output(&e))?;

@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cli::args::PageArgs;
 use crate::cli::print;
-use crate::cli::reach::AgentReach;
+use crate::cli::reach::{AgentReach, Subject};
 
 const MARKUP: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
@@ -30,7 +30,7 @@ struct HostPage {
 }
 
 pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let agent = args.agent.reach()?;
+    let agent = args.agent.reach_for(Subject::HostOrMesh)?;
     agent.connect()?.check_alive()?;
     let failure = |error| {
         Failure::new(

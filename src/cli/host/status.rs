@@ -19,7 +19,7 @@ use mgmt_engine::report::VertexState;
 use crate::cli::args;
 use crate::cli::host::monitoring::{PluginResult, agent_problems};
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
-use crate::cli::reach::AgentReach;
+use crate::cli::reach::{AgentReach, Subject};
 
 /// The states in which a resource keeps its host from being converged.
 const UNSETTLED: [VertexState; 4] =
@@ -30,8 +30,11 @@ const UNSETTLED: [VertexState; 4] =
 /// # Errors
 /// There is no agent, or output cannot be written.
 pub fn run(args: &args::StatusArgs, style: ResultStyle) -> Result<Exit, Failure> {
-    let agent =
-        if args.local { AgentReach::named(&args.agent.via, &args.agent.host_dir) } else { args.agent.reach()? };
+    let agent = if args.local {
+        AgentReach::named(&args.agent.via, &args.agent.host_dir)
+    } else {
+        args.agent.reach_for(Subject::HostOrMesh)?
+    };
     let status: Verbatim<AgentStatus> = agent.connect()?.status(args.all, args.local)?;
     print_status(&status, &args.output, style).map(|()| Exit::Done)
 }
@@ -69,8 +72,9 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
     };
     let colour = if is_unsettled { Colour::Red } else { Colour::Green };
     let (host, version, pid) = (Printable(&status.hostname).to_string(), Printable(&status.version), status.pid);
+    let build = status.build.as_ref().map_or(String::new(), |build| format!(", build {}", Printable(build)));
     let mut lines = vec![
-        style.line(colour, &host, &format!(" (mgmt {version}, process {pid}): {activity}")),
+        style.line(colour, &host, &format!(" (mgmt {version}{build}, process {pid}): {activity}")),
         style.fold(&format!(
             "graph {} from {}: {}, {}",
             Printable(&graph.name),

@@ -42,7 +42,7 @@ impl Program {
         let draft = format!("{directory}/draft-$$");
         let prepare = format!("(umask 077; mkdir -p {directory} && : >{draft} && chmod 700 {draft}) 2>&1");
         let test = format!("if [ -x {draft} ]; then echo {MARKER}ready; else rm -f {draft}; echo {MARKER}$why; fi");
-        match &*login.run(&format!("why=$({prepare}); {test}"))? {
+        match &*login.run(&format!("why=$( {prepare}); {test}"))? {
             "ready" => {}
             "" => return Ok(false),
             why => return Err(refusal(format!("cannot store the program: {why}"))),

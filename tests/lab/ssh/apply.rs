@@ -23,7 +23,8 @@ fn start_slow_apply(hosts: &SshHosts) {
     hosts["a"].sh("rm -f /run/began /run/go /run/slow /run/after");
     hosts["b"].sh("rm -f /run/began /run/slow /run/after; touch /run/go");
     hosts.start("apply", APPLY);
-    hosts["a"].wait_for("ls /run", "began");
+    hosts.wait_for("ssh a ls /run/began; grep -q 'ended with' apply.log && echo /run/began", "/run/began\n");
+    assert!(hosts["a"].read("/run/began").is_some(), "{}", hosts.run("cat apply.log").out);
 }
 
 #[test]
@@ -142,6 +143,6 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     hosts.expect(APPLY, 69, &["refused: a, b: its service obeys the site prod"]);
     b.sh("mgmt obey --none");
     hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its agent runs graph.d/own.yaml"]);
-    [a, b].map(|host| host.sh("! test -e /etc/new"));
+    assert_eq!([a, b].map(|host| host.read("/etc/new")), [None, None]);
     assert!(a.sh("mgmt undo /etc/motd --list; mgmt status").contains("paused"));
 }

@@ -127,8 +127,9 @@ fn operate(hosts: &SshHosts) {
         hosts.expect(line, 0, &[text]);
     }
     hosts.expect("mgmt snapshot save backup", 64, &["already exists"]);
-    ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"]
-        .map(|line| hosts.expect(line, 69, &["no agent runs"]));
+    for line in ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"] {
+        hosts.expect(line, 69, &["no agent runs"]);
+    }
     hosts.laptop.write("/srv/secret/graph.yaml", "layers: [s.yaml.age]\nresources: {}\n");
     let encrypt =
         "cd /srv/secret; cp ~/.ssh/id_ed25519.pub operators.pub; echo 'a: b' >s.yaml; mgmt secret encrypt s.yaml";
@@ -151,7 +152,7 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
         hosts.expect(&format!("until grep -qs -e '{step}' -e 'ended with' killed.log; do sleep 0.01; done; kill -9 $(cat killed.pid); :"), 0, &[]);
         hosts.wait_for("cat killed.log", "ended with");
     }
-    ["one", "two"].map(|name| hosts.start(name, "mgmt enroll d,c,b,a"));
+    ["one", "two"].into_iter().for_each(|name| hosts.start(name, "mgmt enroll d,c,b,a"));
     hosts.wait_for("cat one.log two.log | grep -c 'ended with'", "2");
     let codes =
         hosts.expect("grep -h 'ended with' one.log two.log | sort; cat one.log two.log", 0, &["4 of 4 hosts obey"]);

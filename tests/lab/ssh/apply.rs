@@ -37,8 +37,8 @@ fn the_result_of_a_disturbed_apply_is_the_real_one() {
     hosts.expect("mgmt apply /srv/site --ssh a", 75, &["busy: a: another"]);
     hosts["a"].sh(&format!("{CLOSE_PORT} reject with tcp reset'"));
     hosts.wait_for("cat apply.log", "the connection is lost");
-    hosts["a"].sh("nft flush ruleset; systemctl restart ssh");
-    hosts["a"].wait_for("pgrep -cf 'ssh-worker$'", "2");
+    hosts["a"].sh("pkill -f 'ssh-worker$' || :; nft flush ruleset; systemctl restart ssh");
+    hosts["a"].wait_for("pgrep -cf 'ssh-worker$'", "1");
     hosts["a"].sh("loginctl terminate-user root || :; pkill -9 -f 'ssh-worker$' || :; touch /run/go");
     hosts.finish("apply", 0, &["2 changed"]);
     assert_eq!(hosts["a"].sh("cat /run/slow /run/after"), "/\ndone");

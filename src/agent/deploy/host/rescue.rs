@@ -12,7 +12,7 @@ use mgmt_base::control::connect_to_agent;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::time::unix_ms;
-use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
+use mgmt_resources::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
 use mgmt_resources::system::selinux;
 use mgmt_resources::system::tools::Tool;
 
@@ -24,6 +24,8 @@ use super::directory::DeployDirectory;
 use crate::service::versioned::save_versioned;
 
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+/// For the copy, where the state directory is mounted with `noexec`.
+const SECOND_DIRECTORY: &str = "/usr/local/lib/mgmt";
 const TIMER_INTERVAL_S: u64 = 10;
 /// How long the agent may be without an answer.
 const AGENT_WAIT: Duration = Duration::from_secs(30);
@@ -83,12 +85,20 @@ impl RescuedService {
         DeployDirectory::new(&self.host_dir.path())
     }
 
+    /// The place of the copy of the program. One that exists counts, since a version may change the mount.
+    fn copy(&self) -> PathBuf {
+        let (usual, second) = (self.directory().path("rescue"), Path::new(SECOND_DIRECTORY).join(self.name("program")));
+        let disk = rustix::fs::statvfs(self.host_dir.path());
+        let is_noexec = disk.is_ok_and(|disk| disk.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC));
+        if !usual.exists() && (is_noexec || second.exists()) { second } else { usual }
+    }
+
     /// Copies the program that runs, and starts the timer.
     ///
     /// # Errors
     /// The disk or systemd fails.
     pub async fn arm(&self) -> Result<(), Failure> {
-        let copy = self.directory().path("rescue");
+        let copy = self.copy();
         let [copy_path, prefix, program] = [&copy, &self.host_dir.prefix, &self.program]
             .map(|path| std::path::absolute(path).unwrap_or_default().to_string_lossy().into_owned());
         let words = [
@@ -113,6 +123,8 @@ impl RescuedService {
             "{header}[Timer]\nOnActiveSec={TIMER_INTERVAL_S}\nOnUnitInactiveSec={TIMER_INTERVAL_S}\nAccuracySec=1\n[Install]\nWantedBy=timers.target\n"
         );
         tokio::task::block_in_place(|| {
+            let directory = copy.parent().unwrap_or(&copy);
+            create_private_directories(directory).map_err(|error| Failure::path("create", directory, &error))?;
             copy_program(Path::new(RUNNING_PROGRAM), &copy, 0o700)?;
             [("service", service), ("timer", timer)].iter().try_for_each(|(ending, text)| {
                 let path = Path::new(UNIT_DIRECTORY).join(self.name(ending));
@@ -121,7 +133,7 @@ impl RescuedService {
                     .map_err(|error| Failure::path("write", &path, &error))
             })
         })?;
-        // A state directory that is mounted with `noexec` would show only when the rescue is needed.
+        // A copy that cannot run would show only when the rescue is needed.
         Tool::new(copy_path)
             .arg("--version")
             .run_successfully()
@@ -142,7 +154,7 @@ impl RescuedService {
         let remove = |path: &PathBuf| {
             ignore_missing(std::fs::remove_file(path)).map_err(|error| Failure::path("remove", path, &error))
         };
-        [timer, service, self.directory().path("rescue")].iter().try_for_each(remove)
+        [timer, service, self.copy()].iter().try_for_each(remove)
     }
 
     /// Puts the copy of the program back, if the installed one differs.
@@ -150,7 +162,7 @@ impl RescuedService {
     /// # Errors
     /// The disk fails.
     pub fn restore_program(&self) -> Result<(), Failure> {
-        let copy = self.directory().path("rescue");
+        let copy = self.copy();
         match std::fs::read(&copy) {
             Ok(old) if std::fs::read(&self.program).ok().as_ref() != Some(&old) => {
                 copy_program(&copy, &self.program, 0o755)

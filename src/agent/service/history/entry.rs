@@ -136,6 +136,7 @@ impl fmt::Display for HistoryEntry {
         match (self.event.as_str(), &self.before, &self.after, &self.cause) {
             ("changed", Some(drift), Some(summary), Some(cause)) => {
                 f.write_str(&describe_repair(drift, summary, cause, None))?;
+                self.by.iter().try_for_each(|by| write!(f, "; by {by}"))?;
             }
             ("would-change", Some(drift), _, Some(cause)) => {
                 write!(f, "{} ({})", describe_planned(drift), cause_label(cause))?;

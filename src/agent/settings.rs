@@ -84,7 +84,7 @@ pub struct RunSettings {
     pub metrics: Option<std::net::SocketAddr>,
     /// Asks the operator whether a held removal may go ahead.
     pub consent: Option<ConsentPrompt>,
-    /// The operator whom the history names for each event.
+    /// The history names this operator for each event.
     pub operator: Option<String>,
     /// Shortens the time until a contest counts as over.
     pub timer_divisor: TimerDivisor,

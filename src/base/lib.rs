@@ -1,5 +1,6 @@
 //! Code that every part of the program may use. Must not import any other part.
 
+pub mod attempts;
 pub mod control;
 pub mod diagnostic;
 pub mod diff;

@@ -42,7 +42,7 @@ pub(super) fn run(args: &DeployArgs, style: ResultStyle) -> Result<Exit, Failure
         DeployCommand::Continue(operator) => progress::decide(operator, DeployDecision::Continue),
         DeployCommand::Back(operator) => progress::decide(operator, DeployDecision::Back),
         DeployCommand::Rollback { number, version } => release::rollback(*number, version),
-        DeployCommand::Relay(host_dir) => crate::cli::relay::run(host_dir),
+        DeployCommand::Relay(_) => unreachable!("the relay serves all commands, and is started before"),
         DeployCommand::Rescue { unit, program, host_dir } => {
             let service = RescuedService {
                 host_dir: HostDir::from_args(host_dir)?,

@@ -4,6 +4,7 @@
 //! It holds the lock of each host from that survey to its end, so two operators cannot found two meshes.
 
 mod addresses;
+mod candidate;
 mod decide;
 mod mesh;
 mod steps;
@@ -20,30 +21,19 @@ use crate::cli::operate::dialog::{confirm, print_line};
 use crate::cli::print;
 use crate::cli::reach::memory::KnownMesh;
 use crate::cli::ssh::protocol::WorkerRequest;
-use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
+use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
 
-use decide::{HostSteps, MeshChoice, Situation};
+use candidate::Candidate;
+use decide::{MeshChoice, Situation};
 use mesh::EnrolledMesh;
 
 /// The worker of an operator who was killed finishes its step first.
 const LOCK_WAIT: Duration = Duration::from_secs(20);
 
-/// A host with what it still needs.
-struct Candidate {
-    host: SurveyedHost,
-    steps: HostSteps,
-}
-
-impl Candidate {
-    fn name(&self) -> &str {
-        &self.host.survey.name
-    }
-}
-
 pub(super) fn run(args: &EnrollArgs) -> Result<Exit, Failure> {
     let (mut site, access) =
         (EnrolledSite::choose(args)?, Access::new(&args.program, args.sudo_password_file.clone())?);
-    let (hosts, mut setbacks) = access.survey(&args.hosts, args.on.as_ref())?;
+    let (hosts, mut setbacks) = survey(&access, &args.hosts, args.on.as_ref())?;
     let mut hosts = if args.plan { hosts } else { lock(hosts, &mut setbacks)? };
     let (remembered, surveys) = (KnownMesh::load(&site.name)?, Vec::from_iter(hosts.iter().map(|host| &host.survey)));
     let cluster = remembered.as_ref().map(|mesh| &*mesh.cluster);

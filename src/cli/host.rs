@@ -5,4 +5,5 @@ pub mod events;
 pub mod facts;
 pub(super) mod monitoring;
 pub(super) mod page;
+pub(super) mod relay;
 pub mod status;

@@ -13,6 +13,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
+use mgmt_base::attempts::attempts;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
@@ -43,7 +44,8 @@ const SSH_OPTIONS: [&str; 5] = [
 const ANSWERABLE: [&str; 2] = ["Host key verification failed", "Permission denied"];
 /// What ssh says when sshd drops it at once, as a jump host does with more than ten logins at the same time.
 const CROWDED: [&str; 2] = ["Connection closed by", "Connection reset by"];
-const CROWDED_DELAYS: [Duration; 3] = [Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(2)];
+const CROWDED_TIME: Duration = Duration::from_secs(3);
+const CROWDED_INTERVAL: Duration = Duration::from_secs(1);
 const SKIPPED_BYTES_MAX: usize = 1 << 20;
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// A shared master process of ssh may keep standard error open after our ssh has ended.
@@ -118,14 +120,11 @@ impl Login {
     ) -> Result<(Self, Greeting), Failure> {
         static ASKING: Mutex<()> = Mutex::new(());
         let can_ask = || terminal::open().is_ok() || std::env::var_os("SSH_ASKPASS").is_some();
-        let mut result = Self::attempt(target, password, sharing, false);
-        for delay in CROWDED_DELAYS {
-            if result.as_ref().is_err_and(|failure| CROWDED.iter().any(|words| failure.message.contains(words))) {
-                std::thread::sleep(delay);
-                result = Self::attempt(target, password, sharing, false);
-            }
-        }
-        match result {
+        let is_final = |result: &Result<_, Failure>| {
+            !result.as_ref().is_err_and(|failure| CROWDED.iter().any(|words| failure.message.contains(words)))
+        };
+        let quietly = || Self::attempt(target, password, sharing, false);
+        match attempts(CROWDED_TIME, CROWDED_INTERVAL).map(|()| quietly()).find(is_final).unwrap_or_else(quietly) {
             Err(failure) if ANSWERABLE.iter().any(|words| failure.message.contains(words)) && can_ask() => {
                 let _turn = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
                 Self::attempt(target, password, sharing, true)
@@ -178,7 +177,7 @@ impl Login {
     /// Turns the shell of another user into one of root.
     pub(super) fn become_root(&mut self) -> Result<(), Failure> {
         self.run(&through_sudo(&format!("echo {MARKER}; {SHELL_LOOP}"))).map(drop).map_err(|failure| {
-            let remedy = "Log in as root, or as a user whom sudo allows to run /bin/sh, and without `requiretty`";
+            let remedy = "Log in as root, or as a user who may run /bin/sh with sudo, and without `requiretty`";
             match self.messages.lock().unwrap_or_else(PoisonError::into_inner).refusal {
                 Some(_) => failure,
                 None => Failure::new(failure.exit, format!("cannot become root: {}. {remedy}", failure.message)),

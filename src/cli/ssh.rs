@@ -22,22 +22,16 @@ use mgmt_base::host_name;
 use mgmt_site::fleet::Fleet;
 
 use crate::cli::args::SshArgs;
-use crate::cli::login::{Sharing, SshTarget, SudoPassword};
+use crate::cli::login::{Sharing, SshTarget};
 
 use connection::WorkerConnection;
-use hosts::ListedHost;
-use program::Programs;
+use hosts::entry::ListedHost;
 use protocol::{Survey, WorkerRequest};
 
+pub(super) use connection::Access;
 pub(super) use report::{Setback, SetbackKind, Setbacks};
 
 const HOSTS_AT_ONCE: usize = 16;
-
-/// What every login of one command needs.
-pub(super) struct Access {
-    programs: Programs,
-    pub(super) password: SudoPassword,
-}
 
 /// A host that has answered.
 pub(super) struct SurveyedHost {
@@ -70,48 +64,41 @@ pub(super) fn in_parallel<T: Send, R: Send>(
     results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }
 
-impl Access {
-    pub(super) fn new(programs: &[PathBuf], password_file: Option<PathBuf>) -> Result<Self, Failure> {
-        crate::cli::graph::source::raise_file_limit();
-        Ok(Self { programs: Programs::read(programs)?, password: SudoPassword::new(password_file) })
+/// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
+pub(super) fn survey(
+    access: &Access,
+    list: &str,
+    choice: Option<&HostSelector>,
+) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
+    let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
+    let mut listed = hosts::read(list)?;
+    // The name of a bare address is known only after the login.
+    listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
+    let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
+    for (name, result) in in_parallel(listed, |host| (host.shown_name(), survey_one(access, host))) {
+        match result {
+            Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
+            Ok(_) => {}
+            Err(setback) => setbacks.add(&name, setback),
+        }
     }
+    if hosts.is_empty() && setbacks.is_empty() {
+        let choice = choice.map(ToString::to_string).unwrap_or_default();
+        return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
+    }
+    check_distinct(&hosts).map(|()| (hosts, setbacks))
+}
 
-    /// Logs in to the chosen hosts of a list. Returns those that have answered, in its order, and the others.
-    pub(super) fn survey(
-        &self,
-        list: &str,
-        choice: Option<&HostSelector>,
-    ) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
-        let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
-        let mut listed = hosts::read(list)?;
-        // The name of a bare address is known only after the login.
-        listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
-        let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
-        for (name, result) in in_parallel(listed, |host| (host.shown_name(), self.survey_one(host))) {
-            match result {
-                Ok((host, is_named)) if is_named || is_chosen(&host.survey.name, &host.labels) => hosts.push(host),
-                Ok(_) => {}
-                Err(setback) => setbacks.add(&name, setback),
-            }
-        }
-        if hosts.is_empty() && setbacks.is_empty() {
-            let choice = choice.map(ToString::to_string).unwrap_or_default();
-            return Err(Failure::new(Exit::Usage, format!("no host of the list matches '{choice}'")));
-        }
-        check_distinct(&hosts).map(|()| (hosts, setbacks))
+fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
+    let ListedHost { name, target, labels } = listed;
+    let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, access, Sharing::AsConfigured)?);
+    let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
+    // A host must not pass for another one, whose secrets would be encrypted for it.
+    let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
+    if !is_valid || name.is_some_and(|name| !host_name::is_same_host(&name, &survey.name)) {
+        return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
     }
-
-    fn survey_one(&self, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
-        let ListedHost { name, target, labels } = listed;
-        let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, self, Sharing::AsConfigured)?);
-        let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
-        // A host must not pass for another one, whose secrets would be encrypted for it.
-        let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
-        if !is_valid || name.is_some_and(|name| !host_name::is_same_host(&name, &survey.name)) {
-            return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
-        }
-        Ok((SurveyedHost { target, labels, survey, worker }, is_named))
-    }
+    Ok((SurveyedHost { target, labels, survey, worker }, is_named))
 }
 
 fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
@@ -136,7 +123,7 @@ fn check_distinct(hosts: &[SurveyedHost]) -> Result<(), Failure> {
 
 /// The facts of the hosts of `--ssh`, with their names and labels as `apply --ssh` has them.
 pub(super) fn survey_fleet(args: &SshArgs, list: &str, password_file: Option<PathBuf>) -> Result<Fleet, Failure> {
-    let (hosts, setbacks) = Access::new(&args.program, password_file)?.survey(list, None)?;
+    let (hosts, setbacks) = survey(&Access::new(&args.program, password_file)?, list, None)?;
     let mut fleet = Fleet::default();
     for SurveyedHost { labels, mut survey, .. } in hosts {
         survey.labels.extend(labels);

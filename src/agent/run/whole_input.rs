@@ -64,7 +64,7 @@ impl InputGate {
     /// Whether files that were just read may be used. If not, [`InputGate::due`] tells when to read them again.
     pub(super) fn is_whole(&mut self, paths: &BTreeSet<PathBuf>, have_changed: impl FnOnce() -> bool) -> bool {
         let now = Instant::now();
-        // The file was not watched while its writer was awaited. It may have been filled, and be gone anew.
+        // The file was not watched while its writer was awaited. It may have been filled, and be gone again.
         if self.writer.as_ref().is_some_and(|(writer, _)| !writer.is_open()) {
             self.gone_since.clear();
         }

@@ -15,11 +15,11 @@ use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::service::versioned::{load_versioned, save_versioned};
+use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::cli::args::OperatorArgs;
 use crate::cli::reach::memory::SiteMemory;
@@ -218,10 +218,11 @@ impl SiteSession {
         wait: Duration,
         is_wanted: impl Fn(&SiteSnapshot) -> bool,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + wait;
-        while Instant::now() < deadline && !is_wanted(&self.snapshot) {
-            std::thread::sleep(POLL_INTERVAL);
+        for () in attempts(wait, POLL_INTERVAL) {
             self.refresh()?;
+            if is_wanted(&self.snapshot) {
+                break;
+            }
         }
         Ok(())
     }

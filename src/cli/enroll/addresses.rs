@@ -7,10 +7,9 @@ use mgmt_base::control::members::MemberState;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
 
-use crate::cli::ssh::protocol::{Probe, WorkerRequest};
 use crate::cli::ssh::{Setback, SetbackKind, Setbacks, in_parallel};
 
-use super::Candidate;
+use super::candidate::Candidate;
 use super::decide::{Entry, Situation, member_address};
 
 /// With three, one may fail.
@@ -37,24 +36,6 @@ fn at_port(address: IpAddr) -> SocketAddr {
 
 fn refused(why: impl ToString) -> Setback {
     SetbackKind::Refused.because(why)
-}
-
-impl Candidate {
-    fn probe(&mut self, addresses: &[SocketAddr]) -> Result<Vec<Probe>, Setback> {
-        self.host.worker.ask(&WorkerRequest::Probe(addresses.to_vec()))
-    }
-
-    fn echo(&mut self, addresses: &[IpAddr]) -> Result<(), Setback> {
-        self.host.worker.ask(&WorkerRequest::Echo(addresses.to_vec()))
-    }
-
-    fn is_named_admin(&self, situation: &Situation<'_>) -> bool {
-        situation.args.admins.as_ref().is_some_and(|admins| admins.matches(self.name(), &self.host.labels))
-    }
-
-    fn joins(&self) -> bool {
-        matches!(self.steps.entry, Entry::Join | Entry::Replace)
-    }
 }
 
 /// Returns the hosts that can take part.

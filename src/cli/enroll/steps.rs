@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::signed::selector::label_list;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_base::attempts::attempts;
 use mgmt_base::control::members::{MemberList, MemberState};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
-use tokio::time::Instant;
 
 use crate::cli::args::EnrollArgs;
 use crate::cli::deploy::enrolled_site::{EnrolledSite, SiteInMesh};
@@ -17,7 +17,7 @@ use crate::cli::reach::memory::KnownMesh;
 use crate::cli::ssh::protocol::{Enrollment, Membership, Survey, WorkerRequest};
 use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
 
-use super::Candidate;
+use super::candidate::Candidate;
 use super::decide::{Entry, ServiceStep};
 use super::mesh::EnrolledMesh;
 
@@ -178,14 +178,7 @@ fn upgrade(hosts: &mut [Candidate], mesh: &EnrolledMesh) -> Result<HostResults, 
 }
 
 fn wait_until(mut is_reached: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + SETTLE_TIME_MAX;
-    while !is_reached() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    true
+    attempts(SETTLE_TIME_MAX, POLL_INTERVAL).any(|()| is_reached())
 }
 
 /// A host counts only when the mesh has it up, in its role, and obeying with its labels.

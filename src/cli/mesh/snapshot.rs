@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::path::Path;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mgmt_base::control::admin::BackupSummary;
 use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::failure::{Exit, Failure};
@@ -50,7 +49,7 @@ pub fn run(verb: &mesh::SnapshotCommand, out: &mut dyn Write) -> Result<Exit, Fa
     }
 }
 
-/// Saves a backup from another machine. The file appears only when it is whole.
+/// Saves a backup from another machine. The file appears only when it is complete.
 fn fetch(agent: &RelayedAgent, file: &Path) -> Result<Verbatim<BackupSummary>, Failure> {
     if file.symlink_metadata().is_ok() {
         return Err(Failure::new(Exit::Usage, format!("{} already exists: choose another name", file.display())));
@@ -58,8 +57,8 @@ fn fetch(agent: &RelayedAgent, file: &Path) -> Result<Verbatim<BackupSummary>, F
     let (unwritable, directory) = (|error| Failure::path("write", file, &error), file.parent().unwrap_or(file));
     let mut draft = tempfile::NamedTempFile::new_in(directory).map_err(unwritable)?;
     let (summary, text) = agent.ask(&RelayRequest::Snapshot)?;
-    let bytes = BASE64_STANDARD.decode(text.trim_ascii_end());
-    let bytes = bytes.map_err(|_| Failure::new(Exit::Unavailable, "the host has sent no backup"))?;
+    let bytes = str::from_utf8(text.trim_ascii_end()).ok().and_then(mgmt_base::hex::unhex);
+    let bytes = bytes.ok_or_else(|| Failure::new(Exit::Unavailable, "the host has sent no backup"))?;
     draft.write_all(&bytes).and_then(|()| draft.as_file().sync_all()).map_err(unwritable)?;
     backup::inspect(draft.path()).map_err(|error| backup::backup_failure(&error))?;
     draft.persist_noclobber(file).map_err(|error| unwritable(error.error))?;

@@ -34,7 +34,7 @@ pub(in crate::cli) enum RelayRequest {
     Identify,
     /// The lines are the agent's answer.
     Pass(ControlRequest),
-    /// The lines are a new backup, in Base64.
+    /// The lines are a new backup, in hexadecimal.
     Snapshot,
     /// Replies with the findings of `mgmt doctor` there.
     Doctor { host: Option<String>, token: Option<String> },

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,10 +12,24 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
 use serde::de::DeserializeOwned;
 
-use crate::cli::login::{Greeting, Login, MARKER, Sharing, SshTarget};
+use crate::cli::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword};
 
+use super::program::Programs;
 use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest};
-use super::{Access, Setback, SetbackKind};
+use super::report::{Setback, SetbackKind};
+
+/// What every login of one command needs.
+pub(in crate::cli) struct Access {
+    programs: Programs,
+    pub(in crate::cli) password: SudoPassword,
+}
+
+impl Access {
+    pub(in crate::cli) fn new(programs: &[PathBuf], password_file: Option<PathBuf>) -> Result<Self, Failure> {
+        crate::cli::graph::source::raise_file_limit();
+        Ok(Self { programs: Programs::read(programs)?, password: SudoPassword::new(password_file) })
+    }
+}
 
 pub(in crate::cli) struct WorkerConnection {
     login: Login,

@@ -10,7 +10,9 @@ use mgmt_agent::deploy::files::bundle::BundleList;
 use mgmt_agent::deploy::messages::HostPlan;
 use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::control::status::{AgentStatus, NodeStatus};
+use mgmt_base::failure::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -23,6 +25,10 @@ pub(super) const WORKER_GREETING: &str = concat!("worker of mgmt ", env!("CARGO_
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const LINE_BYTES_MAX: u64 = 256 << 20;
 
+pub(super) fn out_of_order() -> Failure {
+    Failure::new(Exit::Bug, "the requests are out of order")
+}
+
 #[derive(Serialize, Deserialize)]
 pub(in crate::cli) enum WorkerRequest {
     /// Answers with a [`Survey`]. Later requests are for the host of that name.
@@ -30,7 +36,7 @@ pub(in crate::cli) enum WorkerRequest {
     /// Keeps other operators out until the worker ends, or has started an apply.
     Lock { wait: Duration },
     /// Prepares a copy of a site from these files and those of the last apply. Answers with the hashes that it lacks.
-    Stage { list: BundleList, contents: BTreeMap<ContentHash, String> },
+    Stage { list: BundleList, contents: BTreeMap<ContentHash, JsonBytes> },
     /// Answers with the [`SitePlan`] of that copy, with these options of `mgmt plan`.
     Plan { options: Vec<String> },
     /// Starts to apply the copy. The run outlives the worker.
@@ -120,7 +126,7 @@ pub(super) enum JobState {
 pub(in crate::cli) struct Probe {
     /// The address that the host sends from.
     pub(in crate::cli) source: Option<IpAddr>,
-    /// Why no answer has come, with the remedy.
+    /// Why no answer has arrived, with the remedy.
     pub(in crate::cli) problem: Option<String>,
 }
 

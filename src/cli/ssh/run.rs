@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::folder::SiteFolder;
 use mgmt_agent::deploy::messages::PlannedOutcome;
+use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::plural::some_of;
@@ -19,20 +19,13 @@ use serde_json::Value;
 
 use crate::cli::args::{ApplyArgs, GraphSourceArgs, HostDirArgs, OutputArgs, PlanArgs, SshRunArgs};
 use crate::cli::deploy::grouped_plan_lines;
-use crate::cli::graph::apply::ApplySummary;
 use crate::cli::operate::dialog::{confirm, print_diff, print_line};
 use crate::cli::operate::operator_name;
 use crate::cli::print::{self, ResultStyle};
 
 use super::protocol::{ApplyJob, SitePlan, Survey, WorkerRequest};
-use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
-
-/// A host with its plan, and later with the result of its apply.
-struct PlannedHost {
-    host: SurveyedHost,
-    plan: SitePlan,
-    applied: Option<ApplySummary>,
-}
+use super::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
+use rollout::{PlannedHost, host_options};
 
 /// The hosts of one command.
 struct SshRun {
@@ -98,10 +91,13 @@ pub(in crate::cli) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     options.extend(common.sema.and_then(|count| count.0).map(|count| format!("--sema={count}")));
     options.extend(common.max_runtime.map(|time| format!("--max-runtime={}", time.as_secs_f64())));
     let operator = format!("{}@{}", operator_name(), mgmt_base::host_name::machine_name());
-    rollout::apply_all(&mut run, &ApplyJob { options, operator })?;
+    rollout::apply_all(&mut run.hosts, &run.access, &ApplyJob { options, operator }, &mut run.setbacks)?;
     run.print_records()?;
     if !args.output.is_data() {
-        print_line(run.totals())?;
+        let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
+        let paused = Some(some_of(paused.map(|host| &host.host.survey.name))).filter(|names| !names.is_empty());
+        let paused = paused.map(|names| format!("paused resources were left alone on {names}"));
+        paused.into_iter().chain(run.setbacks.take_lines()).chain([run.totals()]).try_for_each(print_line)?;
     }
     let has_changed = run.hosts.iter().any(|host| host.applied.as_ref().is_some_and(|applied| applied.changed > 0));
     Ok(run.exit(common.detailed_exitcode, false, has_changed))
@@ -137,11 +133,6 @@ fn graph_options(source: &GraphSourceArgs, no_autoedges: bool) -> Vec<String> {
         .collect()
 }
 
-/// The labels of the list come first, so that `--label` counts more.
-fn host_options(host: &SurveyedHost, options: &[String]) -> Vec<String> {
-    host.labels.iter().map(|(name, value)| format!("--label={name}={value}")).chain(options.iter().cloned()).collect()
-}
-
 /// An agent would undo what the run changes, after the run has reported success.
 fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
     let runs_graph =
@@ -172,7 +163,7 @@ fn plan_host(
     }
     check_unmanaged(&host.survey)?;
     let mut stage = |wanted: BTreeSet<ContentHash>| {
-        let encoded = |hash| Some((hash, BASE64_STANDARD.encode(folder.contents.get(&hash)?)));
+        let encoded = |hash| Some((hash, JsonBytes::encode(folder.contents.get(&hash)?)));
         let contents = wanted.into_iter().filter_map(encoded).collect();
         host.worker.ask::<BTreeSet<ContentHash>>(&WorkerRequest::Stage { list: folder.list.clone(), contents })
     };
@@ -194,7 +185,7 @@ impl SshRun {
     ) -> Result<Self, Failure> {
         let access = Access::new(&args.hosts.program, args.sudo_password_file.clone())?;
         let (surveyed, mut setbacks) =
-            access.survey(args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
+            survey(&access, args.hosts.ssh.as_deref().unwrap_or_default(), args.on.as_ref())?;
         let (mut hosts, mut warnings) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (plan, host) in in_parallel(surveyed, |mut host| (plan_host(&mut host, folder, options, purpose), host)) {
             match plan {

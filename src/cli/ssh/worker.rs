@@ -1,16 +1,15 @@
 //! `mgmt ssh-worker`: the end of `--ssh` and `enroll` on the host. It runs as root, and answers one request at a time.
-//!
-//! What is not yet the host's lies in `PREFIX/.ssh`: the locks, copies of sites, and the results of runs.
 
 mod enrollment;
 mod job;
 mod lock;
 mod network;
+mod places;
 mod site;
 mod survey;
 
 use std::io::{self, BufRead as _, Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc;
 
 use mgmt_agent::progress::ProgressLine;
@@ -18,20 +17,18 @@ use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
-use mgmt_resources::system::files::paths_in;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::cli::args::SshWorkerArgs;
 use crate::cli::login::MARKER;
 
-use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest};
+use super::protocol::{HEARTBEAT_INTERVAL, LINE_BYTES_MAX, WORKER_GREETING, WorkerRequest, out_of_order};
 use lock::HostLock;
 use network::Echoes;
+use places::{PREFIX, remove_old_programs};
 use site::StagedSite;
 
-const PREFIX: &str = "/var/lib/mgmt";
-const WORK_DIRECTORY: &str = "/var/lib/mgmt/.ssh";
 /// The heartbeats that may be missed.
 const SILENT_BEATS_MAX: u32 = 6;
 
@@ -45,7 +42,7 @@ struct Worker {
 }
 
 pub(in crate::cli) fn run(args: &SshWorkerArgs, progress: ProgressLine, start: Instant) -> Result<Exit, Failure> {
-    // Commands start as they do in the service, whoever has logged in.
+    // Commands start as they do in the service, for any user who logs in.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     std::env::set_current_dir("/").map_err(|error| Failure::path("enter", Path::new("/"), &error))?;
     if let Some(directory) = &args.job {
@@ -84,27 +81,6 @@ fn read_lines() -> mpsc::Receiver<String> {
         }
     });
     lines
-}
-
-/// Keeps this program and the newest other one. A draft may be the upload of another operator, unless it is old.
-fn remove_old_programs() -> io::Result<()> {
-    const DRAFT_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(3600);
-    let own = std::env::current_exe()?;
-    let is_named_by_hash = |path: &Path| path.file_name().is_some_and(|name| name.len() == 64);
-    let Some(directory) = own.parent().filter(|_| is_named_by_hash(&own)) else { return Ok(()) };
-    let age = |path: PathBuf| {
-        Some((mgmt_engine::Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).ok()?, path))
-    };
-    let mut others: Vec<_> = paths_in(directory)?.into_iter().filter(|path| *path != own).filter_map(age).collect();
-    others.sort();
-    let (programs, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, path)| is_named_by_hash(path));
-    let is_draft = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"draft-"));
-    let drafts = rest.into_iter().filter(|(age, path)| *age > DRAFT_AGE_MAX && is_draft(path));
-    programs.into_iter().skip(1).chain(drafts).try_for_each(|(_, path)| std::fs::remove_file(path))
-}
-
-fn out_of_order() -> Failure {
-    Failure::new(Exit::Bug, "the requests are out of order")
 }
 
 impl Worker {

@@ -111,7 +111,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
         &["Host key"],
     );
 
-    hosts.write_site("layers: [s.yaml.age]\nresources: {file: [{path: /etc/s, content: '{{ s }}', mode: '0600'}]}");
+    hosts.write_site("values: {s: }\nlayers: [{file: s.yaml.age}]\nresources: {file: [{path: /etc/s, content: '{{ s }}', mode: '0600'}]}");
     let encrypt = "cd /srv/site; cp ~/.ssh/id_ed25519.pub operators.pub; echo 's: hush' >s.yaml; mgmt secret encrypt s.yaml --ssh b";
     hosts.expect(encrypt, 0, &["encrypted for b, 1 operator"]);
     hosts.expect("mgmt apply /srv/site --ssh a", 1, &["rekey"]);

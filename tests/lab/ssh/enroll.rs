@@ -118,7 +118,7 @@ fn operate(hosts: &SshHosts) {
         ("mgmt token create && mgmt token list", "--obey prod:"),
         ("mgmt cluster allow 'db*' app/ && mgmt cluster rules", "app/*"),
         ("mgmt kv put app/a one && mgmt kv list app/", "app/a"),
-        ("echo 'GET app/a' | mgmt kv pipe", "one"),
+        ("echo '1 GET app/a' | mgmt kv pipe", "one"),
         ("mgmt snapshot save backup && mgmt snapshot inspect backup", "intact: revision"),
         ("mgmt on '*' -- status", "db2"),
         ("mgmt members --via ops@web2 --sudo-password-file /srv/password", "db2"),
@@ -130,7 +130,7 @@ fn operate(hosts: &SshHosts) {
     for line in ["mgmt cluster leave --yes", "mgmt status --local", "mgmt recheck"] {
         hosts.expect(line, 69, &["no agent runs"]);
     }
-    hosts.laptop.write("/srv/secret/graph.yaml", "layers: [s.yaml.age]\nresources: {}\n");
+    hosts.laptop.write("/srv/secret/graph.yaml", "values: {a: }\nlayers: [{file: s.yaml.age}]\nresources: {}\n");
     let encrypt =
         "cd /srv/secret; cp ~/.ssh/id_ed25519.pub operators.pub; echo 'a: b' >s.yaml; mgmt secret encrypt s.yaml";
     hosts.expect(encrypt, 0, &["encrypted for db1, db2, web1, web2, 1 operator"]);

@@ -9,7 +9,7 @@ use mgmt_base::plural::some_of;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::ListedHost;
+use super::entry::ListedHost;
 
 /// Each variable that counts, with its older spelling.
 const HOST: [&str; 2] = ["ansible_host", "ansible_ssh_host"];

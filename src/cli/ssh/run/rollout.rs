@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use mgmt_agent::deploy::messages::PlannedOutcome;
 use mgmt_agent::run::signals::ProcessSignals;
+use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure, print_message};
-use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
 use tokio::time::Instant;
 
 use crate::cli::graph::apply::ApplySummary;
 use crate::cli::login::Sharing;
-use crate::cli::operate::dialog::print_line;
 use crate::cli::ssh::connection::WorkerConnection;
-use crate::cli::ssh::protocol::{ApplyJob, JobState, WorkerRequest};
-use crate::cli::ssh::{Access, Setback, SetbackKind, SurveyedHost, in_parallel};
-
-use super::{PlannedHost, SshRun, host_options};
+use crate::cli::ssh::protocol::{ApplyJob, JobState, SitePlan, WorkerRequest};
+use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
 
 /// How long a host that was lost during its apply is tried again.
 const RECONNECT_TIME: Duration = Duration::from_secs(60);
+/// sshd may be restarting when the first host has converged.
+const RESTART_TIME: Duration = Duration::from_secs(3);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// A run that a lost worker was just starting appears within this time.
 const START_TIME: Duration = Duration::from_secs(5);
@@ -35,6 +34,18 @@ const STOPS_MAX: usize = 3;
 /// The signals so far.
 static STOPS: AtomicUsize = AtomicUsize::new(0);
 
+/// A host with its plan, and later with the result of its apply.
+pub(super) struct PlannedHost {
+    pub(super) host: SurveyedHost,
+    pub(super) plan: SitePlan,
+    pub(super) applied: Option<ApplySummary>,
+}
+
+/// The labels of the list come first, so that `--label` counts more.
+pub(super) fn host_options(host: &SurveyedHost, options: &[String]) -> Vec<String> {
+    host.labels.iter().map(|(name, value)| format!("--label={name}={value}")).chain(options.iter().cloned()).collect()
+}
+
 /// The host with the most changes among those whose changes no host has tried.
 pub(super) fn next_alone(hosts: &[PlannedHost], tried: &BTreeSet<String>) -> Option<usize> {
     let is_open = |host: &PlannedHost| {
@@ -47,21 +58,26 @@ pub(super) fn next_alone(hosts: &[PlannedHost], tried: &BTreeSet<String>) -> Opt
     best.map(|(number, _)| number)
 }
 
-pub(super) fn apply_all(run: &mut SshRun, job: &ApplyJob) -> Result<(), Failure> {
+pub(super) fn apply_all(
+    hosts: &mut [PlannedHost],
+    access: &Access,
+    job: &ApplyJob,
+    setbacks: &mut Setbacks,
+) -> Result<(), Failure> {
     count_signals().map_err(|error| Failure::new(Exit::Unavailable, format!("cannot handle signals: {error}")))?;
     let (mut tried, mut stopped_at) = (BTreeSet::new(), None);
-    while let Some(number) = next_alone(&run.hosts, &tried).filter(|_| stopped_at.is_none()) {
-        let host = &mut run.hosts[number];
+    while let Some(number) = next_alone(hosts, &tried).filter(|_| stopped_at.is_none()) {
+        let host = &mut hosts[number];
         let name = host.host.survey.name.clone();
-        if let Err(setback) = apply_host(host, &run.access, job).and_then(|()| check_login(&host.host, &run.access)) {
-            run.setbacks.add(&name, setback);
+        if let Err(setback) = apply_host(host, access, job).and_then(|()| check_login(&host.host, access)) {
+            setbacks.add(&name, setback);
             stopped_at = Some((number, name));
         } else if host.applied.as_ref().is_some_and(|applied| applied.paused == 0) {
             // A pause may have kept the very change from this host that does harm.
             tried.insert(host.plan.summary.group.clone());
         }
     }
-    let rest = run.hosts.iter_mut().enumerate();
+    let rest = hosts.iter_mut().enumerate();
     let rest =
         rest.filter(|(number, host)| host.applied.is_none() && stopped_at.as_ref().is_none_or(|(at, _)| at != number));
     let results = in_parallel(rest, |(_, host)| {
@@ -69,22 +85,14 @@ pub(super) fn apply_all(run: &mut SshRun, job: &ApplyJob) -> Result<(), Failure>
             Some((_, first)) if STOPS.load(Ordering::Relaxed) == 0 => {
                 Err(SetbackKind::NotStarted.because(format!("{first} went first. To leave it out, use --on")))
             }
-            _ => apply_host(host, &run.access, job),
+            _ => apply_host(host, access, job),
         };
         (host.host.survey.name.clone(), result)
     });
     for (name, result) in results {
-        result.unwrap_or_else(|setback| run.setbacks.add(&name, setback));
+        result.unwrap_or_else(|setback| setbacks.add(&name, setback));
     }
-    if run.output.is_data() {
-        return Ok(());
-    }
-    let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
-    let paused = some_of(paused.map(|host| &host.host.survey.name));
-    if !paused.is_empty() {
-        print_line(format!("paused resources were left alone on {paused}"))?;
-    }
-    run.setbacks.print()
+    Ok(())
 }
 
 /// From now on, signals are passed on to the hosts. Without that, a host would continue after ^C.
@@ -104,15 +112,20 @@ fn count_signals() -> std::io::Result<()> {
     std::thread::Builder::new().spawn::<_, ()>(count).map(drop)
 }
 
+fn connect_again(host: &SurveyedHost, access: &Access, time: Duration) -> Result<WorkerConnection, Setback> {
+    let mut result = Err(SetbackKind::NotReached.because("the wait was ended"));
+    for () in attempts(time, RECONNECT_INTERVAL).take_while(|()| STOPS.load(Ordering::Relaxed) <= STOPS_MAX) {
+        result = WorkerConnection::open(&host.target, access, Sharing::NewConnection);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
 /// A login that was open before the change would outlast a firewall or a setting of sshd that locks everyone out.
 fn check_login(host: &SurveyedHost, access: &Access) -> Result<(), Setback> {
-    let open = || WorkerConnection::open(&host.target, access, Sharing::NewConnection);
-    // sshd may be restarting.
-    let second_try = |_| {
-        std::thread::sleep(2 * RECONNECT_INTERVAL);
-        open()
-    };
-    open().or_else(second_try).map(drop).map_err(|setback| {
+    connect_again(host, access, RESTART_TIME).map(drop).map_err(|setback| {
         SetbackKind::Failed.because(format!("it has converged, but a new login does not work: {}", setback.why))
     })
 }
@@ -148,23 +161,14 @@ fn await_result(host: &mut SurveyedHost, access: &Access, run: &str) -> Result<A
             }
             Ok(JobState::Absent) => {}
             Err(lost) if lost.kind != SetbackKind::NotReached => return Err(unknown(&lost.why)),
-            Err(mut lost) => {
+            Err(lost) => {
                 if stops == 0 {
                     tracing::warn!("{}: the connection is lost; trying again", host.survey.name);
                 }
-                host.worker = loop {
-                    if heard_at.elapsed() > RECONNECT_TIME || STOPS.load(Ordering::Relaxed) > STOPS_MAX {
-                        return Err(unknown(&format!(
-                            "the apply was started, and the connection is lost: {}",
-                            lost.why
-                        )));
-                    }
-                    match WorkerConnection::open(&host.target, access, Sharing::NewConnection) {
-                        Ok(worker) => break worker,
-                        Err(setback) => lost = setback,
-                    }
-                    std::thread::sleep(RECONNECT_INTERVAL);
-                };
+                let time = RECONNECT_TIME.checked_sub(heard_at.elapsed()).ok_or(lost);
+                host.worker = time.and_then(|time| connect_again(host, access, time)).map_err(|lost| {
+                    unknown(&format!("the apply was started, and the connection is lost: {}", lost.why))
+                })?;
                 running_at = Instant::now();
             }
         }

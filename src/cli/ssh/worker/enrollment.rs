@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use mgmt_agent::deploy::host::directory::DeployDirectory;
+use mgmt_base::attempts::attempts;
 use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
 use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
-use tokio::time::Instant;
 
 use crate::cli::ssh::protocol::{Enrollment, Membership, Survey};
 
@@ -129,13 +129,9 @@ pub(super) fn upgrade(host_dir: &HostDir) -> Result<Survey, Failure> {
 }
 
 fn await_agent(host_dir: &HostDir, problem: &str, is_ready: impl Fn(&AgentStatus) -> bool) -> Result<Survey, Failure> {
-    let deadline = Instant::now() + START_TIME_MAX;
-    while !agent_status(host_dir).is_some_and(|agent| is_ready(&agent)) {
-        if Instant::now() >= deadline {
-            let seconds = START_TIME_MAX.as_secs();
-            return Err(failed(format!("{problem} after {seconds} s: see `mgmt doctor` and `mgmt logs` there")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
+    if !attempts(START_TIME_MAX, POLL_INTERVAL).any(|()| agent_status(host_dir).is_some_and(|agent| is_ready(&agent))) {
+        let seconds = START_TIME_MAX.as_secs();
+        return Err(failed(format!("{problem} after {seconds} s: see `mgmt doctor` and `mgmt logs` there")));
     }
     survey(host_dir)
 }

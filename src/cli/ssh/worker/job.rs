@@ -8,29 +8,27 @@ use std::time::Duration;
 
 use mgmt_agent::progress::ProgressLine;
 use mgmt_agent::service::versioned::{load_versioned, save_versioned};
+use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
-use mgmt_engine::Clock;
-use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in};
+use mgmt_resources::system::files::{create_private_directories, ignore_missing};
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cli::args::CliCommand;
 use crate::cli::graph::apply::{self, ApplySummary};
-use crate::cli::ssh::protocol::{ApplyJob, JobState};
+use crate::cli::ssh::protocol::{ApplyJob, JobState, out_of_order};
 
 use super::lock::HostLock;
+use super::places::{PREFIX, WORK_DIRECTORY};
 use super::site::{StagedSite, applied_site, parse_command, relative_to};
-use super::{PREFIX, WORK_DIRECTORY};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// One request waits this long, so that the operator can pass on a ^C.
 const AWAIT_TIME: Duration = Duration::from_millis(300);
 const START_TIME_MAX: Duration = Duration::from_secs(30);
-/// The results of runs, and the copies of workers that were killed, are removed after this time.
-const KEPT_TIME: Duration = Duration::from_secs(86_400);
 /// That of a service.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const DAMAGED: &str = "Apply again";
@@ -45,14 +43,7 @@ struct JobFile {
 
 fn run_directory(run: &str) -> Result<PathBuf, Failure> {
     let is_valid = run.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-    is_valid.then(|| Path::new(WORK_DIRECTORY).join(format!("run-{run}"))).ok_or_else(super::out_of_order)
-}
-
-pub(super) fn remove_old_directories() -> io::Result<()> {
-    let age = |path: &Path| Clock::wall().duration_since(path.metadata().ok()?.modified().ok()?).ok();
-    let paths = paths_in(Path::new(WORK_DIRECTORY))?.into_iter();
-    let mut old = paths.filter(|path| path.is_dir() && age(path).is_some_and(|age| age > KEPT_TIME));
-    old.try_for_each(|path| ignore_missing(fs::remove_dir_all(path)))
+    is_valid.then(|| Path::new(WORK_DIRECTORY).join(format!("run-{run}"))).ok_or_else(out_of_order)
 }
 
 /// Returns when the run holds its lock.
@@ -64,9 +55,10 @@ pub(super) fn start(host_dir: &HostDir, site: StagedSite, run: &str, job: ApplyJ
     let cannot =
         |why: &dyn std::fmt::Display| Failure::new(Exit::Unavailable, format!("cannot start the apply: {why}"));
     spawn(&directory).map_err(|error| cannot(&error))?;
-    let deadline = Instant::now() + START_TIME_MAX;
-    while HostLock::process_of(run)?.is_none() && !directory.join("result").exists() && Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
+    for () in attempts(START_TIME_MAX, POLL_INTERVAL) {
+        if HostLock::process_of(run)?.is_some() || directory.join("result").exists() {
+            break;
+        }
     }
     Ok(())
 }
@@ -88,10 +80,10 @@ fn spawn(directory: &Path) -> io::Result<()> {
 }
 
 pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
-    let (directory, deadline) = (run_directory(run)?, Instant::now() + AWAIT_TIME);
-    loop {
+    let (directory, mut process) = (run_directory(run)?, None);
+    for () in attempts(AWAIT_TIME, POLL_INTERVAL) {
         // In this order: a run writes its result before it releases the lock.
-        let process = HostLock::process_of(run)?;
+        process = HostLock::process_of(run)?;
         let result = load_versioned(&directory.join("result"), DAMAGED)?;
         // A file for each signal, so that a request which is repeated over a new connection sends none twice.
         let is_new = |number: &usize| File::create_new(directory.join(format!("stop-{number}"))).is_ok();
@@ -103,11 +95,8 @@ pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
             }
             _ => {}
         }
-        if Instant::now() >= deadline {
-            return Ok(if process.is_some() { JobState::Running } else { JobState::Absent });
-        }
-        std::thread::sleep(POLL_INTERVAL);
     }
+    Ok(if process.is_some() { JobState::Running } else { JobState::Absent })
 }
 
 /// The process of a run.
@@ -122,7 +111,7 @@ pub(super) fn run(directory: &Path, progress: ProgressLine, start: Instant) -> R
 }
 
 fn apply_site(directory: &Path, progress: ProgressLine, start: Instant) -> Result<ApplySummary, Failure> {
-    let file: JobFile = load_versioned(&directory.join("job"), DAMAGED)?.ok_or_else(super::out_of_order)?;
+    let file: JobFile = load_versioned(&directory.join("job"), DAMAGED)?.ok_or_else(out_of_order)?;
     let host_dir = HostDir { hostname: file.hostname, prefix: PREFIX.into() };
     let (site, replaced) = (applied_site(&host_dir), directory.join("replaced"));
     let install = || {
@@ -135,7 +124,7 @@ fn apply_site(directory: &Path, progress: ProgressLine, start: Instant) -> Resul
     };
     install().map_err(|error| Failure::path("replace", &site, &error))?;
     let CliCommand::Apply(args) = parse_command("apply", &host_dir, &site.join(&file.graph), &file.job.options)? else {
-        return Err(super::out_of_order());
+        return Err(out_of_order());
     };
     relative_to(&site, &apply::run_unattended(&args, file.job.operator, progress, start)?)
 }

@@ -7,11 +7,11 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::system::files::create_private_directories;
-use tokio::time::Instant;
 
-use super::WORK_DIRECTORY;
+use super::places::WORK_DIRECTORY;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Others take the lock of a run for a moment, to see whether it is free.
@@ -41,14 +41,7 @@ impl HostLock {
     }
 
     fn within(wait: Duration, attempt: impl Fn() -> Result<Option<Self>, Failure>) -> Result<Self, Failure> {
-        let deadline = Instant::now() + wait;
-        loop {
-            match attempt()? {
-                Some(lock) => return Ok(lock),
-                None if Instant::now() >= deadline => return Err(busy()),
-                None => std::thread::sleep(RETRY_INTERVAL),
-            }
-        }
+        attempts(wait, RETRY_INTERVAL).find_map(|()| attempt().transpose()).unwrap_or_else(|| Err(busy()))
     }
 
     pub(super) fn for_operator(wait: Duration) -> Result<Self, Failure> {

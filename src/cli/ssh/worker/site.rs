@@ -6,12 +6,12 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Parser as _;
 use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::files::bundle::{BundleEntry, BundleList};
 use mgmt_agent::deploy::messages::{HostPlan, PlannedLine, PlannedOutcome};
 use mgmt_agent::run::plan::PlannedResult;
+use mgmt_base::control::mesh::JsonBytes;
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::diff::format_diff;
 use mgmt_base::failure::{Exit, Failure};
@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 
 use crate::cli::args::{CliArgs, CliCommand};
 use crate::cli::graph::plan::{self, GraphPlan};
-use crate::cli::ssh::protocol::SitePlan;
+use crate::cli::ssh::protocol::{SitePlan, out_of_order};
 
-use super::WORK_DIRECTORY;
+use super::places::{WORK_DIRECTORY, remove_old_directories};
 
 /// The lines of a plan that are shown. `--json` has all resources.
 const LINES_MAX: usize = 200;
@@ -65,12 +65,12 @@ impl StagedSite {
     pub(super) fn new(
         host_dir: &HostDir,
         list: BundleList,
-        sent: &BTreeMap<ContentHash, String>,
+        sent: &BTreeMap<ContentHash, JsonBytes>,
     ) -> Result<Result<Self, BTreeSet<ContentHash>>, Failure> {
         let work = Path::new(WORK_DIRECTORY);
         let stage = || {
             create_private_directories(work)?;
-            super::job::remove_old_directories()?;
+            remove_old_directories()?;
             let directory = tempfile::Builder::new().prefix("site-").tempdir_in(work)?;
             let lacking = unpack(&list, &applied_site(host_dir), sent, &directory.path().join("site"))?;
             Ok(if lacking.is_empty() { Ok(Self { directory, graph: list.graph.clone() }) } else { Err(lacking) })
@@ -81,7 +81,7 @@ impl StagedSite {
     pub(super) fn plan(&self, host_dir: &HostDir, options: &[String]) -> Result<SitePlan, Failure> {
         let site = self.directory.path().join("site");
         let CliCommand::Plan(args) = parse_command("plan", host_dir, &site.join(&self.graph), options)? else {
-            return Err(super::out_of_order());
+            return Err(out_of_order());
         };
         let mut warnings = Vec::new();
         let planned = plan::make(&args, Some(&applied_site(host_dir).join(&self.graph)), |assembled| {
@@ -90,7 +90,7 @@ impl StagedSite {
         });
         match planned {
             Ok(planned) => {
-                relative_to(&site, &describe(&planned.ok_or_else(super::out_of_order)?, &host_dir.hostname, warnings))
+                relative_to(&site, &describe(&planned.ok_or_else(out_of_order)?, &host_dir.hostname, warnings))
             }
             Err(failure) => Err(Failure::new(failure.exit, relative_to(&site, &failure.message)?)),
         }
@@ -101,7 +101,7 @@ impl StagedSite {
 fn unpack(
     list: &BundleList,
     old: &Path,
-    sent: &BTreeMap<ContentHash, String>,
+    sent: &BTreeMap<ContentHash, JsonBytes>,
     new: &Path,
 ) -> io::Result<BTreeSet<ContentHash>> {
     let mut lacking = BTreeSet::new();
@@ -119,7 +119,7 @@ fn unpack(
                 if is_same && fs::hard_link(&before, &path).is_ok() {
                     continue;
                 }
-                match sent.get(hash).and_then(|text| BASE64_STANDARD.decode(text).ok()) {
+                match sent.get(hash).cloned().and_then(JsonBytes::decode) {
                     Some(bytes) => fs::write(&path, bytes)
                         .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))?,
                     None => _ = lacking.insert(*hash),

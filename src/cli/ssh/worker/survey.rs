@@ -23,7 +23,7 @@ use crate::cli::graph::service_view::ServiceView;
 use crate::cli::service::setup::SETUP_PROGRAM;
 use crate::cli::ssh::protocol::{InstalledService, Survey};
 
-use super::PREFIX;
+use super::places::PREFIX;
 
 const PACKAGED_PROGRAM: &str = "/usr/bin/mgmt";
 

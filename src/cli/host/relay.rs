@@ -4,7 +4,6 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mgmt_base::control::mesh::{MeshControlReply, MeshControlRequest};
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
@@ -25,7 +24,7 @@ enum Sequel {
     Stream(UnixStream),
 }
 
-pub(super) fn run(host_dir: &HostDirArgs) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(host_dir: &HostDirArgs) -> Result<Exit, Failure> {
     let mut out = io::stdout();
     loop {
         let mut line = String::new();
@@ -83,7 +82,7 @@ fn snapshot(host_dir: &HostDirArgs) -> Result<(Value, Sequel), Failure> {
     let file = scratch.path().join("backup");
     let summary = agent.request_mesh(MeshControlRequest::Save { file: file.clone() })?;
     let bytes = std::fs::read(&file).map_err(|error| Failure::path("read", &file, &error))?;
-    Ok((summary, Sequel::Lines((BASE64_STANDARD.encode(bytes) + "\n").into_bytes())))
+    Ok((summary, Sequel::Lines((mgmt_base::hex::hex(&bytes) + "\n").into_bytes())))
 }
 
 fn join(mut agent: UnixStream) -> io::Result<()> {

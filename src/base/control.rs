@@ -10,6 +10,7 @@ mod client;
 pub mod event_lines;
 pub mod exports;
 pub mod host;
+pub mod host_report;
 pub mod keys;
 pub mod members;
 pub mod mesh;

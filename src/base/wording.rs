@@ -57,6 +57,19 @@ pub fn describe_repair(drift: &str, summary: &str, cause: &str, time: Option<Str
     format!("ran{reason}: {}{origin}", summary.replacen(", ", " after ", 1))
 }
 
+/// Replaces a word by `*`, but not a part of a longer one.
+pub fn without_word(text: &str, word: &str) -> String {
+    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
+    let (mut result, mut end) = (String::new(), 0);
+    for (start, _) in text.match_indices(word) {
+        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
+            result.extend([&text[end..start], "*"]);
+            end = start + word.len();
+        }
+    }
+    result + &text[end..]
+}
+
 /// The words that follow "run", if this is the drift of a command. `be` is "is" or "was".
 ///
 /// A command is recorded as one that "runs again" for every reason but the start, even if it has never run.

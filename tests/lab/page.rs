@@ -1,128 +1,190 @@
-//! `mgmt page` in a real browser. `MGMT_SCREENSHOT=docs/reference/page.png` saves the picture of the manual.
+//! `mgmt page` in a real browser. `MGMT_SCREENSHOTS=DIRECTORY` saves pictures; `page.png` is that of the manual.
+//! `MGMT_HOSTS` sets the number of real agents.
 
-use base64::Engine;
-use mgmt_testkit::wait::wait_until;
-use serde_json::{Value, json};
+mod browser;
+mod fleet;
 
-use crate::tools::requirements::Requirement;
+use serde_json::json;
+
+use self::browser::{ESCAPE, LabBrowser, TAB};
+use self::fleet::PageFleet;
+use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::HEAVY;
-use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+use crate::tools::test_size::number_from;
 
-const GRAPH: &str = "
-resources:
-  user: [{name: shop}]
-  file:
-  - {path: /srv/shop/, state: exists, owner: shop}
-  - {path: /srv/shop/app.conf, content: 'port 8080', notify: ['exec[warm cache]']}
-  - {path: /srv/shop/tls.conf, content: 'tls on', notify: ['exec[warm cache]']}
-  - {path: /etc/motd, content: hello}
-  exec:
-  - {name: warm cache, cmd: 'true', refreshonly: true}
-  - {name: backup, cmd: 'ls /mnt/backup', after: ['user[shop]']}";
-const BROWSER_OPTIONS: &str = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking \
-    --disable-component-update --disable-sync --user-data-dir=/tmp/profile";
-
-/// A WebDriver session on a host without a way to other machines.
-struct LabBrowser<'h> {
-    host: &'h SystemdHost,
-    url: String,
-}
-
-impl<'h> LabBrowser<'h> {
-    fn start(host: &'h SystemdHost) -> Self {
-        host.sh("systemd-run chromedriver --port=9515");
-        host.wait_for("curl -s localhost:9515/status", "\"ready\":true");
-        // Chromium does not start as root with its sandbox.
-        let options: Vec<_> =
-            BROWSER_OPTIONS.split(' ').chain(rustix::process::geteuid().is_root().then_some("--no-sandbox")).collect();
-        let driver = Self { host, url: "localhost:9515/session".to_owned() };
-        let session =
-            driver.post("", &json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": options}}}}));
-        Self { host, url: format!("{}/{}", driver.url, session["sessionId"].as_str().unwrap()) }
-    }
-
-    fn post(&self, path: &str, body: &Value) -> Value {
-        let answer = self.host.run(&[
-            "curl",
-            "-s",
-            "--noproxy",
-            "*",
-            "--fail-with-body",
-            "--json",
-            &body.to_string(),
-            &format!("{}{path}", self.url),
-        ]);
-        serde_json::from_str::<Value>(&answer).unwrap()["value"].take()
-    }
-
-    fn devtools(&self, command: &str, parameters: &Value) -> Value {
-        self.post("/goog/cdp/execute", &json!({"cmd": command, "params": parameters}))
-    }
-
-    fn resize(&self, width: u32) {
-        self.devtools(
-            "Emulation.setDeviceMetricsOverride",
-            &json!({"width": width, "height": 860, "deviceScaleFactor": 1, "mobile": width < 500}),
-        );
-    }
-
-    fn evaluate(&self, expression: &str) -> Value {
-        self.post("/execute/sync", &json!({"script": format!("return {expression}"), "args": []}))
-    }
-
-    fn wait_for(&self, id: &str, text: &str) {
-        wait_until(&format!("#{id} shows {text}"), || {
-            self.evaluate(&format!("document.getElementById('{id}').textContent")).as_str().unwrap().contains(text)
-        });
-    }
-}
+const PAGE_NEEDS: &[Requirement] = &[
+    Requirement::Program("chromedriver", "chromium chromium-driver"),
+    Requirement::Program("curl", "curl"),
+    Requirement::Program("ssh-keygen", "openssh-client"),
+];
+const ROWS: &str = "#hosts tbody tr";
+const NAMES: &str = "#hosts tbody th";
 
 #[test]
-fn the_page_is_live_searchable_fits_a_telephone_and_shows_names_as_text() {
-    needs!(
-        HEAVY,
-        SYSTEMD_NEEDS,
-        &[Requirement::Program("chromedriver", "chromium chromium-driver"), Requirement::Program("curl", "curl")]
-    );
-    let host = SystemdHost::with_service(
-        "hostname web1; mkdir /etc/mgmt; echo 'mesh: {new_cluster: true}' >/etc/mgmt/agent.yaml",
-        GRAPH,
-    );
-    host.wait_for("mgmt status", "6 changed");
-    host.sh("systemd-run -p StandardError=journal -p StandardOutput=file:/tmp/url mgmt page --hostname web1; for h in web2 db1; do systemd-run mgmt run empty --hostname $h; done");
-    host.wait_for("cat /tmp/url", "localhost:9234");
-    let browser = LabBrowser::start(&host);
-    browser.resize(1160);
-    browser.post("/url", &json!({"url": host.read("/tmp/url").unwrap().trim()}));
-    host.sh("SUDO_USER=anna mgmt pause /srv/shop/tls.conf -m 'TLS test'; echo off >/srv/shop/tls.conf; rm /etc/motd");
-    for (id, text) in [
-        ("mesh", "master, leads"),
-        ("mesh", "upweb2"),
-        ("mesh", "updb1"),
-        ("graph", "paused"),
-        ("notices", "by anna"),
-        ("events", "after the event"),
-    ] {
-        browser.wait_for(id, text);
-    }
-    if let Some(path) = std::env::var_os("MGMT_SCREENSHOT") {
-        let picture = browser.devtools("Page.captureScreenshot", &json!({}));
-        std::fs::write(
-            path,
-            base64::engine::general_purpose::STANDARD.decode(picture["data"].as_str().unwrap()).unwrap(),
-        )
-        .unwrap();
-    }
-    let markup = format!("</script><img src=x onerror=alert(1)>{}", "w".repeat(60));
-    host.write("/etc/mgmt/graph.d/b.yaml", &format!("resources: {{exec: [{{name: '{markup}', cmd: 'false'}}]}}"));
-    ["graph", "resources", "mesh", "events"].iter().for_each(|id| browser.wait_for(id, &markup));
-    browser.resize(360);
-    assert_eq!(browser.evaluate("[document.images.length, document.documentElement.scrollWidth]"), json!([0, 360]));
-    browser.evaluate("document.getElementById('search').focus()");
-    browser.devtools("Input.insertText", &json!({"text": "MOTD"}));
-    browser.wait_for("legend", "1 of 8 resources");
-    // A request to another address would break the content policy, which the browser logs.
+fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
+    needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
+    let fleet = PageFleet::start(number_from("MGMT_HOSTS").unwrap_or(8_usize).max(8) - 2);
+    let (browser, url) = (LabBrowser::start(&fleet.host), fleet.page("lb1"));
+    browser.resize(1160, 860);
+    browser.open(&url);
+    browser.wait_for("#problems", &["Every host has answered"]);
+    problems_and_waves_are_live(&fleet, &browser);
+    rows_are_sorted_and_filtered_by_keyboard(&browser);
+    a_host_shows_its_failures_and_its_graph(&browser);
+    a_host_shows_differences_but_no_secrets(&fleet, &browser, &url);
+    texts_of_hosts_stay_texts_and_fit_a_telephone(&fleet, &browser);
+    // A request to another address would break the content policy, which the browser logs, as it does script errors.
     assert_eq!(browser.post("/se/log", &json!({"type": "browser"})), json!([]));
-    host.sh("systemctl stop mgmt");
-    browser.wait_for("offline", "Not live");
+    a_refresh_of_300_hosts_touches_only_what_has_changed(&browser);
+
+    browser.open(&format!("{}#host=web2", fleet.page("db1")));
+    browser.wait_for("#view", &["no admin of the mesh", "file[/srv/backup/job.conf]"]);
+    fleet.sh("systemctl stop web2");
+    browser.wait_for("#view", &["The details of web2 are unknown"]);
+    browser.wait_for("#summary", &["no answer"]);
+    fleet.sh("systemctl stop db1");
+    browser.wait_for("#offline:not([hidden])", &["Not live since"]);
+}
+
+fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
+    fleet.mgmt("web4", "pause /srv/nginx/tls.conf -m 'TLS test'");
+    fleet.sh("echo 'ssl_protocols TLSv1.2;' >/hosts/web4/nginx/tls.conf; cd /hosts; rm -r web2/backup web3/backup db1/backup");
+    let failure = ["file[/srv/backup/job.conf]", "3 hosts: db1 web2 web3", "since 20", "modules/backup/graph.yaml:3"];
+    browser.wait_for("#problems li", &failure);
+    browser.wait_for("#problems li", &["paused", "tls.conf by anna", "web4", "until 20"]);
+    fleet.begin_deploy();
+    browser.wait_for("#deploy-0", &["Version 2 of prod is under way", "Migrate the shop"]);
+    browser.wait_for(".waves > li", &["First host", "1 of 1 good", "web1"]);
+    browser.wait_for(".waves > li[aria-current]", &["changing"]);
+    fleet.sh("systemctl kill -s STOP web6");
+    browser.wait_for(ROWS, &["web6", "no answer"]);
+    browser.wait_for("#totals", &["1 no answer", "3 failed", "1 paused"]);
+    browser.wait_for(".waves", &["no answer web6"]);
+    browser.save_picture("page");
+    browser.set_dark(true);
+    assert_eq!(browser.evaluate("getComputedStyle(document.body).backgroundColor"), "rgb(18, 22, 29)");
+    browser.resize(360, 740);
+    browser.save_picture("fleet-telephone");
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
+    browser.resize(1160, 860);
+    browser.set_dark(false);
+    fleet.sh("systemctl kill -s CONT web6; for host in /hosts/*; do touch $host/go; done");
+    browser.wait_for("#deploy-0", &["Version 2 of prod is done"]);
+    browser.wait_for(ROWS, &["web6", "ok"]);
+    let forms = "[...new Set([...document.querySelectorAll('time')].map(time => time.textContent.replace(/\\d/g, 0)))]";
+    assert_eq!(browser.evaluate(forms), json!(["0000-00-00 00:00:00 UTC"]));
+}
+
+fn rows_are_sorted_and_filtered_by_keyboard(browser: &LabBrowser<'_>) {
+    assert_eq!(browser.texts(NAMES)[..4], ["db1", "web2", "web3", "web4"], "the worst come first");
+    browser.follow("thead a", "Paused");
+    assert_eq!(browser.texts(NAMES)[..2], ["web4", "db1"]);
+    browser.follow("thead a", "Host");
+    assert_eq!(browser.texts(NAMES)[..3], ["db1", "lb1", "web1"]);
+    browser.follow("thead a", "Host");
+    assert_eq!(browser.texts(NAMES).last().unwrap(), "db1");
+    browser.press(TAB);
+    assert_eq!(browser.texts(":focus"), ["State"]);
+    browser.follow("#totals a", "failed");
+    assert_eq!(browser.texts(NAMES), ["web3", "web2", "db1"]);
+    "/DB".chars().for_each(|key| browser.press(key));
+    assert_eq!(browser.texts(NAMES), ["db1"]);
+    browser.press(ESCAPE);
+}
+
+fn a_host_shows_its_failures_and_its_graph(browser: &LabBrowser<'_>) {
+    browser.follow("#problems a", "web2");
+    browser.wait_for("#wrong li", &["file[/srv/backup/job.conf]", "does not exist", "since 20", "graph.yaml:3"]);
+    let labels = || browser.texts("#drawing text:first-of-type");
+    assert_eq!(labels(), ["file[/srv/backup/job.conf]", "noop[module base]"], "the failure and its neighbour");
+    browser.follow("#graph a", "Show the whole graph");
+    browser.wait_for("#drawing .module.bad", &["backup", "1 of 1 failed"]);
+    assert_eq!(browser.texts("#drawing .resource"), [""; 0]);
+    browser.wait_for("#history", &["file[/srv/shop.conf]: ", "version 2"]);
+    browser.save_picture("host");
+    browser.follow("#drawing a", "▸ nginx");
+    for site in ["shop", "blog", "wiki", "mail", "status"] {
+        let is_of_site = |label: &&String| label.contains('…') && label.contains(site) && label.chars().count() <= 34;
+        assert_eq!(labels().iter().filter(is_of_site).count(), 1, "{site}: {:?}", labels());
+    }
+    browser.set_dark(true);
+    browser.save_picture("host-open-dark");
+    browser.set_dark(false);
+    browser.follow("#graph a", "Fold nginx");
+    assert_eq!(browser.texts("#drawing .resource"), [""; 0]);
+}
+
+fn a_host_shows_differences_but_no_secrets(fleet: &PageFleet, browser: &LabBrowser<'_>, url: &str) {
+    fleet.mgmt("web4", "pause /srv/etc/token /srv/etc/password");
+    fleet.sh("cd /hosts/web4/etc; echo private-wrong >token; echo private-wrong >password");
+    browser.follow("h1 a", "Fleet");
+    browser.follow("#hosts a", "web4");
+    browser.wait_for(
+        "#differences",
+        &["-ssl_protocols TLSv1.2;", "+ssl_protocols TLSv1.3;", "contents hidden", "password"],
+    );
+    browser.wait_for("#view", &["is paused by anna", "TLS test"]);
+    browser.save_picture("differences");
+    let details = |url: &str| fleet.host.run(&["curl", "-sf", "--noproxy", "*", &format!("{url}hosts/web4")]);
+    let (of_admin, of_member) = (details(url), details(&fleet.page("web1")));
+    assert!(!of_admin.contains("private-") && of_member.contains("tls.conf"), "{of_admin}\n{of_member}");
+    for text in ["TLSv1", "TLS test", "noop[module base]"] {
+        assert!(of_admin.contains(text) && !of_member.contains(text), "{text}: {of_member}");
+    }
+}
+
+fn texts_of_hosts_stay_texts_and_fit_a_telephone(fleet: &PageFleet, browser: &LabBrowser<'_>) {
+    let markup = format!("</script><img src=x onerror=alert(1)>{}", "w".repeat(60));
+    fleet.host.write("/anna/own.yaml", &format!("resources: {{exec: [{{name: '{markup}', cmd: 'false'}}]}}"));
+    fleet.join("", ["own1".to_owned()], "/anna/own.yaml");
+    browser.resize(360, 740);
+    browser.follow("h1 a", "Fleet");
+    let images_and_width = "[document.images.length, document.documentElement.scrollWidth]";
+    browser.wait_for("#problems", &[&markup]);
+    assert_eq!(browser.evaluate(images_and_width), json!([0, 360]));
+    browser.follow("#problems a", "own1");
+    ["#wrong", "#drawing", "#history"].iter().for_each(|part| browser.wait_for(part, &[&markup]));
+    fleet.host.write("/anna/own.yaml", "resources: [");
+    browser.wait_for("#reported", &["refused", "own.yaml"]);
+    browser.save_picture("host-telephone");
+    assert_eq!(browser.evaluate(images_and_width), json!([0, 360]));
+    browser.resize(1160, 860);
+    browser.follow("h1 a", "Fleet");
+}
+
+/// The rows of the real hosts are repeated. The times include the layout, and are printed, not asserted.
+fn a_refresh_of_300_hosts_touches_only_what_has_changed(browser: &LabBrowser<'_>) {
+    let script = "const done = arguments[0], median = times => times.sort((a, b) => a - b)[times.length >> 1];
+        const timed = work => { const start = performance.now(); work(); document.body.offsetHeight; return performance.now() - start; };
+        (async () => {
+          const asked = [];
+          for (let round = 0; round < 5; round++) { const start = performance.now(); await ask('state'); asked.push(performance.now() - start); }
+          const real = fleet.hosts.length, silent = fleet.hosts.filter(row => row.state === 'no answer').length;
+          for (let n = real; n < 300; n++) {
+            const model = fleet.hosts[n % real].host, host = `copy${n}`;
+            fleet.hosts.push({ ...fleet.hosts[n % real], host });
+            for (const { hosts } of fleet.problems) hosts.push(...hosts.filter(([name]) => name === model).map(([, subject]) => [host, subject]));
+            for (const { hosts } of fleet.deploys) hosts.push(...hosts.filter(one => one.host === model).map(one => ({ ...one, host })));
+          }
+          const first = timed(render), link = document.querySelector('tbody tr:last-child a');
+          const changes = new MutationObserver(() => {});
+          link.focus();
+          changes.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
+          const refresh = median([1, 2, 3, 4, 5].map(() => timed(render)));
+          fleet.hosts[7].last_change = '2000-01-01T00:00:00Z';
+          render();
+          const touched = changes.takeRecords().length;
+          const sort = median(['-host', 'host', 'change', '-host', 'state'].map(sort => timed(() => { history.replaceState(null, '', linkTo({ sort })); render(); })));
+          const rows = document.querySelectorAll('tbody tr').length;
+          done({ checks: [rows >= 300, touched, link === document.activeElement], real, silent, state: median(asked), first, refresh, sort });
+        })();";
+    let result = browser.post("/execute/async", &json!({"script": script, "args": []}));
+    assert_eq!(result["checks"], json!([true, 1, true]), "all rows, one changed text, and the focus stays");
+    browser.save_picture("300-hosts");
+    let [state, first, refresh, sort] = ["state", "first", "refresh", "sort"].map(|key| result[key].as_f64().unwrap());
+    print_result(&format!(
+        "page: the state of {} agents ({} silent) in {state:.0} ms; 300 rows drawn in {first:.0} ms, refreshed in {refresh:.0} ms, sorted in {sort:.0} ms",
+        result["real"], result["silent"]
+    ));
 }

@@ -143,6 +143,8 @@ pub enum FleetRequest {
     Reach(BTreeSet<u16>),
     /// → [`FleetAnswer`]
     Question(FleetQuestion),
+    /// → [`mgmt_base::control::host_report::HostDetails`], restricted unless the sender is an admin.
+    Details,
 }
 
 /// What a host could connect to.
@@ -177,6 +179,8 @@ pub enum OperatorRequest {
     Publish(ContentHash, Publication),
     /// Ask `hosts`, or else all that may be meant, and wait this long → a [`FleetAnswer`] by host.
     Ask { question: FleetQuestion, hosts: Option<BTreeSet<String>>, wait_ms: u64 },
+    /// As [`FleetRequest::Details`], of this host or another one.
+    Details { host: String },
 }
 
 /// A site as the mesh has it. Nothing in it is verified.

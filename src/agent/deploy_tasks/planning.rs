@@ -5,6 +5,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
+use mgmt_base::wording::without_word;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::{Graph, Id};
 use mgmt_mesh::messages::printable;
@@ -37,19 +38,6 @@ const IRREVERSIBLE_KINDS: [&str; 6] = ["exec", "pkg", "user", "group", "hostname
 
 fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
-}
-
-/// Replaces a word by `*`, but not a part of a longer one.
-fn without_word(text: &str, word: &str) -> String {
-    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
-    let (mut result, mut end) = (String::new(), 0);
-    for (start, _) in text.match_indices(word) {
-        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
-            result.extend([&text[end..start], "*"]);
-            end = start + word.len();
-        }
-    }
-    result + &text[end..]
 }
 
 /// The restore point of a version keeps what is too large for the undo store.

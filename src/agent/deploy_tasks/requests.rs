@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_base::control::host_report::HostDetails;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
@@ -29,10 +30,13 @@ use crate::deploy::records::{HostReport, SiteRecords, all_sites, token_labels};
 use crate::deploy::signed::command::{OperatorAction, OperatorCommand};
 use crate::deploy::signed::text::Signed;
 use crate::run::control_handler::AgentControlHandler;
+use crate::run::control_handler::host_report::DetailsReader;
 
 /// How long a command waits for the newest state of the store. Without a quorum it gets the local one.
 const FRESH_READ_WAIT: Duration = Duration::from_secs(2);
 const ASK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long another host may take for its details, which include comparing files.
+const DETAILS_WAIT: Duration = Duration::from_secs(5);
 
 fn unknown_request(error: &serde_json::Error) -> Failure {
     Failure::new(Exit::Outdated, format!("this mgmt does not support the request: {}", printable(&error.to_string())))
@@ -81,6 +85,10 @@ impl AgentControlHandler {
             }
             FleetRequest::Reach(ports) => to_json(witness(node, from.peer, ports).await?),
             FleetRequest::Question(question) => to_json(self.answer_question(node, from, question).await),
+            FleetRequest::Details => {
+                let is_admin = node.setup.query_server.is_admin(from);
+                to_json(self.details(if is_admin { DetailsReader::Admin } else { DetailsReader::Member }).await)
+            }
         })
     }
 
@@ -135,8 +143,17 @@ impl AgentControlHandler {
             OperatorRequest::Ask { question, hosts, wait_ms } => {
                 to_json(ask(&*node?, question, hosts, Duration::from_millis(wait_ms).min(ASK_WAIT_MAX)).await)
             }
+            OperatorRequest::Details { host } if host == self.hostname => {
+                to_json(self.details(DetailsReader::Local).await)
+            }
+            OperatorRequest::Details { host } => details_of(&*node?, &host).await.map(to_json)?,
         })
     }
+}
+
+async fn details_of(node: &Node, host: &str) -> Result<HostDetails, Failure> {
+    let mut answers = call_hosts(node, |other| other == host, &FleetRequest::Details, DETAILS_WAIT).await;
+    answers.remove(host).unwrap_or_else(|| Err(Failure::new(Exit::Unavailable, "it takes no part in the mesh now")))
 }
 
 async fn snapshot(node: &Node, site: ContentHash, texts: bool) -> SiteSnapshot {

@@ -1,6 +1,7 @@
 //! Answers requests on the control socket of a running agent.
 
 pub(super) mod guards;
+pub(crate) mod host_report;
 mod host_requests;
 mod remarks;
 
@@ -223,6 +224,7 @@ impl StatusProvider for AgentControlHandler {
             counts: count_states(&snapshot),
             troubles: problems.iter().take(REPORTED_RESOURCES_MAX).map(to_problem).collect(),
             more_troubles: more_problems,
+            summary: Some(self.summary(&snapshot)),
         }
     }
 

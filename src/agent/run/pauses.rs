@@ -111,7 +111,13 @@ impl AgentPauses {
         paused.ids.extend(state.paused.ids.iter().cloned());
         self.engine.set_paused(paused);
         self.records.set_index(Arc::new(index));
+        let (old, time) = (self.engine.graph(), mgmt_base::time::rfc3339(mgmt_engine::Clock::wall()));
         let result = replace();
+        let new = self.engine.graph();
+        self.records.problem_notes().forget_replaced(&time, |id| {
+            let numbers = old.number(id).zip(new.number(id));
+            numbers.is_some_and(|(before, after)| old.vertices()[before].equals(&new.vertices()[after]))
+        });
         self.enforce(&mut state);
         result
     }

@@ -1,8 +1,10 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
+mod problem_notes;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
@@ -14,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
+use self::problem_notes::ProblemNotes;
 use crate::service::history::entry::HistoryEntry;
 use crate::service::history::files::HistoryFiles;
 use crate::service::history::writer::HistoryWriter;
@@ -26,9 +29,15 @@ const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const STOP_PRUNE_TIME: Duration = Duration::from_millis(500);
 /// Upkeep rests this many times as long as it has worked, so it takes a hundredth of a core at most.
 const REST_FACTOR: u32 = 100;
+/// The lines of the history that are searched for the last change of earlier runs.
+const LAST_CHANGE_LINES_MAX: usize = 1000;
 
 pub(crate) struct HostRecords {
     pub(crate) history: Arc<HistoryWriter>,
+    pub(super) history_files: HistoryFiles,
+    problem_notes: Mutex<ProblemNotes>,
+    /// Read from the history when it is first needed.
+    earlier_change: OnceLock<Option<String>>,
     pub(super) hooks: AgentHooks,
     pub(super) repairs: RepairMetrics,
     pub(super) host: Arc<HostServices>,
@@ -48,11 +57,14 @@ impl HostRecords {
         host: &Arc<HostServices>,
     ) -> Result<Arc<Self>, Failure> {
         let (files, limits) = (HistoryFiles::open(directory)?, RetentionLimits::load(directory));
-        let history = HistoryWriter::start(files, limits.history, host.is_service);
+        let history = HistoryWriter::start(files.clone(), limits.history, host.is_service);
         let index = Arc::default();
         Ok(Arc::new(Self {
             history: history
                 .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start threads: {error}")))?,
+            history_files: files,
+            problem_notes: Mutex::default(),
+            earlier_change: OnceLock::new(),
             hooks: AgentHooks::default(),
             repairs: RepairMetrics::default(),
             host: Arc::clone(host),
@@ -97,7 +109,22 @@ impl HostRecords {
         self.index.send_replace(index);
     }
 
+    pub(super) fn problem_notes(&self) -> MutexGuard<'_, ProblemNotes> {
+        self.problem_notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time of the last repair or refresh, also of an earlier run. May block.
+    pub(super) fn last_change(&self) -> Option<String> {
+        let search = || {
+            let mut entries = self.history_files.latest(LAST_CHANGE_LINES_MAX).ok()?.into_iter();
+            entries.find(|entry| ["changed", "refreshed"].contains(&entry.event.as_str())).map(|entry| entry.time)
+        };
+        let in_this_run = self.problem_notes().last_change.clone();
+        in_this_run.or_else(|| self.earlier_change.get_or_init(search).clone())
+    }
+
     pub(super) fn record(&self, report: &Report, event: &EventRecord) {
+        self.problem_notes().observe(&report.id, &report.kind, &event.time);
         self.history.push(HistoryEntry::of_event(event.clone(), self.index().get(&report.id)));
         self.repairs.observe(report);
         self.hooks.observe(event);

@@ -34,8 +34,10 @@ pub enum HostControlRequest {
     Recheck,
     /// The metrics, as one text.
     Metrics,
-    /// The status, the edges and the last events, for the page.
+    /// The status, the edges and the last events, for the page of an older release.
     Overview,
+    /// The [`super::host_report::HostSummary`]. In a mesh, the status has that of each member.
+    Summary,
 }
 
 /// The work that the end of its pause brings for a resource.

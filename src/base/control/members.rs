@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use mgmt_engine::report::VertexState;
 use serde::{Deserialize, Serialize};
 
+use super::host_report::HostSummary;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberList {
@@ -109,6 +111,8 @@ pub struct PeerStatus {
     /// Those with problems, up to a limit.
     pub resources: Vec<ResourceProblem>,
     pub more_resources: u64,
+    /// Also null if it runs an older release.
+    pub summary: Option<HostSummary>,
 }
 
 impl PeerStatus {

@@ -278,7 +278,7 @@ pub struct MembershipStep {
     pub error: Option<String>,
 }
 
-/// The answer to [`super::host::HostControlRequest::Overview`], which the script of the page reads.
+/// The answer to [`super::host::HostControlRequest::Overview`], which the page of an older release reads.
 #[derive(Debug, Serialize)]
 pub struct HostOverview {
     #[serde(flatten)]

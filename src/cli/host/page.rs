@@ -1,37 +1,66 @@
-//! `mgmt page`: serves a read-only page of the agent while the command runs.
+//! `mgmt page`: serves a read-only page of the fleet while the command runs.
+//!
+//! All of its data are answers of one agent: two requests for the fleet and its deploy, and one for an open host.
 //!
 //! A loopback port cannot tell users apart, so the path is a secret. Any web site can reach loopback through a name of
 //! its own, so the header `Host` has to name loopback exactly.
 
+mod fleet;
+mod waves;
+
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine;
+use mgmt_agent::content_hash::ContentHash;
+use mgmt_agent::deploy::messages::{OperatorRequest, SiteSnapshot};
+use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_agent::service::http::{HttpAnswer, HttpRequest, HttpServer};
-use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::host::HostControlRequest;
+use mgmt_base::control::host_report::HostDetails;
+use mgmt_base::control::{ControlClient, ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure, print_message};
 use mgmt_base::hex::hex;
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::json::to_json;
+use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
+use self::fleet::{FleetView, HostState};
+use self::waves::{DeployView, VersionNote};
 use crate::cli::args::PageArgs;
 use crate::cli::print;
 
 const MARKUP: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPT: &str = include_str!("page/page.js");
+const SCRIPT: &str = concat!(
+    include_str!("page/elements.js"),
+    include_str!("page/fleet.js"),
+    include_str!("page/drawing.js"),
+    include_str!("page/host.js"),
+    include_str!("page/page.js"),
+);
+/// Each site costs a request at each refresh, and any member can name one.
+const SITES_MAX: usize = 4;
 
 struct HostPage {
     agent: HostDirArgs,
     port: u16,
     secret: String,
+    /// The newest version of each site, so that the manifests are fetched once for each deploy.
+    versions: Mutex<BTreeMap<ContentHash, VersionNote>>,
+}
+
+/// The only way of the page to its data.
+fn connect(agent: &HostDirArgs) -> Result<ControlClient, Failure> {
+    connect_to_agent(agent)
 }
 
 pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
-    connect_to_agent(&args.host_dir)?.check_alive()?;
+    connect(&args.host_dir)?.check_alive()?;
     let failure = |error| {
         Failure::new(
             Exit::Unavailable,
@@ -53,7 +82,8 @@ pub(in crate::cli) fn run(args: &PageArgs, out: &mut dyn Write) -> Result<Exit, 
             // This host has no IPv6.
             Err(_) => None,
         };
-        let page = Arc::new(HostPage { agent: args.host_dir.clone(), port, secret: hex(&secret) });
+        let page =
+            Arc::new(HostPage { agent: args.host_dir.clone(), port, secret: hex(&secret), versions: Mutex::default() });
         print::text(&format!("http://localhost:{port}/{}/\n", page.secret), out)?;
         print_message("The address is the password. ^C ends the page.\n");
         loop {
@@ -93,14 +123,85 @@ impl HostPage {
                     MARKUP.replace("/*style*/", STYLE).replace("/*script*/", SCRIPT),
                 )
             },
-            Some((_, "state")) => match connect_to_agent(&self.agent)
-                .and_then(|agent| agent.request_host::<serde_json::Value>(HostControlRequest::Overview))
-            {
-                Ok(overview) => HttpAnswer::success("application/json", overview.to_string()),
-                Err(failure) => HttpAnswer::plain("503 Service Unavailable", &failure.message),
-            },
+            Some((_, "state")) => json_answer(self.fleet()),
+            Some((_, path)) if let Some(host) = path.strip_prefix("hosts/") => json_answer(self.details(host)),
             _ => HttpAnswer::plain("404 Not Found", "use the address that `mgmt page` has printed"),
         }
+    }
+
+    fn request<T: DeserializeOwned>(&self, request: &OperatorRequest) -> Result<T, Failure> {
+        connect(&self.agent)?.request_single(&ControlRequest::Fleet { question: to_json(request) })
+    }
+
+    fn fleet(&self) -> Result<FleetView, Failure> {
+        let status = connect(&self.agent)?.mesh_status()?;
+        let is_listed = status.peers.iter().flatten().any(|peer| peer.member.host == status.hostname);
+        // An agent of an older release has no summary.
+        let own = if is_listed { None } else { connect(&self.agent)?.request_host(HostControlRequest::Summary).ok() };
+        let own_site = status.deploy.as_ref().and_then(|deploy| deploy.site.clone());
+        let mut view = FleetView::new(status, own);
+        if is_listed {
+            self.add_deploys(&mut view, own_site.as_ref());
+        }
+        Ok(view)
+    }
+
+    fn add_deploys(&self, view: &mut FleetView, own_site: Option<&String>) {
+        let mut sites = Vec::<ObeyedSite>::new();
+        let named = own_site.into_iter().chain(view.hosts.iter().filter_map(|row| row.site.as_ref()));
+        for site in named.flat_map(|site| site.parse::<ObeyedSite>()) {
+            if sites.iter().all(|other| other.id != site.id) {
+                sites.push(site);
+            }
+        }
+        if sites.len() > SITES_MAX {
+            view.notices.push(format!("The deploys of only {SITES_MAX} of {} sites are shown.", sites.len()));
+        }
+        let is_silent = |host: &str| view.hosts.iter().any(|row| row.state == HostState::Silent && row.host == host);
+        for site in sites.into_iter().take(SITES_MAX) {
+            match self.newest_deploy(site.id) {
+                Ok((_, version)) if version.number == 0 => {}
+                Ok((snapshot, version)) => view.deploys.push(DeployView::new(site.name, snapshot, version, is_silent)),
+                Err(failure) => {
+                    view.notices.push(format!("The deploy of {} is unknown: {}", site.name, failure.message))
+                }
+            }
+        }
+    }
+
+    fn newest_deploy(&self, site: ContentHash) -> Result<(SiteSnapshot, VersionNote), Failure> {
+        let versions = || self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = versions().get(&site).cloned();
+        if let Some(version) = known {
+            let snapshot: SiteSnapshot = self.request(&OperatorRequest::Site { site, texts: false })?;
+            if snapshot.turn.number == version.number {
+                return Ok((snapshot, version));
+            }
+        }
+        let snapshot = self.request(&OperatorRequest::Site { site, texts: true })?;
+        let version = VersionNote::of(&snapshot);
+        versions().insert(site, version.clone());
+        Ok((snapshot, version))
+    }
+
+    fn details(&self, host: &str) -> Result<HostDetails, Failure> {
+        self.request(&OperatorRequest::Details { host: host.to_owned() }).map_err(|failure| {
+            let reason = match failure.exit {
+                Exit::Outdated => {
+                    "that host, or the agent that the page asks, runs an older release of mgmt. Upgrade it, or run \
+                     `mgmt status --all` there"
+                }
+                _ => &failure.message,
+            };
+            Failure::new(failure.exit, format!("The details of {host} are unknown: {reason}"))
+        })
+    }
+}
+
+fn json_answer(result: Result<impl serde::Serialize, Failure>) -> HttpAnswer {
+    match result {
+        Ok(value) => HttpAnswer::success("application/json", to_json(value).to_string()),
+        Err(failure) => HttpAnswer::plain("503 Service Unavailable", &failure.message),
     }
 }
 

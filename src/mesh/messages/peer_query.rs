@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_base::control::host_report::HostSummary;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::event_log::{EventPage, EventPosition};
 use serde::{Deserialize, Serialize};
@@ -147,6 +148,9 @@ pub struct HostStatus {
     pub troubles: Vec<ResourceProblem>,
     /// The number of further ones.
     pub more_troubles: u64,
+    /// Its problems with their times and places, its pauses, and its last change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub summary: Option<HostSummary>,
 }
 
 /// Which exports of other hosts a host uses and skips.

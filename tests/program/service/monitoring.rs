@@ -113,3 +113,32 @@ fn the_page_answers_only_its_own_address() {
     }
     assert_eq!(page.stop(), 0);
 }
+
+#[test]
+fn the_page_of_a_host_without_a_mesh_has_its_problems_differences_and_earlier_runs() {
+    let host = site(
+        &format!("{NOTIFYING}\n  - {{name: broken, cmd: 'false'}}\n== b\nby hand")
+            .replace("  exec:", "  - {name: b, path: b, content: wanted, mode: '0644', meta: {noop: true}}\n  exec:"),
+    );
+    let agent = host.service();
+    let (_page, address, path) = host.page();
+    let get = |name: &str| -> serde_json::Value {
+        let answer = http(&address, &format!("GET {path}{name}"), &address);
+        serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap_or_else(|_| panic!("{answer}"))
+    };
+    let state = get("state");
+    let (row, problem) = (&state["hosts"][0], &state["problems"][0]);
+    assert!(row["state"] == "failed" && row["failed"] == 1 && row["is_older"] == false, "{state}");
+    assert!(problem["subject"] == "exec[broken]" && problem["since"].is_string(), "{state}");
+    assert_has(problem["at"].as_str().unwrap(), &["graph.yaml:8"]);
+    assert_has(&get("hosts/h")["resources"][1].to_string(), &["would change", "-by hand", "+wanted"]);
+    assert_has(&http(&address, &format!("GET {path}hosts/other"), &address), &["503", "details of other are unknown"]);
+
+    assert_eq!(agent.stop(), 0);
+    host.replace("graph.yaml", "resources: {noop: [{name: n}]}");
+    let _agent = host.service();
+    let later = get("state");
+    assert!(row["last_change"].is_string() && later["hosts"][0]["last_change"] == row["last_change"], "{later}");
+    assert_eq!(later["hosts"][0]["state"], "ok");
+    assert_has(&get("hosts/h")["history"].to_string(), &["exec[broken]: failed"]);
+}

@@ -59,6 +59,9 @@ impl AgentControlHandler {
             HostControlRequest::Recheck => self.recheck().await.map(|()| Value::Null)?,
             HostControlRequest::Metrics => self.metrics().await?.into(),
             HostControlRequest::Overview => to_json(self.overview().await),
+            HostControlRequest::Summary => {
+                to_json(tokio::task::block_in_place(|| self.summary(&self.engine.snapshot())))
+            }
         })
     }
 

@@ -146,6 +146,30 @@ impl HistoryFiles {
         Ok(())
     }
 
+    /// The last lines, the latest first. It reads at most 1 KiB for each, and leaves out damaged ones.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn latest(&self, count: usize) -> io::Result<Vec<HistoryEntry>> {
+        let Some(lock) = if_present(File::open(&self.0))? else { return Ok(Vec::new()) };
+        lock.lock_shared()?;
+        let (mut ends, mut room) = (Vec::new(), (count as u64) << 10);
+        for path in self.paths()?.iter().rev() {
+            if room == 0 {
+                break;
+            }
+            let file = File::open(path)?;
+            let length = file.metadata()?.len();
+            let mut bytes = vec![0; length.min(room) as usize];
+            file.read_exact_at(&mut bytes, length.saturating_sub(room))?;
+            room = room.saturating_sub(length);
+            ends.push(bytes);
+        }
+        drop(lock);
+        let lines = ends.iter().flat_map(|bytes| bytes.rsplit(|byte| *byte == b'\n'));
+        Ok(lines.flat_map(serde_json::from_slice).take(count).collect())
+    }
+
     /// Passes each line to `visit`, with its file and its number there. An incomplete last line is left out.
     ///
     /// # Errors

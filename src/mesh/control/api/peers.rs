@@ -98,6 +98,7 @@ fn answering_peer(member: Member, status: HostStatus) -> PeerStatus {
         counts: status.counts,
         resources: status.troubles,
         more_resources: status.more_troubles,
+        summary: status.summary,
     }
 }
 

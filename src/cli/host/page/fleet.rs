@@ -1,0 +1,343 @@
+//! Decides what the page shows of the fleet: the state of each host, and which problems are equal. Pure.
+//!
+//! A host is `ok` only if it has answered, and all of its resources are known to be right.
+
+use std::collections::BTreeMap;
+
+use mgmt_base::control::host_report::{HostSummary, PlacedProblem};
+use mgmt_base::control::members::{Member, MemberState, PeerGraph, PeerStatus, ResourceProblem};
+use mgmt_base::control::status::{AgentStatus, MeshStage};
+use mgmt_base::wording::without_word;
+use mgmt_engine::report::VertexState;
+use serde::Serialize;
+
+use super::waves::DeployView;
+
+/// The answer to `state`, which the script reads.
+#[derive(Debug, Serialize)]
+pub(super) struct FleetView {
+    /// The host whose agent has collected this.
+    via: String,
+    /// What is wrong with the mesh, or with this view of it.
+    pub(super) notices: Vec<String>,
+    pub(super) hosts: Vec<HostRow>,
+    /// The worst first.
+    problems: Vec<ProblemGroup>,
+    pub(super) deploys: Vec<DeployView>,
+}
+
+/// The state of a host, or the kind of a problem. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum HostState {
+    #[serde(rename = "no answer")]
+    Silent,
+    #[serde(rename = "refused")]
+    Refusing,
+    #[serde(rename = "failed")]
+    Failing,
+    Waiting,
+    Warning,
+    Paused,
+    #[serde(rename = "would change")]
+    WouldChange,
+    Working,
+    Ok,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct HostRow {
+    pub(super) host: String,
+    pub(super) state: HostState,
+    role: String,
+    /// Why it has not answered.
+    why: Option<String>,
+    /// The numbers of resources; `None` if it has not answered.
+    resources: Option<u64>,
+    failed: Option<u64>,
+    paused: Option<u64>,
+    version: Option<String>,
+    pub(super) site: Option<String>,
+    deployed: Option<u64>,
+    last_change: Option<String>,
+    /// Its release sends no summary, so times, places, pauses and warnings are unknown.
+    is_older: bool,
+    /// The problems that it has left out of its answer.
+    more_problems: u64,
+}
+
+/// One problem, and the hosts that have it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct ProblemGroup {
+    #[serde(flatten)]
+    problem: Problem,
+    /// The word of the state of its resource on the first host.
+    standing: Option<String>,
+    /// The earliest of the hosts.
+    since: Option<String>,
+    /// The latest end of a pause.
+    until: Option<String>,
+    /// The file and line on the first host that names them.
+    at: Option<String>,
+    /// Each host, with the name that the resource has there.
+    hosts: Vec<(String, String)>,
+}
+
+/// What equal problems have in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Problem {
+    kind: HostState,
+    /// The resource, or the target of a pause. Empty if the problem is that of the whole host.
+    subject: String,
+    text: String,
+}
+
+impl FleetView {
+    /// `own` is the summary of the agent's host. It counts only if that host is not among the peers.
+    pub(super) fn new(mut status: AgentStatus, own: Option<HostSummary>) -> Self {
+        let mut peers = status.peers.take().unwrap_or_default();
+        if peers.iter().all(|peer| peer.member.host != status.hostname) {
+            peers.push(own_peer(&status, own));
+        }
+        let is_member = status.mesh.as_ref().is_some_and(|mesh| mesh.stage == MeshStage::Member);
+        Self {
+            notices: mesh_notice(&status).into_iter().collect(),
+            hosts: peers.iter().map(|peer| host_row(peer, is_member)).collect(),
+            problems: group_problems(peers.iter().flat_map(problems_of).collect()),
+            deploys: Vec::new(),
+            via: status.hostname,
+        }
+    }
+}
+
+fn mesh_notice(status: &AgentStatus) -> Option<String> {
+    let (mesh, host) = (status.mesh.as_ref()?, &status.hostname);
+    let why = mesh.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    match mesh.stage {
+        MeshStage::Member if mesh.quorum => None,
+        MeshStage::Member => Some(format!("The mesh has no quorum, as {host} sees it{why}. See `mgmt doctor`.")),
+        _ => Some(format!("{host} takes no part in the mesh now, so the other hosts are unknown{why}.")),
+    }
+}
+
+fn own_peer(status: &AgentStatus, summary: Option<HostSummary>) -> PeerStatus {
+    let with_fault = status.resources.iter().filter(|resource| resource.fault.is_some());
+    let problems = with_fault.map(|resource| ResourceProblem {
+        resource: resource.resource.clone(),
+        standing: resource.standing.clone(),
+        fault: resource.fault.clone(),
+    });
+    let error = status.checks_only.clone().or_else(|| status.graph.error.clone());
+    PeerStatus {
+        member: Member { host: status.hostname.clone(), state: MemberState::Up, ..Member::default() },
+        answered: true,
+        version: Some(status.version.clone()),
+        graph: Some(PeerGraph { vertices: status.graph.vertices, error, ..PeerGraph::default() }),
+        converged: Some(status.converged),
+        counts: status.counts.clone(),
+        resources: problems.collect(),
+        summary,
+        ..PeerStatus::default()
+    }
+}
+
+fn count(peer: &PeerStatus, states: &[VertexState]) -> u64 {
+    states.iter().filter_map(|state| peer.counts.get(state.word())).fold(0, |sum, count| sum.saturating_add(*count))
+}
+
+/// The summary of a host. For one of an older release, the parts of it that its status has.
+fn summary_of(peer: &PeerStatus) -> HostSummary {
+    use VertexState::{Contested, Failed, Held, Retrying};
+    let placed = |ResourceProblem { resource, standing, fault }| PlacedProblem {
+        resource,
+        standing,
+        fault,
+        since: None,
+        at: None,
+    };
+    peer.summary.clone().unwrap_or_else(|| HostSummary {
+        refusal: peer.graph.as_ref().and_then(|graph| graph.error.clone()),
+        failing: count(peer, &[Failed, Held, Contested, Retrying]),
+        problems: peer.resources.iter().cloned().map(placed).collect(),
+        more_problems: peer.more_resources,
+        ..HostSummary::default()
+    })
+}
+
+fn host_state(peer: &PeerStatus, summary: &HostSummary) -> HostState {
+    let right = count(peer, &[VertexState::Clean, VertexState::Changed]);
+    let all = peer.counts.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
+    let states = [
+        (!peer.answered, HostState::Silent),
+        (summary.refusal.is_some(), HostState::Refusing),
+        (summary.failing > 0, HostState::Failing),
+        (!summary.problems.is_empty(), HostState::Waiting),
+        (summary.warnings > 0, HostState::Warning),
+        (!summary.pauses.is_empty() || count(peer, &[VertexState::Paused]) > 0, HostState::Paused),
+        (count(peer, &[VertexState::WouldChange]) > 0, HostState::WouldChange),
+        // The empty graph of a host that still compiles its first one is not right.
+        (right < all || (all == 0 && peer.converged != Some(true)), HostState::Working),
+    ];
+    states.into_iter().find(|(holds, _)| *holds).map_or(HostState::Ok, |(_, state)| state)
+}
+
+fn host_row(peer: &PeerStatus, is_member: bool) -> HostRow {
+    let summary = summary_of(peer);
+    let role = match peer.leads {
+        _ if !is_member => "",
+        true => "leader",
+        false => peer.member.role.word(),
+    };
+    HostRow {
+        host: peer.member.host.clone(),
+        state: host_state(peer, &summary),
+        role: role.to_owned(),
+        why: peer.why.clone(),
+        resources: peer.graph.as_ref().map(|graph| graph.vertices),
+        failed: peer.answered.then_some(summary.failing),
+        paused: peer.answered.then(|| count(peer, &[VertexState::Paused])),
+        version: peer.version.clone(),
+        site: summary.site,
+        deployed: summary.deployed,
+        last_change: summary.last_change,
+        is_older: peer.answered && peer.summary.is_none(),
+        more_problems: summary.more_problems,
+    }
+}
+
+/// The problems of one host, each as a group of its own.
+fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
+    let group = |kind, subject: String, text: String| ProblemGroup {
+        hosts: vec![(peer.member.host.clone(), subject.clone())],
+        problem: Problem { kind, subject, text },
+        standing: None,
+        since: None,
+        until: None,
+        at: None,
+    };
+    if !peer.answered {
+        let text = match &peer.member.state {
+            _ if peer.member.away => "The host is away from the mesh.",
+            MemberState::Down => "The host is down, as the mesh sees it.",
+            _ => "The host has not answered in time, so its state is unknown.",
+        };
+        let since = peer.member.last_seen.clone().filter(|_| peer.member.state != MemberState::Up);
+        return vec![ProblemGroup { since, ..group(HostState::Silent, String::new(), text.to_owned()) }];
+    }
+    let summary = summary_of(peer);
+    let mut groups = Vec::from_iter(summary.refusal.map(|why| group(HostState::Refusing, String::new(), why)));
+    groups.extend(summary.problems.into_iter().map(|PlacedProblem { resource, standing, fault, since, at }| {
+        let kind = if standing == VertexState::Waiting.word() { HostState::Waiting } else { HostState::Failing };
+        ProblemGroup { standing: Some(standing), since, at, ..group(kind, resource, fault.unwrap_or_default()) }
+    }));
+    let warning = || group(HostState::Warning, String::new(), "The status of the host has warnings.".to_owned());
+    groups.extend((summary.warnings > 0).then(warning));
+    groups.extend(summary.pauses.into_iter().map(|pause| ProblemGroup {
+        since: Some(pause.since),
+        until: Some(pause.until),
+        ..group(HostState::Paused, pause.target, format!("by {}", pause.by))
+    }));
+    groups
+}
+
+fn merge_equal(groups: impl IntoIterator<Item = (Problem, ProblemGroup)>) -> Vec<ProblemGroup> {
+    let mut merged = BTreeMap::<Problem, ProblemGroup>::new();
+    for (key, group) in groups {
+        let Some(first) = merged.get_mut(&key) else {
+            merged.insert(key, group);
+            continue;
+        };
+        first.since = first.since.take().into_iter().chain(group.since).min();
+        first.until = first.until.take().max(group.until);
+        first.at = first.at.take().or(group.at);
+        first.hosts.extend(group.hosts);
+        first.problem = key;
+    }
+    merged.into_values().collect()
+}
+
+/// Problems are equal if their texts are, or else if they differ only in the name of their own host.
+fn group_problems(problems: Vec<ProblemGroup>) -> Vec<ProblemGroup> {
+    let same = merge_equal(problems.into_iter().map(|group| (group.problem.clone(), group)));
+    let mut groups = merge_equal(same.into_iter().map(|group| {
+        let Problem { kind, subject, text } = &group.problem;
+        let key = match &group.hosts[..] {
+            [(host, _)] => {
+                Problem { kind: *kind, subject: without_word(subject, host), text: without_word(text, host) }
+            }
+            _ => group.problem.clone(),
+        };
+        (key, group)
+    }));
+    groups.iter_mut().for_each(|group| group.hosts.sort());
+    groups.sort_by_key(|group| (group.problem.kind, std::cmp::Reverse(group.hosts.len())));
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize as _;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn view(peers: &Value) -> FleetView {
+        let status = json!({"hostname": "a", "mesh": {"stage": "member", "quorum": true}, "peers": peers});
+        FleetView::new(AgentStatus::deserialize(status).unwrap(), None)
+    }
+
+    #[test]
+    fn only_a_host_that_is_known_to_be_right_is_ok() {
+        let cases = [
+            (json!({"answered": false, "state": "up"}), HostState::Silent),
+            (json!({"counts": {"clean": 1}, "graph": {"error": "line 3"}}), HostState::Refusing),
+            (json!({"counts": {"clean": 1}, "summary": {"refusal": "damaged pauses"}}), HostState::Refusing),
+            (json!({"counts": {"held": 1, "paused": 1}}), HostState::Failing),
+            (json!({"counts": {"busy": 1}, "summary": {"failing": 1}}), HostState::Failing),
+            (json!({"counts": {"waiting": 1}, "resources": [{"standing": "waiting"}]}), HostState::Waiting),
+            (json!({"counts": {"clean": 1}, "summary": {"warnings": 1}}), HostState::Warning),
+            (json!({"counts": {"paused": 1}}), HostState::Paused),
+            (json!({"counts": {"would change": 1}}), HostState::WouldChange),
+            (json!({"counts": {"clean": 1, "a newer state": 1}, "converged": true}), HostState::Working),
+            (json!({"converged": false}), HostState::Working),
+            (json!({"counts": {"clean": 1, "changed": 1}}), HostState::Ok),
+        ];
+        for (mut peer, state) in cases {
+            peer["host"] = "a".into();
+            peer.as_object_mut().unwrap().entry("answered").or_insert(true.into());
+            assert_eq!(view(&json!([peer])).hosts[0].state, state, "{peer}");
+        }
+    }
+
+    #[test]
+    fn equal_problems_are_one_group_with_the_earliest_time() {
+        let problem = |fault: &str| json!({"resource": "exec[sync]", "standing": "failed", "fault": fault});
+        let peer = |host: &str, fault: &str, since: &str| {
+            let mut problem = problem(fault);
+            (problem["since"], problem["at"]) = (since.into(), "graph.yaml:3".into());
+            json!({"host": host, "answered": true, "summary": {"failing": 1, "problems": [problem]}})
+        };
+        let view = view(&json!([
+            {"host": "a", "answered": true, "counts": {"failed": 1}, "resources": [problem("cannot reach db")]},
+            peer("b", "cannot reach db", "3"),
+            peer("db", "cannot reach db", "2"),
+            peer("c", "no /srv/c", "5"),
+            peer("d", "no /srv/d", "4"),
+            peer("e", "e is full", "6"),
+            {"host": "f", "state": "down", "last_seen": "1"},
+        ]));
+        let line = |group: &ProblemGroup| {
+            let hosts: Vec<_> = group.hosts.iter().map(|(host, _)| host).collect();
+            format!("{hosts:?} {} {:?} {:?}\n", group.problem.text, group.since, group.at)
+        };
+        expect_test::expect![[r#"
+            ["f"] The host is down, as the mesh sees it. Some("1") None
+            ["a", "b", "db"] cannot reach db Some("2") Some("graph.yaml:3")
+            ["c", "d"] no /srv/* Some("4") Some("graph.yaml:3")
+            ["e"] e is full Some("6") Some("graph.yaml:3")
+        "#]]
+        .assert_eq(&view.problems.iter().map(line).collect::<String>());
+        let older: Vec<_> = view.hosts.iter().filter(|row| row.is_older).map(|row| &row.host).collect();
+        assert_eq!((older, view.hosts[6].failed), (vec![&"a".to_owned()], None));
+    }
+}

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use self::browser::{ESCAPE, LabBrowser, TAB};
 use self::fleet::PageFleet;
+use crate::rolling_upgrade::old_release;
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
@@ -47,9 +48,28 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     browser.wait_for("#offline:not([hidden])", &["Not live since"]);
 }
 
+#[test]
+fn a_host_of_the_last_release_shows_its_failures_and_names_what_it_lacks() {
+    needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
+    let fleet = PageFleet::found();
+    std::fs::copy(old_release("MGMT_LAST_RELEASE", "3a043d3b"), fleet.host.path("/anna/mgmt")).unwrap();
+    fleet.host.write("/anna/own.yaml", "resources: {exec: [{name: sync, cmd: 'false'}]}");
+    fleet.join("mgmt", "", ["new1".to_owned()], "/anna/own.yaml");
+    fleet.join("/anna/mgmt", "", ["old1".to_owned()], "/anna/own.yaml");
+    let browser = LabBrowser::start(&fleet.host);
+    // The page asks an agent of this release, and then one of the last release.
+    for (agent, older) in [("lb1", "details: old1"), ("old1", "details: lb1 new1 old1")] {
+        browser.open(&fleet.page(agent));
+        browser.wait_for("#problems li", &["exec[sync]", "2 hosts: new1 old1"]);
+        browser.wait_for("#problems > div", &["older release", older]);
+        browser.follow("#hosts a", "old1");
+        browser.wait_for("#view", &["runs an older release of mgmt", "exec[sync]"]);
+    }
+}
+
 fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     fleet.mgmt("web4", "pause /srv/nginx/tls.conf -m 'TLS test'");
-    fleet.sh("echo 'ssl_protocols TLSv1.2;' >/hosts/web4/nginx/tls.conf; cd /hosts; rm -r web2/backup web3/backup db1/backup");
+    fleet.sh("echo 'ssl_protocols TLSv1.2;' >/hosts/web4/nginx/tls.conf; for host in web2 web3 db1; do mv /hosts/$host/backup /hosts/$host/gone; done");
     let failure = ["file[/srv/backup/job.conf]", "3 hosts: db1 web2 web3", "since 20", "modules/backup/graph.yaml:3"];
     browser.wait_for("#problems li", &failure);
     browser.wait_for("#problems li", &["paused", "tls.conf by anna", "web4", "until 20"]);
@@ -137,7 +157,7 @@ fn a_host_shows_differences_but_no_secrets(fleet: &PageFleet, browser: &LabBrows
 fn texts_of_hosts_stay_texts_and_fit_a_telephone(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     let markup = format!("</script><img src=x onerror=alert(1)>{}", "w".repeat(60));
     fleet.host.write("/anna/own.yaml", &format!("resources: {{exec: [{{name: '{markup}', cmd: 'false'}}]}}"));
-    fleet.join("", ["own1".to_owned()], "/anna/own.yaml");
+    fleet.join("mgmt", "", ["own1".to_owned()], "/anna/own.yaml");
     browser.resize(360, 740);
     browser.follow("h1 a", "Fleet");
     let images_and_width = "[document.images.length, document.documentElement.scrollWidth]";

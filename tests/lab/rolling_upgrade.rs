@@ -205,7 +205,7 @@ fn hosts_of_both_versions_join() -> ExitCode {
 }
 
 /// The program of an earlier release, whose path is in this variable.
-fn old_release(variable: &str, commit: &str) -> String {
+pub(crate) fn old_release(variable: &str, commit: &str) -> String {
     let path = std::env::var(variable).ok().filter(|path| Path::new(path).is_file());
     path.unwrap_or_else(|| {
         panic!("this test needs the program of {commit}: export {variable}=$(.ci/old-release {commit})")

@@ -206,6 +206,8 @@ impl StatusProvider for AgentControlHandler {
                 .or_else(|| waiting.get(&vertex.id).map(|reason| printable(&format!("waits for {reason}")))),
         };
         let (role, leads, revision) = self.mesh.membership();
+        // It takes the lock of `graph_error`, which the expression below holds until its end.
+        let summary = self.summary(&snapshot);
         HostStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started: rfc3339(self.started),
@@ -224,7 +226,7 @@ impl StatusProvider for AgentControlHandler {
             counts: count_states(&snapshot),
             troubles: problems.iter().take(REPORTED_RESOURCES_MAX).map(to_problem).collect(),
             more_troubles: more_problems,
-            summary: Some(self.summary(&snapshot)),
+            summary: Some(summary),
         }
     }
 

@@ -50,22 +50,29 @@ pub(super) struct PageFleet {
 }
 
 impl PageFleet {
-    /// Starts the admin `lb1`, `db1`, and `web1` to `webN`, and deploys the first version.
-    pub(super) fn start(webs: usize) -> Self {
+    /// Starts the admin `lb1`.
+    pub(super) fn found() -> Self {
         let fleet = Self { host: SystemdHost::boot() };
         fleet.sh("mkdir -p /anna/.ssh; cd /anna
             for key in .ssh/id_ed25519 spare; do ssh-keygen -q -N '' -t ed25519 -C anna@laptop -f $key; done");
-        SITE.iter().for_each(|(path, text)| fleet.host.write(&format!("/anna/site/{path}"), text));
-        fleet.run_agent("lb1", "empty --new-cluster");
+        fleet.run_agent("mgmt", "lb1", "empty --new-cluster");
         fleet.host.wait_for("mgmt members --prefix /state/lb1", "up");
+        fleet
+    }
+
+    /// Also starts `db1`, and `web1` to `webN`, and deploys the first version.
+    pub(super) fn start(webs: usize) -> Self {
+        let fleet = Self::found();
+        SITE.iter().for_each(|(path, text)| fleet.host.write(&format!("/anna/site/{path}"), text));
         let site = fleet.mgmt("lb1", "deploy keys init prod --key .ssh/id_ed25519.pub --key spare.pub");
         fleet.mgmt("lb1", &format!("obey {}", site.trim()));
         fleet.join(
+            "mgmt",
             &format!("--site prod --label role=web --uses {webs}"),
             (1..=webs).map(|n| format!("web{n}")),
             "empty",
         );
-        fleet.join("--site prod --label role=db", ["db1".to_owned()], "empty");
+        fleet.join("mgmt", "--site prod --label role=db", ["db1".to_owned()], "empty");
         wait_until("all hosts obey", || fleet.json("deploy status")["hosts"].as_object().unwrap().len() == webs + 2);
         fleet.mgmt("lb1", "deploy site --yes -m 'The first version'");
         fleet
@@ -86,19 +93,26 @@ impl PageFleet {
         serde_json::from_str(&self.mgmt("lb1", &format!("{line} --json"))).unwrap()
     }
 
-    fn run_agent(&self, name: &str, options: &str) {
+    fn run_agent(&self, program: &str, name: &str, options: &str) {
         self.sh(&format!(
             "mkdir -p /hosts/{name}/backup; systemd-run -q -u {name} -p BindPaths=/hosts/{name}:/srv \
-             mgmt run {options} --prefix /state/{name} --hostname {name} --listen 127.0.0.1:0"
+             {program} run {options} --prefix /state/{name} --hostname {name} --listen 127.0.0.1:0"
         ));
     }
 
     /// Starts hosts with the role `agent`.
-    pub(super) fn join(&self, token_options: &str, names: impl IntoIterator<Item = String>, graph: &str) {
+    pub(super) fn join(
+        &self,
+        program: &str,
+        token_options: &str,
+        names: impl IntoIterator<Item = String>,
+        graph: &str,
+    ) {
         let token = self.json(&format!("token create {token_options}"));
         for name in names {
-            self.mgmt(&name, token["command"].as_str().unwrap().strip_prefix("mgmt ").unwrap());
-            self.run_agent(&name, graph);
+            let line = token["command"].as_str().unwrap().strip_prefix("mgmt ").unwrap();
+            self.sh(&format!("{program} {line} --prefix /state/{name} --hostname {name}"));
+            self.run_agent(program, &name, graph);
         }
     }
 

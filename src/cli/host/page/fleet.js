@@ -116,7 +116,8 @@ function showFleet(fleet) {
   const troubled = fleet.hosts.filter(row => tone(row.state) === "bad").length;
   document.title = `${troubled ? `(${troubled}) ` : ""}Fleet · mgmt`;
   show("title", "Fleet");
-  show("summary", `${counted(sum("resources"), "resource")} · ${sum("failed")} failed · ${sum("paused")} paused · seen from ${fleet.via}`);
+  show("summary", `${counted(sum("resources"), "resource")}, ${sum("failed")} failed and ${sum("paused")} paused`,
+    fleet.hosts.some(row => row.state === "no answer") && " on the hosts that answer", ` · seen from ${fleet.via}`);
   show("view", fleet.notices.map(text => notice("bad", text)), totals("host", counts), problemsSection(fleet),
     fleet.deploys.map(deploySection), hostsSection(fleet));
 }

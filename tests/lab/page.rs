@@ -1,5 +1,5 @@
 //! `mgmt page` in a real browser. `MGMT_SCREENSHOTS=DIRECTORY` saves pictures; `page.png` is that of the manual.
-//! `MGMT_HOSTS` sets the number of real agents.
+//! `MGMT_HOSTS=300` measures with this many real agents.
 
 mod browser;
 mod fleet;
@@ -25,11 +25,11 @@ const NAMES: &str = "#hosts tbody th";
 #[test]
 fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    let fleet = PageFleet::start(number_from("MGMT_HOSTS").unwrap_or(8_usize).max(8) - 2);
+    let fleet = PageFleet::start();
     let (browser, url) = (LabBrowser::start(&fleet.host), fleet.page("lb1"));
     browser.resize(1160, 860);
     browser.open(&url);
-    browser.wait_for("#problems", &["Every host has answered"]);
+    browser.wait_for("#problems", &["Every host below has answered"]);
     problems_and_waves_are_live(&fleet, &browser);
     rows_are_sorted_and_filtered_by_keyboard(&browser);
     a_host_shows_its_failures_and_its_graph(&browser);
@@ -37,6 +37,7 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     texts_of_hosts_stay_texts_and_fit_a_telephone(&fleet, &browser);
     // A request to another address would break the content policy, which the browser logs, as it does script errors.
     assert_eq!(browser.post("/se/log", &json!({"type": "browser"})), json!([]));
+    add_agents(&fleet, &browser);
     a_refresh_of_300_hosts_touches_only_what_has_changed(&browser);
 
     browser.open(&format!("{}#host=web2", fleet.page("db1")));
@@ -171,6 +172,17 @@ fn texts_of_hosts_stay_texts_and_fit_a_telephone(fleet: &PageFleet, browser: &La
     assert_eq!(browser.evaluate(images_and_width), json!([0, 360]));
     browser.resize(1160, 860);
     browser.follow("h1 a", "Fleet");
+}
+
+/// Each further agent has 50 resources, of which one fails.
+fn add_agents(fleet: &PageFleet, browser: &LabBrowser<'_>) {
+    let Some(count) = number_from::<usize>("MGMT_HOSTS") else { return };
+    let noops: Vec<_> = (1..50).map(|number| json!({"name": format!("step {number}")})).collect();
+    let graph = json!({"resources": {"noop": noops, "exec": [{"name": "sync", "cmd": "false"}]}});
+    fleet.host.write("/anna/many.yaml", &graph.to_string());
+    let names = (browser.texts(ROWS).len()..count).map(|number| format!("app{number}"));
+    fleet.join("mgmt", &format!("--uses {count}"), names.clone(), "/anna/many.yaml --no-watch");
+    browser.wait_for("#problems li", &["exec[sync]", &format!("{} hosts", names.len())]);
 }
 
 /// The rows of the real hosts are repeated. The times include the layout, and are printed, not asserted.

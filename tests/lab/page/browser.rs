@@ -75,11 +75,7 @@ impl<'h> LabBrowser<'h> {
     pub(super) fn wait_for(&self, selector: &str, parts: &[&str]) {
         let is_shown = || self.texts(selector).iter().any(|text| parts.iter().all(|part| text.contains(part)));
         let page = || self.evaluate("document.body.innerText").as_str().unwrap().to_owned();
-        assert!(
-            wait_within(std::time::Duration::from_secs(25), is_shown).is_some(),
-            "{selector} does not show {parts:?}:\n{}",
-            page()
-        );
+        assert!(wait_within(WAIT_MAX, is_shown).is_some(), "{selector} does not show {parts:?}:\n{}", page());
     }
 
     /// Presses a key, by its character or its code in WebDriver.

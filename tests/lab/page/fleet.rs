@@ -60,9 +60,9 @@ impl PageFleet {
         fleet
     }
 
-    /// Also starts `db1`, and `web1` to `webN`, and deploys the first version.
-    pub(super) fn start(webs: usize) -> Self {
-        let fleet = Self::found();
+    /// Also starts `db1`, and `web1` to `web6`, and deploys the first version.
+    pub(super) fn start() -> Self {
+        let (fleet, webs) = (Self::found(), 6);
         SITE.iter().for_each(|(path, text)| fleet.host.write(&format!("/anna/site/{path}"), text));
         let site = fleet.mgmt("lb1", "deploy keys init prod --key .ssh/id_ed25519.pub --key spare.pub");
         fleet.mgmt("lb1", &format!("obey {}", site.trim()));

@@ -64,6 +64,17 @@ function layOut(boxes, edges, width) {
   }));
 }
 
+// Leaves out the edges that say nothing new: those that do not refresh, and whose order follows from a longer way.
+function withoutImplied(edges) {
+  const forward = Map.groupBy(edges.filter(edge => edge.to.column > edge.from.column), edge => edge.from), later = new Map();
+  const next = box => (forward.get(box) ?? []).map(edge => edge.to);
+  const after = box => {
+    if (!later.has(box)) later.set(box, new Set(next(box).flatMap(other => [other, ...after(other)])));
+    return later.get(box);
+  };
+  return edges.filter(edge => edge.notifies || !next(edge.from).some(other => after(other).has(edge.to)));
+}
+
 // An edge that skips a column runs between the rows, so that it does not seem to touch the boxes there.
 function edgePath({ from, to, notifies }) {
   const [x, y, endX, endY] = [from.x + from.width, from.y + BOX.height / 2, to.x, to.y + BOX.height / 2];
@@ -132,7 +143,7 @@ function drawingSection(details, found) {
     ? html("a", { href: linkTo({ find: null, state: null }) }, "Show the whole graph")
     : opened.map(name => html("a", { href: linkTo({ open: opened.filter(other => other !== name) }), "data-key": name }, `▾ Fold ${name}`));
   return section("graph", "Graph", html("p", { class: "folds" }, folds),
-    html("div", { id: "drawing" }, svg("svg", size, arrow, svg("g", {}, edges.map(edgePath)), shapes)),
+    html("div", { id: "drawing" }, svg("svg", size, arrow, svg("g", {}, withoutImplied(edges).map(edgePath)), shapes)),
     remark("An arrow points to what runs later; a dashed one refreshes it. A click opens a module, or shows the neighbours of a resource.",
       omitted > 0 && ` ${omitted} more boxes do not fit: search to find them.`,
       details.more_edges > 0 && ` The host has left out ${counted(details.more_edges, "edge")}.`));

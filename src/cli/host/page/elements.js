@@ -33,6 +33,7 @@ const svg = (tag, attributes, ...children) =>
 
 // Changes the children of `present` into those of `next`. Elements that stay keep the focus, the selected text, the
 // position of their scroll bars, and whether they are open. `data-key` identifies an element among its siblings.
+// An element of `next` with the property `isUnchanged` stands for the present one.
 function patch(present, next) {
   const keyed = parent => {
     const seen = new Map();
@@ -47,7 +48,7 @@ function patch(present, next) {
   let place = present.firstChild;
   for (const [key, wanted] of after) {
     const node = before.get(key) ?? wanted;
-    if (node !== wanted && !node.isEqualNode(wanted)) update(node, wanted);
+    if (node !== wanted && !wanted.isUnchanged && !node.isEqualNode(wanted)) update(node, wanted);
     if (node === place) place = place.nextSibling;
     else present.insertBefore(node, place);
   }
@@ -57,6 +58,7 @@ function update(node, wanted) {
   if (node.nodeType === Node.TEXT_NODE) return void (node.data = wanted.data);
   for (const name of node.getAttributeNames()) if (name !== "open" && !wanted.hasAttribute(name)) node.removeAttribute(name);
   for (const { name, value } of wanted.attributes) if (node.getAttribute(name) !== value) node.setAttribute(name, value);
+  node.source = wanted.source;
   patch(node, wanted);
 }
 

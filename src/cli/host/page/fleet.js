@@ -37,7 +37,7 @@ function problemsSection(fleet) {
   const namesOf = isMeant => fleet.hosts.filter(row => chosen.has(row.host) && isMeant(row)).map(row => [row.host]);
   const incomplete = namesOf(row => row.more_problems > 0), older = namesOf(row => row.is_older);
   return section("problems", "What is wrong",
-    entries.length ? html("ul", { class: "entries" }, entries) : nothing("Every host has answered, and no resource has failed."),
+    entries.length ? html("ul", { class: "entries" }, entries) : nothing("Every host below has answered, and no resource has failed."),
     rest.length > 0 && html("details", {}, html("summary", {}, `${found.length - PROBLEMS_SHOWN} more`),
       html("ul", { class: "entries" }, rest),
       found.length > PROBLEMS_MAX && remark(`Search to find the last ${found.length - PROBLEMS_MAX}.`)),
@@ -87,6 +87,15 @@ function hostRow(row) {
     html("th", { scope: "row" }, hostLink(row.host)), html("td", { title: row.why }, badge(row.state)), cells);
 }
 
+// Most rows stay as they are from one answer to the next, and making them takes most of the time of a refresh.
+function changedRows(rows) {
+  const shown = new Set([...document.querySelectorAll("#hosts tbody tr")].map(element => element.source));
+  return rows.map(row => {
+    const source = JSON.stringify(row), isUnchanged = shown.has(source);
+    return Object.assign(isUnchanged ? html("tr", { "data-key": row.host }) : hostRow(row), { source, isUnchanged });
+  });
+}
+
 function hostsSection(fleet) {
   const sort = choices().get("sort") ?? "state", descends = sort.startsWith("-");
   const sorted = COLUMNS.find(column => column.key === sort.replace("-", "")) ?? COLUMNS[1];
@@ -107,7 +116,7 @@ function hostsSection(fleet) {
       html("a", { href: linkTo({ sort: next }) }, column.label));
   });
   return section("hosts", "Hosts",
-    html("table", {}, html("thead", {}, html("tr", {}, heads)), html("tbody", {}, rows.map(hostRow))), !rows.length && nothing(""));
+    html("table", {}, html("thead", {}, html("tr", {}, heads)), html("tbody", {}, changedRows(rows))), !rows.length && nothing(""));
 }
 
 function showFleet(fleet) {

@@ -98,19 +98,21 @@ fn problems_and_waves_are_live(fleet: &PageFleet, browser: &LabBrowser<'_>) {
 }
 
 fn rows_are_sorted_and_filtered_by_keyboard(browser: &LabBrowser<'_>) {
-    assert_eq!(browser.texts(NAMES)[..4], ["db1", "web2", "web3", "web4"], "the worst come first");
+    // On a busy machine, a host may miss one answer.
+    let begin_with = |names: &str| browser.wait_until(names, || browser.texts(NAMES).join(" ").starts_with(names));
+    begin_with("db1 web2 web3 web4");
     browser.follow("thead a", "Paused");
-    assert_eq!(browser.texts(NAMES)[..2], ["web4", "db1"]);
+    begin_with("web4 db1");
     browser.follow("thead a", "Host");
-    assert_eq!(browser.texts(NAMES)[..3], ["db1", "lb1", "web1"]);
+    begin_with("db1 lb1 web1");
     browser.follow("thead a", "Host");
     assert_eq!(browser.texts(NAMES).last().unwrap(), "db1");
     browser.press(TAB);
     assert_eq!(browser.texts(":focus"), ["State"]);
     browser.follow("#totals a", "failed");
-    assert_eq!(browser.texts(NAMES), ["web3", "web2", "db1"]);
+    browser.wait_until("the failed hosts", || browser.texts(NAMES) == ["web3", "web2", "db1"]);
     "/DB".chars().for_each(|key| browser.press(key));
-    assert_eq!(browser.texts(NAMES), ["db1"]);
+    browser.wait_until("the host that matches", || browser.texts(NAMES) == ["db1"]);
     browser.press(ESCAPE);
 }
 
@@ -181,8 +183,13 @@ fn add_agents(fleet: &PageFleet, browser: &LabBrowser<'_>) {
     let graph = json!({"resources": {"noop": noops, "exec": [{"name": "sync", "cmd": "false"}]}});
     fleet.host.write("/anna/many.yaml", &graph.to_string());
     let names = (browser.texts(ROWS).len()..count).map(|number| format!("app{number}"));
+    // An open page would slow down the joins.
+    let url = browser.evaluate("location.href");
+    browser.open("about:blank");
     fleet.join("mgmt", &format!("--uses {count}"), names.clone(), "/anna/many.yaml --no-watch");
+    browser.open(url.as_str().unwrap());
     browser.wait_for("#problems li", &["exec[sync]", &format!("{} hosts", names.len())]);
+    browser.save_picture("many-hosts");
 }
 
 /// The rows of the real hosts are repeated. The times include the layout, and are printed, not asserted.
@@ -204,7 +211,7 @@ fn a_refresh_of_300_hosts_touches_only_what_has_changed(browser: &LabBrowser<'_>
           link.focus();
           changes.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
           const refresh = median([1, 2, 3, 4, 5].map(() => timed(render)));
-          fleet.hosts[7].last_change = '2000-01-01T00:00:00Z';
+          fleet.hosts.find(row => row.last_change).last_change = '2000-01-01T00:00:00Z';
           render();
           const touched = changes.takeRecords().length;
           const sort = median(['-host', 'host', 'change', '-host', 'state'].map(sort => timed(() => { history.replaceState(null, '', linkTo({ sort })); render(); })));
@@ -212,11 +219,10 @@ fn a_refresh_of_300_hosts_touches_only_what_has_changed(browser: &LabBrowser<'_>
           done({ checks: [rows >= 300, touched, link === document.activeElement], real, silent, state: median(asked), first, refresh, sort });
         })();";
     let result = browser.post("/execute/async", &json!({"script": script, "args": []}));
-    assert_eq!(result["checks"], json!([true, 1, true]), "all rows, one changed text, and the focus stays");
-    browser.save_picture("300-hosts");
     let [state, first, refresh, sort] = ["state", "first", "refresh", "sort"].map(|key| result[key].as_f64().unwrap());
     print_result(&format!(
         "page: the state of {} agents ({} silent) in {state:.0} ms; 300 rows drawn in {first:.0} ms, refreshed in {refresh:.0} ms, sorted in {sort:.0} ms",
         result["real"], result["silent"]
     ));
+    assert_eq!(result["checks"], json!([true, 1, true]), "all rows, one changed text, and the focus stays");
 }

@@ -74,8 +74,13 @@ impl<'h> LabBrowser<'h> {
     #[track_caller]
     pub(super) fn wait_for(&self, selector: &str, parts: &[&str]) {
         let is_shown = || self.texts(selector).iter().any(|text| parts.iter().all(|part| text.contains(part)));
+        self.wait_until(&format!("{parts:?} in {selector}"), is_shown);
+    }
+
+    #[track_caller]
+    pub(super) fn wait_until(&self, what: &str, is_shown: impl FnMut() -> bool) {
         let page = || self.evaluate("document.body.innerText").as_str().unwrap().to_owned();
-        assert!(wait_within(WAIT_MAX, is_shown).is_some(), "{selector} does not show {parts:?}:\n{}", page());
+        assert!(wait_within(WAIT_MAX, is_shown).is_some(), "the page does not show {what}:\n{}", page());
     }
 
     /// Presses a key, by its character or its code in WebDriver.

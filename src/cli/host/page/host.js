@@ -48,8 +48,8 @@ function detailSections(details) {
     differing.length > 0 && section("differences", "Differences that it would repair", resourceList(differing, details)),
     !details.is_restricted && details.resources.length > 0 && drawingSection(details, found),
     historySection(details),
-    !details.is_restricted && section("resources", wrong.length + differing.length ? "Other resources" : "Resources",
-      others.length ? resourceList(others, details) : remark("None.")),
+    others.length > 0 && section("resources", others.length < found.length ? "Other resources" : "Resources", resourceList(others, details)),
+    !found.length && !details.is_restricted && section("resources", "Resources", nothing("The graph has no resources.")),
     details.more_resources > 0 && notice("idle",
       `The host has left out ${counted(details.more_resources, "resource")}, the best ones. \`mgmt status --all\` there lists all.`),
   ];
@@ -71,6 +71,6 @@ function showHost(name, fleet, answer) {
   show("title", html("a", { href: "#" }, "Fleet"), " / ", name);
   show("summary", row && [badge(row.state), " "], facts.filter(Boolean).map((fact, place) => [place > 0 && " · ", fact]));
   show("view", fleet.notices.map(text => notice("bad", text)), answer?.error && notice("bad", answer.error),
-    problems.length > 0 && section("reported", "What the fleet knows", html("ul", { class: "entries" }, problems)),
+    problems.length > 0 && section("reported", "Problems of the host", html("ul", { class: "entries" }, problems)),
     answer?.details ? detailSections(answer.details) : !answer && notice("idle", "Asking the host…"));
 }

@@ -35,6 +35,7 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
     a_host_shows_its_failures_and_its_graph(&browser);
     a_host_shows_differences_but_no_secrets(&fleet, &browser, &url);
     texts_of_hosts_stay_texts_and_fit_a_telephone(&fleet, &browser);
+    a_graph_too_large_for_one_answer_shows_its_worst(&fleet, &browser);
     // A request to another address would break the content policy, which the browser logs, as it does script errors.
     assert_eq!(browser.post("/se/log", &json!({"type": "browser"})), json!([]));
     add_agents(&fleet, &browser);
@@ -173,6 +174,16 @@ fn texts_of_hosts_stay_texts_and_fit_a_telephone(fleet: &PageFleet, browser: &La
     browser.save_picture("host-telephone");
     assert_eq!(browser.evaluate(images_and_width), json!([0, 360]));
     browser.resize(1160, 860);
+}
+
+fn a_graph_too_large_for_one_answer_shows_its_worst(fleet: &PageFleet, browser: &LabBrowser<'_>) {
+    // Quotes grow most on their way through the mesh.
+    let noops: Vec<_> = (0..2500).map(|number| json!({"name": format!("{number}{}", "\"".repeat(200))})).collect();
+    let graph = json!({"resources": {"noop": noops, "exec": [{"name": "last", "cmd": "false"}]}});
+    fleet.host.write("/anna/own.yaml", &graph.to_string());
+    browser.press(ESCAPE);
+    browser.wait_for("#view", &["2501 resources", "exec[last]", "The host has left out"]);
+    assert_eq!(browser.texts("#drawing a").len(), 120);
     browser.follow("h1 a", "Fleet");
 }
 

@@ -32,7 +32,7 @@ const MESH_DETAILS_BYTES_MAX: usize = 480 << 10;
 /// The room for details on the control socket.
 const LOCAL_DETAILS_BYTES_MAX: usize = 4 << 20;
 
-/// Who asks for the details of this host.
+/// The sender of a request for the details of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DetailsReader {
     /// A user of the control socket.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
+use mgmt_base::wording::without_word;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::{Graph, Id};
 use mgmt_mesh::messages::printable;
@@ -60,19 +61,6 @@ fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult])
     }
     closed.truncate(LINES_MAX);
     closed
-}
-
-/// Replaces a word by `*`, but not a part of a longer one.
-fn without_word(text: &str, word: &str) -> String {
-    let is_apart = |neighbour: Option<char>| neighbour.is_none_or(|letter| !letter.is_alphanumeric());
-    let (mut result, mut end) = (String::new(), 0);
-    for (start, _) in text.match_indices(word) {
-        if is_apart(text[..start].chars().next_back()) && is_apart(text[start + word.len()..].chars().next()) {
-            result.extend([&text[end..start], "*"]);
-            end = start + word.len();
-        }
-    }
-    result + &text[end..]
 }
 
 impl PlannedOutcome {

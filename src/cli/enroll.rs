@@ -115,6 +115,7 @@ fn remember_only(
     setbacks.print()?;
     if !is_plan {
         mesh.remember(hosts.iter(), members)?;
+        mesh.warn_of_unknown_admins(members);
         print_line(format!("The way to {site} is remembered, and no host was changed. Next: mgmt status"))?;
     }
     print_line(format!("You have no key of {site}. To deploy, give your public key to someone who has one, for:"))?;

@@ -86,6 +86,10 @@ impl AgentReach {
         let password = SudoPassword::new(via.sudo_password_file.clone());
         Ok(match KnownMesh::load(site)?.filter(|mesh| Some(&mesh.cluster) != cluster.as_ref()) {
             Some(mesh) => Self::Remote(Arc::new(RelayedAgent::remembered(site, &mesh, password))),
+            None if status.hostname.is_empty() && subject != Subject::Site => {
+                let message = format!("no mesh of the site {site} is known here, only that of {}", sites.join(", "));
+                return Err(Failure::new(Exit::Usage, message));
+            }
             None => local,
         })
     }

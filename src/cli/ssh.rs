@@ -72,6 +72,7 @@ pub(super) fn survey(
 ) -> Result<(Vec<SurveyedHost>, Setbacks), Failure> {
     let is_chosen = |name: &str, labels: &HostLabels| choice.is_none_or(|choice| choice.matches(name, labels));
     let mut listed = hosts::read(list)?;
+    choice.into_iter().for_each(|choice| warn_of_idle_terms(choice, &listed));
     // The name of a bare address is known only after the login.
     listed.retain(|host| host.name.as_ref().is_none_or(|name| is_chosen(name, &host.labels)));
     let (mut hosts, mut setbacks) = (Vec::new(), Setbacks::default());
@@ -89,13 +90,25 @@ pub(super) fn survey(
     check_distinct(&hosts).map(|()| (hosts, setbacks))
 }
 
+/// A misspelled name would leave its host out, and the others would succeed.
+fn warn_of_idle_terms(choice: &HostSelector, listed: &[ListedHost]) {
+    for term in choice.to_string().split(',') {
+        let Ok(selector) = term.parse::<HostSelector>() else { continue };
+        if !listed.iter().any(|host| host.name.as_ref().is_none_or(|name| selector.matches(name, &host.labels))) {
+            let is_group = listed.iter().any(|host| host.labels.contains_key(term));
+            let hint = if is_group { format!("; a group is written {term}=true") } else { String::new() };
+            tracing::warn!("{}", Escaped(&format!("--on: '{term}' matches no host of the list{hint}")));
+        }
+    }
+}
+
 fn survey_one(access: &Access, listed: ListedHost) -> Result<(SurveyedHost, bool), Setback> {
     let ListedHost { name, target, labels } = listed;
     let (is_named, mut worker) = (name.is_some(), WorkerConnection::open(&target, access, Sharing::AsConfigured)?);
     let survey: Survey = worker.ask(&WorkerRequest::Survey { name: name.clone() })?;
     // A host must not pass for another one, whose secrets would be encrypted for it.
     let is_valid = host_name::resolve(Some(&survey.name), None).is_ok_and(|valid| valid == survey.name);
-    if !is_valid || name.is_some_and(|name| !host_name::is_same_host(&name, &survey.name)) {
+    if !is_valid || name.is_some_and(|name| name != survey.name) {
         return Err(SetbackKind::Refused.because(format!("it answers under the name {}", survey.name)));
     }
     Ok((SurveyedHost { target, labels, survey, worker }, is_named))

@@ -9,6 +9,11 @@ pub const LOCAL_UNIT: &str = "/etc/systemd/system/mgmt.service";
 /// The places of a package's unit.
 pub const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system/mgmt.service", "/lib/systemd/system/mgmt.service"];
 
+/// Whether the service starts at boot.
+pub fn is_enabled() -> bool {
+    std::path::Path::new("/etc/systemd/system/multi-user.target.wants/mgmt.service").is_symlink()
+}
+
 /// The beginnings of directives that commands inherit, or that give the agent file systems of its own.
 const SANDBOX_DIRECTIVES: &str = "Private Protect Restrict ReadOnly ReadWrite Inaccessible Bind TemporaryFileSystem Root \
     DynamicUser NoNewPrivileges NoExecPaths CapabilityBoundingSet SystemCallFilter MemoryDeny UMask Limit OOMScoreAdjust";

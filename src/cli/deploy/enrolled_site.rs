@@ -26,6 +26,8 @@ enum SiteState {
 
 pub(in crate::cli) struct EnrolledSite {
     pub(in crate::cli) name: String,
+    /// Where it is remembered.
+    pub(in crate::cli) path: PathBuf,
     state: SiteState,
     /// Whether a mesh has it somewhere.
     pub(in crate::cli) is_in_use: bool,
@@ -75,6 +77,9 @@ impl EnrolledSite {
             }
             (None, Some(given)) => (SiteState::Known(given), true),
             (None, None) => {
+                if let others @ [_, ..] = &SITES.sites()?[..] {
+                    tracing::warn!("{name} is a new site, beside {}", some_of(others));
+                }
                 let keys: Vec<_> =
                     [own_key(&args.identity)?.display().to_string()].into_iter().chain(args.key.clone()).collect();
                 (SiteState::New(SiteDraft::new(&name, &keys, 1, &args.identity)?), false)
@@ -83,7 +88,7 @@ impl EnrolledSite {
         if matches!(state, SiteState::Known(_)) && !args.key.is_empty() {
             tracing::warn!("{name} exists, so --key has no effect: `mgmt deploy keys add` adds a key");
         }
-        Ok(Self { name, state, is_in_use, identities: args.identity.clone() })
+        Ok(Self { name, path, state, is_in_use, identities: args.identity.clone() })
     }
 
     /// `None` for a new site.

@@ -95,7 +95,7 @@ pub(super) fn choose_mesh(
             refusal("a new mesh needs an answer from all hosts, since one may have a mesh already".to_owned())
         }
         _ if is_in_use => {
-            refusal("the site is in use, and no listed host is in its mesh: list one of its admins too".to_owned())
+            refusal("the site is in use, and no listed host is in its mesh: list one of its admins too. If that mesh is gone for good, name a new site with --site".to_owned())
         }
         _ => Ok(MeshChoice::Found),
     }
@@ -107,6 +107,8 @@ pub(super) fn steps_for(host: &Survey, labels: &HostLabels, situation: &Situatio
         return Err(
             "systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`".to_owned()
         );
+    } else if let Some(obstacle) = &host.obstacle {
+        return Err(obstacle.clone());
     } else if host.cluster.is_some() && host.cluster.as_deref() != situation.cluster {
         return Err("it is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
     } else if let Some(other) = host.obeys.as_ref().filter(|own| situation.site.is_none_or(|site| site.id != own.id)) {
@@ -151,7 +153,7 @@ fn service_step(host: &Survey, upgrades: bool) -> Result<ServiceStep, String> {
             Err("it runs a newer mgmt, and there is no way back: use that one here".to_owned())
         }
         (false, true) => Ok(ServiceStep::Upgrade),
-        _ if host.agent.is_none() => Ok(ServiceStep::Start),
+        _ if host.agent.is_none() || !service.is_enabled => Ok(ServiceStep::Start),
         (false, false) => Ok(ServiceStep::KeepOther),
         (true, _) => Ok(ServiceStep::None),
     }
@@ -193,7 +195,7 @@ impl HostSteps {
         let service = match self.service {
             ServiceStep::None | ServiceStep::KeepOther => None,
             ServiceStep::Install => Some("install"),
-            ServiceStep::Start => Some("start"),
+            ServiceStep::Start => Some("enable"),
             ServiceStep::Upgrade => Some("upgrade"),
         };
         let entry = match self.entry {
@@ -283,7 +285,7 @@ mod tests {
         };
         let (bare, up) = (host(None, None), || Some(MemberState::Up));
         let running = |is_packaged, is_current| Survey {
-            service: Some(InstalledService { is_packaged, is_current }),
+            service: Some(InstalledService { is_packaged, is_current, is_enabled: true }),
             agent: Some(Default::default()),
             ..host(Some("1"), Some("prod"))
         };
@@ -312,6 +314,25 @@ mod tests {
             decide(&running(true, false), up(), &[], "--upgrade"),
             decide(&Survey { is_newer: true, ..running(false, false) }, up(), &[], "--upgrade"),
         ];
-        expect_test::expect![[r#""#]].assert_eq(&results.join("\n"));
+        expect_test::expect![[r#"
+            install, join
+            systemd does not run there: use `mgmt apply --ssh`, or let its init system start `mgmt agent`
+            it is a member of another mesh: run `mgmt cluster leave` there first
+            it obeys another site, test: run `mgmt obey --none` there first
+            install, join; calls itself debian; runs its a.yaml until a version replaces that
+            another machine is a member under this name, and runs: give this one another name
+            install, join, in place of the member of its name
+            install, join, in place of the member of its name
+            install, obey
+            nothing
+            join
+            become an admin
+            it has other labels than the list (none): to change them, add --relabel
+            relabel
+            nothing; runs another mgmt: see --upgrade
+            upgrade
+            a package has installed its mgmt: upgrade that with the package manager
+            it runs a newer mgmt, and there is no way back: use that one here"#]]
+        .assert_eq(&results.join("\n"));
     }
 }

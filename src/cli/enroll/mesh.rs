@@ -6,7 +6,9 @@ use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_base::control::admin::NewToken;
 use mgmt_base::control::members::MemberList;
 use mgmt_base::control::mesh::MeshControlRequest;
+use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
+use mgmt_base::plural::some_of;
 
 use crate::cli::login::SudoPassword;
 use crate::cli::reach::memory::KnownMesh;
@@ -32,10 +34,6 @@ impl EnrolledMesh {
         let known = saved.clone().unwrap_or(KnownMesh { cluster, admins: Vec::new() });
         let agent = AgentReach::Remote(Arc::new(RelayedAgent::new(Vec::new(), None, access.password.clone())));
         Self { site: site.to_owned(), known, saved, password: access.password.clone(), agent }
-    }
-
-    pub(super) fn site(&self) -> &str {
-        &self.site
     }
 
     pub(super) fn cluster(&self) -> &str {
@@ -76,6 +74,19 @@ impl EnrolledMesh {
         let request = MeshControlRequest::TokenCreate { role, ttl_s: TOKEN_LIFE_S, uses: 1, host, replace, labels };
         let NewToken { token, seeds, .. } = self.agent.connect()?.request_mesh(request)?;
         Ok(Membership::Join { seeds, token })
+    }
+
+    /// With fewer ways in than admins, one host that is off can keep the operator out.
+    pub(super) fn warn_of_unknown_admins(&self, members: &MemberList) {
+        let is_known = |host: &str| self.known.admins.iter().any(|(name, _)| name == host);
+        let unknown = members.members.iter().filter(|member| member.admin && !is_known(&member.host));
+        let unknown = some_of(unknown.map(|member| &member.host));
+        if !unknown.is_empty() {
+            tracing::warn!(
+                "no way is remembered to the admins {}: list them too, in case one fails",
+                Escaped(&unknown)
+            );
+        }
     }
 
     /// Saves the way to all present admins that this machine knows.

@@ -60,8 +60,9 @@ pub(super) fn reach_or_start(
     if stopped.is_empty() || args.plan {
         let remedy = match stopped.is_empty() {
             true => format!(
-                "List an admin that runs. If the mesh is gone for good, remove {}",
-                KnownMesh::path(mesh.site())?.display()
+                "List an admin that runs. If the mesh is gone for good, remove {} and {}",
+                KnownMesh::path(&site.name)?.display(),
+                site.path.display()
             ),
             false => format!("Without --plan, the service is started on {names}"),
         };
@@ -85,7 +86,7 @@ pub(super) fn carry_out(
     (access, args): (&Access, &EnrollArgs),
     setbacks: &mut Setbacks,
 ) -> Result<String, Failure> {
-    let (total, new_site) = (hosts.len() + setbacks.iter().count(), site.create()?);
+    let new_site = site.create()?;
     let mut mesh = mesh.map_or_else(|| found(hosts, new_site, access), Ok)?;
     mesh.remember(hosts.iter().map(|host| &host.host), &mesh.members()?)?;
     let mut in_mesh = site.open(mesh.agent())?;
@@ -108,12 +109,21 @@ pub(super) fn carry_out(
     let results = results.collect();
     drop_failed(hosts, results, setbacks);
     let members = read_back(hosts, &mesh, &mut in_mesh, setbacks)?;
+    mesh.warn_of_unknown_admins(&members);
     let masters = match members.may_fail {
         Some(count) => format!("{} may fail", counted(count, "master")),
         None => "too few masters are up".to_owned(),
     };
     let next = if in_mesh.obeyed().lowest_number == 0 { ". Next: mgmt deploy FOLDER" } else { "" };
-    Ok(format!("{} of {} obey {}; {masters}{next}", hosts.len(), counted(total as u64, "host"), obeyed.label()))
+    let (total, others) = (hosts.len() + setbacks.iter().count(), setbacks.counts().collect::<Vec<_>>().join(", "));
+    let (total, site) = (counted(total as u64, "host"), obeyed.label());
+    Ok(match others.is_empty() {
+        true => format!("{} of {total} obey {site}; {masters}{next}", hosts.len()),
+        false => format!(
+            "{} of {total} are confirmed to obey {site}, {others}; {masters}. Run it again for the others",
+            hosts.len()
+        ),
+    })
 }
 
 fn drop_failed(hosts: &mut Vec<Candidate>, results: HostResults, setbacks: &mut Setbacks) {

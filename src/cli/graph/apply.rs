@@ -55,6 +55,8 @@ enum Attendance {
 #[derive(Serialize, Deserialize)]
 pub(in crate::cli) struct ApplySummary {
     pub(in crate::cli) changed: usize,
+    /// Each repair, with its resource.
+    pub(in crate::cli) repairs: Vec<(String, String)>,
     pub(in crate::cli) paused: usize,
     /// Empty only if the host has converged.
     pub(in crate::cli) problems: Vec<String>,
@@ -279,7 +281,15 @@ impl ApplyReport<'_> {
             let ending = if self.outcome.timed_out { "timed out" } else { "stopped" };
             problems.push(format!("{ending} with {changed} changed, {} not finished", self.unfinished()));
         }
-        ApplySummary { changed, paused: self.count(&[VertexState::Paused]), problems, record: versioned(self.record()) }
+        let repairs = self.events.iter().filter(|event| event.event == "changed");
+        let repairs = repairs.map(|event| (event.resource.clone(), event.to_string())).collect();
+        ApplySummary {
+            changed,
+            repairs,
+            paused: self.count(&[VertexState::Paused]),
+            problems,
+            record: versioned(self.record()),
+        }
     }
 
     fn print(&self, style: ResultStyle) -> std::io::Result<()> {

@@ -16,7 +16,7 @@ use crate::cli::args::SetupArgs;
 /// SELinux refuses to start a service from a home directory, so the program is copied here.
 pub(in crate::cli) const SETUP_PROGRAM: &str = "/usr/local/bin/mgmt";
 /// The first line of a unit that this command may replace and remove.
-const UNIT_MARK: &str = "# Written by mgmt setup.\n";
+pub(in crate::cli) const UNIT_MARK: &str = "# Written by mgmt setup.\n";
 
 enum SetupStep {
     CreateDirectory(&'static str),

@@ -146,8 +146,18 @@ impl<'a> SecretTool<'a> {
         Ok(())
     }
 
-    /// Refuses to take a secret from the one who can open it now.
-    fn check_own_access(&mut self, file: &Path, audience: &SecretAudience) -> Result<(), Failure> {
+    /// Refuses to take a secret from the one who can open it now, or from a host that a list of --ssh leaves out.
+    fn check_access(&mut self, file: &Path, audience: &SecretAudience) -> Result<(), Failure> {
+        let lost = SecretHeader::read(&read(file)?).map_or(0, |header| header.others(&audience.keys));
+        if lost > 0 && self.args.login.ssh.is_some() && !self.args.force {
+            let (keys, remedy) =
+                (mgmt_base::plural::counted(lost as u64, "key"), "list all hosts that need it, or use --force");
+            return Err(failure(
+                Exit::Failed,
+                file,
+                format_args!("unchanged, because {keys} could no longer open it: {remedy}"),
+            ));
+        }
         let sample = secrets::encrypt(b"", None, &audience.keys).map_err(|error| failure(Exit::Graph, file, error))?;
         match self.keys.decrypt(file, &sample) {
             Err(refusal) if refusal.exit == Exit::NotAllowed && !self.args.force => {
@@ -180,7 +190,7 @@ impl<'a> SecretTool<'a> {
         let before = stored()?;
         let old = before.as_ref().map(|bytes| self.keys.decrypt(file, bytes)).transpose()?;
         if old.is_some() {
-            self.check_own_access(file, &audience)?;
+            self.check_access(file, &audience)?;
         }
         let start = old.as_deref().unwrap_or(if is_whole(&site, file) { b"" } else { NEW_SECRET });
         let check = |edited: &[u8]| {
@@ -263,7 +273,7 @@ impl<'a> SecretTool<'a> {
                 )?;
                 continue;
             }
-            self.check_own_access(&file, &audience)?;
+            self.check_access(&file, &audience)?;
             opened.push((file, plain, audience));
         }
         opened.iter().try_for_each(|(file, plain, audience)| self.write(&site, (file, file), plain, audience))
@@ -292,7 +302,7 @@ impl<'a> SecretTool<'a> {
             failure(Exit::Failed, file, format_args!("both sides have changed {what}: {remedy}"))
         })?;
         let audience = site.audience(file)?;
-        self.check_own_access(file, &audience)?;
+        self.check_access(file, &audience)?;
         self.write(&site, (file, versions[1]), merged.as_bytes(), &audience)
     }
 

@@ -22,7 +22,7 @@ const FILE_ENDINGS: [&str; 5] = [".yaml", ".yml", ".ini", ".txt", ".json"];
 pub(super) fn read(list: &str) -> Result<Vec<ListedHost>, Failure> {
     let usage = |why: String| Failure::new(Exit::Usage, Escaped(&why));
     let is_name_of_file = list.contains('/') || FILE_ENDINGS.iter().any(|ending| list.to_lowercase().ends_with(ending));
-    let hosts = if is_name_of_file || Path::new(list).is_file() { of_file(list) } else { of_entries(list.split(',')) };
+    let hosts = if is_name_of_file || Path::new(list).exists() { of_file(list) } else { of_entries(list.split(',')) };
     let (hosts, mut names) = (hosts.map_err(usage)?, BTreeMap::new());
     for host in &hosts {
         if let Some(other) = names.insert(host.shown_name(), &host.target) {
@@ -39,7 +39,8 @@ fn of_entries<'a>(entries: impl Iterator<Item = &'a str>) -> Result<Vec<ListedHo
 fn of_file(name: &str) -> Result<Vec<ListedHost>, String> {
     let (path, describe) = (Path::new(name), |problem: GraphProblem| problem.line(name).to_string());
     if path.is_dir() {
-        return inventory::read(path);
+        return inventory::read(path)
+            .map_err(|why| format!("{why}. If it is the name of a host, put a comma after it"));
     }
     let bytes = document::read(path).map_err(describe)?;
     let text = document::decode(&bytes).map_err(describe)?;
@@ -90,7 +91,16 @@ mod tests {
             ",",
             "missing.yaml",
         ];
-        expect_test::expect![[r#""#]].assert_eq(&lists.map(shown).join("\n"));
+        expect_test::expect![[r#"
+            "web-1" Web_1 {}; "db" ops@10.0.0.1 port 2222 {}; "-" ::1 {}; "v6" fe80::1 port 22 {}
+            a is in the list twice, for a and A
+            localhost is no name for a host of a fleet: write NAME=localhost
+            '-oProxyCommand=x' is no host: write [NAME=][USER@]TARGET[:PORT]
+            'a;reboot' is no host: write [NAME=][USER@]TARGET[:PORT]
+            'a:b' has no valid port
+            the list ',' has no hosts
+            missing.yaml: there is no such file"#]]
+        .assert_eq(&lists.map(shown).join("\n"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! What the operator's machine asks of a worker, and its answers. A request is a line of JSON; an answer is the marker
 //! and a reply of the control socket. Both ends are of the same release.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -65,6 +65,8 @@ pub(in crate::cli) struct Survey {
     pub(in crate::cli) addresses: Vec<IpAddr>,
     pub(in crate::cli) has_systemd: bool,
     pub(in crate::cli) service: Option<InstalledService>,
+    /// What is in the way of the service, with the remedy.
+    pub(in crate::cli) obstacle: Option<String>,
     /// The files of the graph in the settings.
     pub(in crate::cli) graph_files: Vec<String>,
     pub(in crate::cli) cluster: Option<String>,
@@ -90,6 +92,7 @@ impl Survey {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(in crate::cli) struct InstalledService {
     pub(in crate::cli) is_packaged: bool,
+    pub(in crate::cli) is_enabled: bool,
     /// Whether its program, and the process that runs, equal the program of the worker.
     pub(in crate::cli) is_current: bool,
 }
@@ -97,6 +100,8 @@ pub(in crate::cli) struct InstalledService {
 #[derive(Serialize, Deserialize)]
 pub(super) struct SitePlan {
     pub(super) summary: HostPlan,
+    /// All resources that may change. The summary has only the first ones.
+    pub(super) pending: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
     /// The differences of contents, each with its resource.
     pub(super) diffs: Vec<(String, String)>,

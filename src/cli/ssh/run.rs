@@ -97,7 +97,12 @@ pub(in crate::cli) fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
         let paused = run.hosts.iter().filter(|host| host.applied.as_ref().is_some_and(|applied| applied.paused > 0));
         let paused = Some(some_of(paused.map(|host| &host.host.survey.name))).filter(|names| !names.is_empty());
         let paused = paused.map(|names| format!("paused resources were left alone on {names}"));
-        paused.into_iter().chain(run.setbacks.take_lines()).chain([run.totals()]).try_for_each(print_line)?;
+        run.unplanned_lines()
+            .into_iter()
+            .chain(paused)
+            .chain(run.setbacks.take_lines())
+            .chain([run.totals()])
+            .try_for_each(print_line)?;
     }
     let has_changed = run.hosts.iter().any(|host| host.applied.as_ref().is_some_and(|applied| applied.changed > 0));
     Ok(run.exit(common.detailed_exitcode, false, has_changed))
@@ -142,7 +147,9 @@ fn check_unmanaged(survey: &Survey) -> Result<(), Setback> {
         survey.obeys.as_ref().filter(|_| survey.service.is_some() || survey.agent.is_some()),
         has_graph.or(runs_graph),
     ) {
-        (Some(site), _) => Err(format!("its service obeys the site {}: use `mgmt deploy`", site.name)),
+        (Some(site), _) => {
+            Err(format!("its service obeys the site {}: use `mgmt deploy`, or run `mgmt obey --none` there", site.name))
+        }
         (None, Some(files)) => {
             Err(format!("its agent runs {files}, and would undo the changes: use `mgmt enroll` and `mgmt deploy`"))
         }
@@ -205,6 +212,16 @@ impl SshRun {
     fn plan_lines(&mut self) -> Vec<String> {
         let plans = self.hosts.iter().map(|host| (host.host.survey.name.clone(), host.plan.summary.clone())).collect();
         [grouped_plan_lines(&plans), self.setbacks.take_lines()].concat()
+    }
+
+    /// What has changed on a host between its plan and its apply, or through an earlier resource.
+    fn unplanned_lines(&self) -> Vec<String> {
+        let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied }| {
+            let repairs = applied.iter().flat_map(|applied| &applied.repairs);
+            let unplanned = repairs.filter(|(resource, _)| !plan.pending.contains(resource));
+            unplanned.map(|(_, repair)| format!("{}, beyond its plan: {repair}", host.survey.name))
+        });
+        lines.collect()
     }
 
     /// Each difference once, with the hosts that have it.

@@ -101,7 +101,8 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     hosts.expect(APPLY, 0, &["paused resources were left alone on a", "1 changed, 1 unchanged"]);
     assert_eq!(a.sh("cat /etc/motd") + &b.sh("cat /etc/motd"), "old\ntwo\n");
     hosts.expect(&format!("{APPLY} --on b --json"), 0, &[r#""host":"b""#, r#""result":"unchanged""#]);
-    hosts.expect("mgmt apply /srv/site --ssh other=a", 69, &["it has state under the name a"]);
+    hosts.expect(&format!("{APPLY} --on b,bb"), 0, &["'bb' matches no host"]);
+    hosts.expect("mgmt apply /srv/site --ssh a.example.com=a", 69, &["it has state under the name a"]);
     hosts.expect("mgmt apply /srv/site --ssh a,c=10.77.0.1", 69, &["it has state under the name a"]);
     hosts.expect("mgmt apply /srv/site --ssh b,10.77.0.2", 64, &["the same machine id"]);
     hosts.expect(&format!("{APPLY} --on web1"), 64, &["no host of the list"]);
@@ -119,6 +120,11 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
         !hosts.expect(&format!("mgmt secret rekey /srv/site --ssh a,b && {APPLY} --json"), 0, &[]).contains("hush")
     );
     assert_eq!(a.sh("cat /etc/s"), "hush");
+    hosts.expect("mgmt secret rekey /srv/site --ssh a", 1, &["1 key could no longer open it"]);
+    hosts.write_site(
+        "resources: {exec: [{name: e, cmd: 'rm /etc/s'}], file: [{path: /etc/s, content: hush, after: ['exec[e]']}]}",
+    );
+    hosts.expect("mgmt apply /srv/site --ssh a", 0, &["a, beyond its plan: file[/etc/s]"]);
 
     for (resources, code, text) in [
         ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),
@@ -139,7 +145,13 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     hosts.expect("mgmt apply /srv/site --ssh b", 69, &["other users than root could replace"]);
     b.sh("chmod o-w /var/lib/mgmt");
     b.write("/etc/mgmt/graph.d/own.yaml", "resources: {file: [{path: /etc/own, content: own}]}");
+    a.sh("echo mine >/usr/local/bin/mgmt");
+    b.sh("systemctl mask mgmt");
+    hosts.expect("mgmt enroll a,b", 69, &["a: /usr/local/bin/mgmt is another program", "mgmt.service is masked"]);
+    assert_eq!(a.sh("cat /usr/local/bin/mgmt; rm /usr/local/bin/mgmt") + &b.sh("systemctl unmask mgmt"), "mine\n");
     hosts.expect("mgmt enroll a,b", 0, &["runs its graph.d/own.yaml until", "2 of 2"]);
+    assert!(a.sh("systemctl disable mgmt; mgmt doctor || :").contains("does not start at boot"));
+    hosts.expect("mgmt enroll a,b && ssh a systemctl is-enabled mgmt", 0, &["enable\n", "enabled\n"]);
     hosts.expect(APPLY, 69, &["refused: a, b: its service obeys the site prod"]);
     b.sh("mgmt obey --none");
     hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its agent runs graph.d/own.yaml"]);

@@ -160,7 +160,11 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
         ["0\nended with 0\n", "0\nended with 75\n"].iter().any(|end| codes.starts_with(&format!("ended with {end}"))),
         "{codes}"
     );
-    hosts.expect("mgmt enroll a,b,c,d,e", 69, &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts"]);
+    hosts.expect(
+        "mgmt enroll a,b,c,d,e",
+        69,
+        &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts are confirmed"],
+    );
     hosts["e"].sh("! test -e /etc/mgmt");
     assert_members(&hosts, "", &all);
 

@@ -64,6 +64,9 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
             "use the unit of the package or of mgmt setup, with your changes in a drop-in",
         ),
     });
+    if !mgmt_agent::service::unit::is_enabled() {
+        findings.push(Finding::warning("unit", "the service does not start at boot", "systemctl enable mgmt"));
+    }
     let mut files = vec![unit.to_owned()];
     for top in ["/etc", "/run", "/usr/lib"] {
         for name in ["mgmt.service.d", "service.d"] {

@@ -162,7 +162,8 @@ fn await_result(host: &mut SurveyedHost, access: &Access, run: &str) -> Result<A
             Ok(JobState::Absent) => {}
             Err(lost) if lost.kind != SetbackKind::NotReached => return Err(unknown(&lost.why)),
             Err(lost) => {
-                if stops == 0 {
+                // ^C on a terminal ends ssh too.
+                if STOPS.load(Ordering::Relaxed) == 0 {
                     tracing::warn!("{}: the connection is lost; trying again", host.survey.name);
                 }
                 let time = RECONNECT_TIME.checked_sub(heard_at.elapsed()).ok_or(lost);

@@ -55,7 +55,7 @@ fn own_program() -> Result<String, Failure> {
 }
 
 pub(super) fn enroll(host_dir: &HostDir, enrollment: &Enrollment) -> Result<Survey, Failure> {
-    let (before, installed) = (survey(host_dir)?, installed_program().map(|(program, _)| program));
+    let (before, installed) = (survey(host_dir)?, installed_program().map_err(failed)?.map(|(program, _)| program));
     // The program that is installed has to be able to read the state.
     let program = installed.map_or_else(own_program, |program| Ok(program.to_owned()))?;
     host_name::remember(&host_dir.prefix, &host_dir.hostname)

@@ -165,5 +165,12 @@ fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SiteP
             text: text.to_owned(),
         }));
     }
-    SitePlan { summary: HostPlan::of_lines(lines, hostname, LINES_MAX), warnings, diffs, record: planned.to_json() }
+    let pending = lines.iter().map(|line| line.resource.clone()).collect();
+    SitePlan {
+        pending,
+        summary: HostPlan::of_lines(lines, hostname, LINES_MAX),
+        warnings,
+        diffs,
+        record: planned.to_json(),
+    }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mgmt_agent::deploy::host::directory::DeployDirectory;
 use mgmt_agent::deploy::signed::manifest::parse_program_version;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
-use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS};
+use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, is_enabled};
 use mgmt_base::control::connect_to_agent;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::{Exit, Failure};
@@ -20,7 +20,7 @@ use mgmt_site::facts::{FactSettings, HostFacts};
 use mgmt_site::site_files::{is_graph_directory, is_graph_member};
 
 use crate::cli::graph::service_view::ServiceView;
-use crate::cli::service::setup::SETUP_PROGRAM;
+use crate::cli::service::setup::{SETUP_PROGRAM, UNIT_MARK};
 use crate::cli::ssh::protocol::{InstalledService, Survey};
 
 use super::places::PREFIX;
@@ -35,7 +35,7 @@ fn service_view() -> Result<ServiceView, Failure> {
 pub(super) fn choose_name(listed: Option<String>) -> Result<String, Failure> {
     let own = service_view()?.hostname().or_else(|| host_name::name_in_use(Path::new(PREFIX)));
     let name = match (listed, own) {
-        (Some(listed), Some(own)) if !host_name::is_same_host(&listed, &own) => {
+        (Some(listed), Some(own)) if listed != own => {
             let remedy =
                 format!("write {own}=TARGET in the list. To rename it, stop its agent, and move {PREFIX} away");
             return Err(Failure::new(Exit::Usage, format!("it has state under the name {own}: {remedy}")));
@@ -48,11 +48,20 @@ pub(super) fn choose_name(listed: Option<String>) -> Result<String, Failure> {
     }
 }
 
-/// The program of the service, and whether a package has installed it.
-pub(super) fn installed_program() -> Option<(&'static str, bool)> {
-    match PACKAGED_UNITS.iter().any(|unit| Path::new(unit).exists()) {
-        true => Some((PACKAGED_PROGRAM, true)),
-        false => Path::new(LOCAL_UNIT).exists().then_some((SETUP_PROGRAM, false)),
+/// The program of the service, and whether a package has installed it. Fails where its name belongs to something else.
+pub(super) fn installed_program() -> Result<Option<(&'static str, bool)>, String> {
+    let text = |unit: &str| std::fs::read(unit).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let foreign = |unit: &str| Err(format!("{unit} is masked, or is not the unit of this program: move it away first"));
+    let packaged = PACKAGED_UNITS.into_iter().find_map(|unit| Some((unit, text(unit)?)));
+    match (text(LOCAL_UNIT), packaged) {
+        (Some(local), _) if local.starts_with(UNIT_MARK) => Ok(Some((SETUP_PROGRAM, false))),
+        (Some(local), packaged) if packaged.is_none() || !local.contains("mgmt agent") => foreign(LOCAL_UNIT),
+        (_, Some((_, text))) if text.contains("mgmt agent") => Ok(Some((PACKAGED_PROGRAM, true))),
+        (_, Some((unit, _))) => foreign(unit),
+        _ if Path::new(SETUP_PROGRAM).symlink_metadata().is_ok() && !is_this_program(SETUP_PROGRAM) => {
+            Err(format!("{SETUP_PROGRAM} is another program, which the service would replace: move it away first"))
+        }
+        _ => Ok(None),
     }
 }
 
@@ -77,7 +86,9 @@ pub(super) fn survey(host_dir: &HostDir) -> Result<Survey, Failure> {
     };
     let mut addresses: Vec<_> = facts.addresses.values().flatten().copied().filter(is_reachable).collect();
     addresses.sort_by_key(|address| (Some(*address) != facts.address, address.is_ipv6()));
-    let service = installed_program().map(|(program, is_packaged)| InstalledService {
+    let installed = installed_program();
+    let service = installed.clone().ok().flatten().map(|(program, is_packaged)| InstalledService {
+        is_enabled: is_enabled(),
         is_packaged,
         is_current: is_this_program(agent.as_ref().map_or(program.into(), |agent| format!("/proc/{}/exe", agent.pid))),
     });
@@ -93,6 +104,7 @@ pub(super) fn survey(host_dir: &HostDir) -> Result<Survey, Failure> {
         addresses,
         has_systemd: matches!(sd_notify::booted(), Ok(true)),
         service,
+        obstacle: installed.err(),
         graph_files: view.settings().map(|settings| graph_files(&settings.graph)).transpose()?.unwrap_or_default(),
         cluster: cluster(host_dir)?,
         obeys: view.settings().and_then(|settings| settings.obey.clone()).or(deploys.obedience()?),

@@ -121,10 +121,12 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     );
     assert_eq!(a.sh("cat /etc/s"), "hush");
     hosts.expect("mgmt secret rekey /srv/site --ssh a", 1, &["1 key could no longer open it"]);
-    hosts.write_site(
-        "resources: {exec: [{name: e, cmd: 'rm /etc/s'}], file: [{path: /etc/s, content: hush, after: ['exec[e]']}]}",
+    hosts.write_site("resources: {file: [{path: /etc/s, content: hush}, {path: /etc/t, content: t}]}");
+    let answer = "until grep -qs -e y/N -e code screen; do sleep 0.1; done; ssh -n a rm /etc/s; echo y";
+    let typed = format!(
+        "{{ {answer}; }} | script -qec 'mgmt apply /srv/site --ssh a; echo code $?' /dev/null >screen; cat screen"
     );
-    hosts.expect("mgmt apply /srv/site --ssh a", 0, &["a, beyond its plan: file[/etc/s]"]);
+    hosts.expect(&typed, 0, &["Apply, a first?", "a, beyond its plan: file[/etc/s]", "code 0"]);
 
     for (resources, code, text) in [
         ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),

@@ -65,19 +65,23 @@ require_static() {
 
 install_packages() {
   ((EUID == 0)) || die "the lab mounts file systems and boots hosts: run this as root, on a machine for tests"
-  local package missing=()
-  for package in strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
-    systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
-    openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr rpm lintian chromium \
-    chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}; do
-    [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] || missing+=("$package")
-  done
   # The lab downloads packages too, so the lists must be fresh.
   apt-get update -qq
+  install_missing strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
+    systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
+    openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr rpm lintian chromium \
+    chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}
+  command -v promtool >/dev/null || unpack_program prometheus promtool
+}
+
+install_missing() {
+  local package missing=()
+  for package; do
+    [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] || missing+=("$package")
+  done
   if ((${#missing[@]})); then
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
   fi
-  command -v promtool >/dev/null || unpack_program prometheus promtool
 }
 
 # unpack_program PACKAGE PROGRAM: installing the package would start a server.

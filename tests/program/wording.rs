@@ -38,7 +38,7 @@ fn the_help_and_the_manual_page_have_the_same_headings() {
     let help = directory.mgmt(["--help"]).shows(0, &["mgmt explain exit-codes", "--verbose", "--version"]).out;
     let man = directory.mgmt(["man"]).expect_code(0).out;
     for (heading, first) in
-        [("Write a graph", "init"), ("Operate this host", "status"), ("Many hosts", "deploy"), ("The mesh", "demo")]
+        [("Write a graph", "init"), ("Operate this host", "status"), ("Many hosts", "enroll"), ("The mesh", "demo")]
     {
         assert!(help.contains(&format!("\n{heading}:\n  {first} ")), "{heading}:\n{help}");
         assert!(man.contains(&format!(".SH \"{heading}\"\n.TP\nmgmt\\-{first}(1)")), "{heading}:\n{man}");

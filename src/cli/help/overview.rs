@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn every_command_is_under_exactly_one_heading() {
         let program = CliArgs::command();
-        let mut defined: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
+        let mut defined: Vec<_> =
+            program.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
         let mut listed: Vec<_> = HEADINGS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         defined.sort_unstable();
         listed.sort_unstable();

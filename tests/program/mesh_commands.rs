@@ -380,12 +380,13 @@ fn commands_report_a_missing_agent_or_mesh() {
 fn a_mesh_is_founded_saved_joined_and_recovered() {
     let bench = ProgramDirectory::new();
     let run = |line: &str| bench.mgmt(line.split_whitespace());
-    let founded = json(&run("cluster init --listen 127.0.0.1:0 --hostname a --json"));
+    let founded = json(&run("cluster init --listen 127.0.0.1:0 --hostname a --label role=lb --json"));
     assert_eq!(founded["host"], "a");
     assert_eq!(run("cluster init --listen 127.0.0.1:0 --hostname a").code, 73, "it is a member already");
     assert_eq!(run("doctor --hostname a").code, 1, "no agent runs");
     let agent = bench.agent(["run", "--hostname", "a", "empty"]);
     wait_until("it leads", || run("kv put --hostname a x y").code == 0);
+    assert_eq!(json(&run("facts --all-hosts --hostname a --json"))["hosts"]["a"]["labels"]["role"], "lb");
     let healthy = run("doctor --hostname a");
     assert_eq!(healthy.code, 0, "{healthy:?}");
     let (seed, token) = (founded["addresses"][0].as_str().unwrap(), founded["token"].as_str().unwrap());

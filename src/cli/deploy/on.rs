@@ -34,9 +34,9 @@ pub(in crate::cli) fn run(args: &OnArgs) -> Result<Exit, Failure> {
                 .map_err(|error| Failure::output(&error));
         }
     };
-    let (mut link, question) = prepare(args, &verb)?;
+    let (link, question) = prepare(args, &verb)?;
     let (mut answered, mut has_failed) = (0, false);
-    ask_hosts(&mut link, &question, None, args.wait, |answers| {
+    ask_hosts(&link, &question, None, args.wait, |answers| {
         answered += answers.len();
         has_failed |= answers.values().any(|answer| !matches!(answer, FleetAnswer::Answer(_)));
         if json || args.json {

@@ -104,6 +104,23 @@ mod tests {
     }
 
     #[test]
+    fn no_entry_becomes_an_option_of_ssh_or_a_path() {
+        let mut random = mgmt_testkit::random::Random::new(mgmt_testkit::random::first_seed());
+        let parts =
+            ["a", "B", "-", "=", "@", ":", "[", "]", ".", "/", " ", "22", "::1", "10.0.0.1", "ü", "\0", "$", "'"];
+        let entries = (0..20_000).map(|_| (0..random.below(8)).map(|_| random.pick(&parts)).collect::<String>());
+        let hosts: Vec<_> = entries.filter_map(|entry| ListedHost::parse(&entry).ok()).collect();
+        assert!(hosts.len() > 100);
+        for ListedHost { name, target, .. } in hosts {
+            assert!(
+                !target.destination.starts_with('-') && !target.destination.contains([' ', '$', '\'', '/']),
+                "{target}"
+            );
+            assert!(name.is_none_or(|name| !name.starts_with('.') && !name.contains('/')), "{target}");
+        }
+    }
+
+    #[test]
     fn files_are_read_as_people_save_them() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let of_text = |text: &str| {

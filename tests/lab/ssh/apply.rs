@@ -137,6 +137,13 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
         hosts.expect(APPLY, code, &[text]);
     }
     hosts.write_site("resources: {file: [{path: /etc/new, content: new}]}");
+    a.sh("mv /run/systemd/system /run/systemd/away");
+    hosts.expect("mgmt enroll a", 69, &["systemd does not run there"]);
+    hosts.expect(
+        "mgmt apply /srv/site --ssh a && ssh a 'mv /run/systemd/away /run/systemd/system && rm /etc/new'",
+        0,
+        &["1 changed"],
+    );
     hosts.add_user("b", "dash", "NOPASSWD: /bin/ls");
     hosts.expect("echo x >pw; mgmt apply /srv/site --ssh ops@b --sudo-password-file pw", 69, &["refused: b: "]);
     b.sh("printf 'Defaults requiretty\\nops ALL=(ALL) NOPASSWD: ALL\\n' >/etc/sudoers.d/ops");

@@ -156,7 +156,10 @@ on_failure: {command: [/bin/sh, -c, 'cat >$0/told; echo MARKED >&2; exit 1', HER
         seen += &host.ok(line);
     }
     let (_page, address, path) = host.page();
-    seen += &http(&address, &format!("GET {path}state"), &address);
+    let status: serde_json::Value = serde_json::from_str(&host.ok("status --json")).unwrap();
+    for name in ["state".to_owned(), format!("hosts/{}", status["hostname"].as_str().unwrap())] {
+        seen += &http(&address, &format!("GET {path}{name}"), &address);
+    }
     agent.wait_for_log("the hook on_failure failed", 1);
     let report: serde_json::Value = serde_json::from_str(&host.read("told")).unwrap();
     assert_eq!(report["events"][0]["event"], "failed");

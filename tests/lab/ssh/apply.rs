@@ -131,7 +131,7 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     for (resources, code, text) in [
         ("kv: [{name: k, value: v}]", 65, "invalid: a, b: the site needs a mesh"),
         ("exec: [{name: e, cmd: 'touch made', creates: made}]", 65, "exec[e]: made is in the copy of the site"),
-        ("svc: [{name: e, stat: running, state: on}]", 65, "invalid: a, b: graph.yaml:1:"),
+        ("svc: [{name: e, stat: running, state: on}]", 65, "invalid: a, b:\n  graph.yaml:1:29"),
     ] {
         hosts.write_site(&format!("resources: {{{resources}, file: [{{path: /etc/new, content: new}}]}}"));
         hosts.expect(APPLY, code, &[text]);

@@ -12,8 +12,11 @@ use crate::tools::network::LabNetwork;
 use crate::tools::requirements::Requirement;
 use crate::tools::systemd_host::{SystemdHost, script};
 
-const SSH_NEEDS: &[Requirement] =
-    &[Requirement::Program("ssh", "openssh-client"), Requirement::Program("strip", "binutils")];
+const SSH_NEEDS: &[Requirement] = &[
+    Requirement::Program("ssh", "openssh-client"),
+    Requirement::Program("strip", "binutils"),
+    Requirement::Program("python3", "python3"),
+];
 const PASSWORD: &str = "pass 'word$";
 
 /// The laptop knows each host by its name and its key, and may log in there as root.

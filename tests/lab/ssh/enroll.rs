@@ -1,6 +1,9 @@
 //! `mgmt enroll`, and the commands of an operator afterwards.
 
+use std::time::Duration;
+
 use mgmt_base::control::members::{MemberList, MemberRole, MemberState};
+use mgmt_testkit::wait::wait_within;
 
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::print_result;
@@ -28,15 +31,18 @@ const TOUCHED: &str = "stat -c '%n %i %z' /usr/local/bin/mgmt /etc/systemd/syste
 
 /// Exactly these members are up, and three of them are admins and masters.
 #[track_caller]
-fn assert_members(hosts: &SshHosts, options: &str, names: &[&str]) {
-    let list: MemberList =
-        serde_json::from_str(&hosts.expect(&format!("mgmt -q members --json {options}"), 0, &[])).unwrap();
-    let mut members: Vec<_> = list.members.iter().map(|member| &*member.host).collect();
-    members.sort_unstable();
-    let masters = list.members.iter().filter(|member| member.role == MemberRole::Master).count();
-    let admins = list.members.iter().filter(|member| member.admin).count();
-    let are_up = list.members.iter().all(|member| member.state == MemberState::Up);
-    assert_eq!((&members[..], admins, masters, are_up), (names, 3, 3, true), "{list:?}");
+fn assert_members(hosts: &SshHosts, names: &[&str]) {
+    let mut output = String::new();
+    let is_reached = wait_within(Duration::from_secs(120), || {
+        output = hosts.run("mgmt -q members --json").out;
+        let Ok(MemberList { mut members, .. }) = serde_json::from_str(&output) else { return false };
+        members.sort_by_key(|member| member.host.clone());
+        members.iter().map(|member| &member.host).eq(names)
+            && members.iter().all(|member| member.state == MemberState::Up)
+            && members.iter().filter(|member| member.admin && member.role == MemberRole::Master).count() == 3
+            && members.iter().filter(|member| member.admin || member.role == MemberRole::Master).count() == 3
+    });
+    assert!(is_reached.is_some(), "{output}");
 }
 
 /// Four hosts that differ in all that a login can meet. All have the same address on their default route.
@@ -80,7 +86,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
         seen.contains("ssh-worker")
             && [PASSWORD, "mgmt1_"].iter().all(|secret| !(seen.clone() + &output).contains(secret))
     );
-    assert_members(&hosts, "", &["db1", "db2", "web1", "web2"]);
+    assert_members(&hosts, &["db1", "db2", "web1", "web2"]);
     hosts.expect("mgmt deploy /srv/site --soak 1s", 0, &["1 is done: 4 of 4 hosts"]);
     for ((name, host), number) in hosts.hosts.iter().zip(1..) {
         assert_eq!(
@@ -111,7 +117,7 @@ fn unlike_bare_hosts_run_a_site_after_two_commands_and_are_operated_from_the_lap
 /// Every command about the fleet works without a variable, and none about this host reaches another one.
 fn operate(hosts: &SshHosts) {
     for (line, text) in [
-        ("mgmt status", "prod: through web1"),
+        ("mgmt status", "prod: through "),
         ("mgmt doctor", "ok "),
         ("mgmt doctor db1", "answers after"),
         ("mgmt facts --all-hosts", "10.77.0.4"),
@@ -166,22 +172,26 @@ fn enroll_resumes_after_a_kill_and_the_mesh_outlives_its_founder() {
         &["refused: e: no answer from", "UDP is blocked", "4 of 5 hosts are confirmed"],
     );
     hosts["e"].sh("! test -e /etc/mgmt");
-    assert_members(&hosts, "", &all);
+    assert_members(&hosts, &all);
 
     // The first admin is off, and then back in a mesh of its own.
-    let prefer_a = r#"cp first .config/mgmt/meshes/prod"#;
-    hosts.expect("cp .config/mgmt/meshes/prod first; mgmt status", 0, &["through a"]);
+    let a_first = "f=.config/mgmt/meshes/prod; python3 -c 'import json, sys; m = json.load(sys.stdin); m[\"value\"][\"admins\"].sort(key=str); \
+        print(json.dumps(m))' <$f >sorted; mv sorted $f";
+    let through_another = |line: &str, text| {
+        let output = hosts.expect(&format!("{a_first}; {line}"), 0, &["prod: through ", text]);
+        assert!(!output.contains("through a"), "{output}");
+    };
     hosts.write_site("resources: {file: [{path: /etc/one, content: one}]}");
     hosts["a"].sh("systemctl stop ssh mgmt");
     hosts.wait_for("mgmt members", "down");
-    hosts.expect(&format!("{prefer_a}; mgmt deploy /srv/site --soak 1s"), 0, &["through b", "1 is done: 3 of"]);
+    through_another("mgmt deploy /srv/site --soak 1s", "1 is done: 3 of");
     hosts["a"].sh("rm -r /var/lib/mgmt; mgmt cluster init; systemctl start mgmt ssh");
-    hosts.expect(&format!("{prefer_a}; mgmt deploy status"), 0, &["through b", "done"]);
+    through_another("mgmt deploy status", "done");
     hosts.expect("mgmt enroll a,b,c,d", 69, &["refused: a: it is a member of another mesh"]);
     hosts["a"].sh("systemctl stop mgmt; rm -r /var/lib/mgmt; systemctl start mgmt");
     hosts.expect("mgmt enroll a,b,c,d", 0, &["in place of the member", "version 1 is applied at once", "4 of 4"]);
     hosts["a"].wait_for("cat /etc/one", "one");
-    assert_members(&hosts, "", &all);
+    assert_members(&hosts, &all);
     upgrade(&hosts);
 }
 

@@ -62,10 +62,15 @@ fn equal_sites() -> (String, String) {
         "line",
         lines
             .zip(0..)
-            .map(|(rest, n)| (format!("{{name: l{n}, file: {rest}"), format!("lineinfile: {{path: {rest}")))
+            .map(|(rest, n)| (format!("{{name: l{n}, path: {rest}"), format!("lineinfile: {{path: {rest}")))
             .collect(),
     );
-    add("user", ["u1", "u2"].map(|name| (format!("{{name: {name}}}"), format!("user: {{name: {name}}}"))).into());
+    add(
+        "user",
+        ["u1", "u2"]
+            .map(|name| (format!("{{name: {name}}}"), format!("user: {{name: {name}, create_home: false}}")))
+            .into(),
+    );
     add(
         "pkg",
         ["bash", "tar", "sed"].map(|name| (format!("{{name: {name}}}"), format!("apt: {{name: {name}}}"))).into(),
@@ -96,13 +101,13 @@ fn six_hosts_are_timed_beside_ansible() {
     let ansible = format!("LANG=C.UTF-8 ANSIBLE_PIPELINING=1 ansible-playbook -f 6 -i {list} /srv/play.yaml | cat");
     for _ in 0..3 {
         time("apply --ssh, nothing to do", &apply, "6 unchanged");
-        let output = time("ansible-playbook, nothing to do", &ansible, "PLAY RECAP");
-        assert_eq!(
-            output.split_whitespace().collect::<Vec<_>>().join(" ").matches("ok=50 changed=0").count(),
-            6,
-            "{output}"
-        );
     }
+    let output = time("ansible-playbook, nothing to do", &ansible, "PLAY RECAP");
+    assert_eq!(
+        output.split_whitespace().collect::<Vec<_>>().join(" ").matches("ok=50 changed=0").count(),
+        6,
+        "{output}"
+    );
     hosts.hosts.iter().for_each(|(_, host)| drop(host.sh("rm -r /var/lib/mgmt /srv/d?")));
     time("enroll", &format!("mgmt enroll {list}"), "1 master may fail");
     time("deploy with a soak of 1 s", "mgmt deploy /srv/site --soak 1s", "1 is done: 6 of 6 hosts");

@@ -67,6 +67,8 @@ use signals::{ProcessSignals, SignalRequest};
 
 /// After this time without work, the events of all repairs have arrived.
 const SETTLED_IDLE_TIME: Duration = Duration::from_secs(1);
+/// Far more repairs than it takes to find resources that undo each other. Another program must not hold up the end.
+const SETTLE_ROUNDS_MAX: usize = 200;
 
 /// How often a run reads its graph at the start, if that changes each time.
 const START_READS_MAX: usize = 20;
@@ -424,8 +426,23 @@ impl Agent {
         if self.control.counters.changes() == 0 || self.settings.idle_time >= SETTLED_IDLE_TIME {
             return true;
         }
-        wait_for_earlier_events(&self.host, &self.settings.host_directory).await;
-        self.wait_for_checks().await
+        let changes = || {
+            self.engine.flush();
+            self.control.counters.changes()
+        };
+        // A repair during the wait has events of its own, which may still be on their way.
+        for _ in 0..SETTLE_ROUNDS_MAX {
+            let before = changes();
+            // The first wait may end while the signals of the same batch of events are still being raised.
+            wait_for_earlier_events(&self.host, &self.settings.host_directory).await;
+            wait_for_earlier_events(&self.host, &self.settings.host_directory).await;
+            if !self.wait_for_checks().await {
+                return false;
+            } else if changes() == before {
+                break;
+            }
+        }
+        true
     }
 
     /// Whether the graph is still converged when the running checks have ended.

@@ -10,7 +10,7 @@ const HEADING: &str = "Other hosts";
 /// Hosts to log in to.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SshArgs {
-    /// Log in to HOSTS: [NAME=][USER@]TARGET[:PORT] with commas between them, a fleet.yaml, or an inventory of Ansible
+    /// Log in to HOSTS: `[NAME=][USER@]TARGET[:PORT]` with commas between them, a fleet.yaml, or an inventory of Ansible
     #[arg(long, value_name = "HOSTS", help_heading = HEADING)]
     pub ssh: Option<String>,
     /// Use the mgmt in FILE on the hosts for whose processor it is built
@@ -42,7 +42,7 @@ pub struct SshRunArgs {
     an interruption.\n\nExample:\n  mgmt enroll web1,web2,db1=ops@10.0.0.3\n  mgmt deploy site/"
 )]
 pub struct EnrollArgs {
-    /// [NAME=][USER@]TARGET[:PORT] with commas between them, a fleet.yaml, or an inventory of Ansible
+    /// `[NAME=][USER@]TARGET[:PORT]` with commas between them, a fleet.yaml, or an inventory of Ansible
     #[arg(value_name = "HOSTS")]
     pub hosts: String,
     /// Take only some of the list: names, patterns such as 'web*', or labels

@@ -430,7 +430,7 @@ impl Agent {
             self.engine.flush();
             self.control.counters.changes()
         };
-        // A repair during the wait has events of its own, which may still be on their way.
+        // A repair during the wait has events of its own, which may still be in transit.
         for _ in 0..SETTLE_ROUNDS_MAX {
             let before = changes();
             // The first wait may end while the signals of the same batch of events are still being raised.

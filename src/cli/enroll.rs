@@ -20,7 +20,6 @@ use crate::cli::deploy::enrolled_site::{EnrolledSite, SiteInMesh};
 use crate::cli::operate::dialog::{confirm, print_line};
 use crate::cli::print;
 use crate::cli::reach::memory::KnownMesh;
-use crate::cli::ssh::protocol::WorkerRequest;
 use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel, survey};
 
 use candidate::Candidate;
@@ -45,6 +44,7 @@ pub(super) fn run(args: &EnrollArgs) -> Result<Exit, Failure> {
             Some(steps::reach_or_start(mesh, &mut hosts, &mut site, args)?)
         }
     };
+    // A mesh that is not founded yet has no members.
     let members = mesh.as_ref().map(EnrolledMesh::members).transpose()?.unwrap_or_default();
     let in_mesh = mesh.as_ref().filter(|_| site.known().is_some()).map(|mesh| site.open(mesh.agent()));
     let mut in_mesh = in_mesh.transpose()?;
@@ -73,18 +73,15 @@ pub(super) fn run(args: &EnrollArgs) -> Result<Exit, Failure> {
 
 /// Locks the hosts, and surveys them again. All operators begin with the same host, so one of them gets all.
 fn lock(mut hosts: Vec<SurveyedHost>, setbacks: &mut Setbacks) -> Result<Vec<SurveyedHost>, Failure> {
-    let take = |host: &mut SurveyedHost| host.worker.ask::<()>(&WorkerRequest::Lock { wait: LOCK_WAIT });
     let first = hosts.iter_mut().min_by_key(|host| host.survey.machine_id.clone());
-    let first = first.map(|host| (host.survey.name.clone(), take(host)));
+    let first = first.map(|host| (host.survey.name.clone(), host.lock(LOCK_WAIT)));
     if let Some((name, Err(Setback { kind: SetbackKind::Busy, why }))) = &first {
         return Err(Failure::new(Exit::TryAgain, format!("{name}: {why}")));
     }
     let results = in_parallel(hosts, |mut host| {
         let name = host.survey.name.clone();
-        let locked =
-            first.clone().filter(|(first, _)| *first == name).map_or_else(|| take(&mut host), |(_, result)| result);
-        let survey = locked.and_then(|()| host.worker.ask(&WorkerRequest::Survey { name: Some(name.clone()) }));
-        (name, survey.map(|survey| SurveyedHost { survey, ..host }))
+        let known = first.clone().filter(|(first, _)| *first == name);
+        (name, known.map_or_else(|| host.lock(LOCK_WAIT), |(_, result)| result).map(|()| host))
     });
     Ok(results
         .into_iter()

@@ -236,11 +236,13 @@ impl Login {
 
     /// Waits for the end of ssh.
     pub(super) fn wait(mut self) {
+        // The reader of the socket notices the end, and reports it.
         self.ssh.wait().ok();
     }
 
     /// The failure for a broken connection, in the last words of ssh or of the host.
     pub(super) fn failure(&mut self, error: &io::Error) -> Failure {
+        // Nothing is ever sent: the wait ends with standard error, or with the time.
         self.messages_end.recv_timeout(LAST_WORDS_WAIT).ok();
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         let text = String::from_utf8_lossy(&messages.text);

@@ -14,6 +14,7 @@ pub(super) mod worker;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
 use mgmt_base::diagnostic::Escaped;
@@ -40,6 +41,21 @@ pub(super) struct SurveyedHost {
     pub(super) labels: HostLabels,
     pub(super) survey: Survey,
     pub(super) worker: WorkerConnection,
+}
+
+impl SurveyedHost {
+    /// Sends a request that answers with a survey. The host keeps the name that was checked at the first one.
+    pub(super) fn update(&mut self, request: &WorkerRequest) -> Result<(), Setback> {
+        let survey = self.worker.ask(request)?;
+        self.survey = Survey { name: std::mem::take(&mut self.survey.name), ..survey };
+        Ok(())
+    }
+
+    /// Takes the lock of the host, and surveys it again: another operator may have changed it meanwhile.
+    pub(super) fn lock(&mut self, wait: Duration) -> Result<(), Setback> {
+        self.worker.ask::<()>(&WorkerRequest::Lock { wait })?;
+        self.update(&WorkerRequest::Survey { name: Some(self.survey.name.clone()) })
+    }
 }
 
 /// Calls `work` for all items, for some at the same time. The results have the order of the items.

@@ -9,7 +9,7 @@ use super::decide::{Entry, HostSteps, Situation};
 
 pub(super) struct Candidate {
     pub(super) host: SurveyedHost,
-    /// What it still needs.
+    /// The steps that make it a member.
     pub(super) steps: HostSteps,
 }
 

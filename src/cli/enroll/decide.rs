@@ -67,6 +67,11 @@ pub(super) fn member_address(member: &Member) -> Option<SocketAddr> {
     member.address.as_ref()?.parse().ok()
 }
 
+/// The site that a host obeys, unless it is this one. Only root on the host may end that.
+pub(super) fn other_site<'h>(host: &'h Survey, site: Option<&ObeyedSite>) -> Option<&'h ObeyedSite> {
+    host.obeys.as_ref().filter(|own| site.is_none_or(|site| site.id != own.id))
+}
+
 /// A new mesh only where no host could be in one already. `site` tells whether a mesh has the site somewhere.
 pub(super) fn choose_mesh(
     hosts: &[&Survey],
@@ -111,7 +116,7 @@ pub(super) fn steps_for(host: &Survey, labels: &HostLabels, situation: &Situatio
         return Err(obstacle.clone());
     } else if host.cluster.is_some() && host.cluster.as_deref() != situation.cluster {
         return Err("it is a member of another mesh: run `mgmt cluster leave` there first".to_owned());
-    } else if let Some(other) = host.obeys.as_ref().filter(|own| situation.site.is_none_or(|site| site.id != own.id)) {
+    } else if let Some(other) = other_site(host, situation.site) {
         return Err(format!("it obeys another site, {}: run `mgmt obey --none` there first", other.name));
     } else if host.agent.is_some() && host.service.is_none() {
         return Err("an agent runs there that is not the service: stop it first".to_owned());
@@ -151,6 +156,9 @@ fn service_step(host: &Survey, upgrades: bool) -> Result<ServiceStep, String> {
         }
         (false, true) if host.is_newer => {
             Err("it runs a newer mgmt, and there is no way back: use that one here".to_owned())
+        }
+        (false, true) if host.agent.is_none() => {
+            Err("its agent does not run, so its mgmt may be newer: enroll it without --upgrade first".to_owned())
         }
         (false, true) => Ok(ServiceStep::Upgrade),
         _ if host.agent.is_none() || !service.is_enabled => Ok(ServiceStep::Start),
@@ -311,6 +319,7 @@ mod tests {
             decide(&running(false, true), up(), &[("role", "db")], "--relabel"),
             decide(&running(false, false), up(), &[], "-y"),
             decide(&running(false, false), up(), &[], "--upgrade"),
+            decide(&Survey { agent: None, ..running(false, false) }, up(), &[], "--upgrade"),
             decide(&running(true, false), up(), &[], "--upgrade"),
             decide(&Survey { is_newer: true, ..running(false, false) }, up(), &[], "--upgrade"),
         ];
@@ -331,6 +340,7 @@ mod tests {
             relabel
             nothing; runs another mgmt: see --upgrade
             upgrade
+            its agent does not run, so its mgmt may be newer: enroll it without --upgrade first
             a package has installed its mgmt: upgrade that with the package manager
             it runs a newer mgmt, and there is no way back: use that one here"#]]
         .assert_eq(&results.join("\n"));

@@ -1,4 +1,4 @@
-//! Carries out the steps of the hosts, and then reads back from the mesh what they have come to.
+//! Carries out the steps of the hosts, and then reads back the results from the mesh.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::cli::args::EnrollArgs;
 use crate::cli::deploy::enrolled_site::{EnrolledSite, SiteInMesh};
 use crate::cli::operate::dialog::confirm;
 use crate::cli::reach::memory::KnownMesh;
-use crate::cli::ssh::protocol::{Enrollment, Membership, Survey, WorkerRequest};
+use crate::cli::ssh::protocol::{Enrollment, Membership, WorkerRequest};
 use crate::cli::ssh::{Access, Setback, SetbackKind, Setbacks, SurveyedHost, in_parallel};
 
 use super::candidate::Candidate;
-use super::decide::{Entry, ServiceStep};
+use super::decide::{Entry, ServiceStep, other_site};
 use super::mesh::EnrolledMesh;
 
 /// For hosts to show up in the mesh, and for the leader to make masters of the admins.
@@ -35,14 +35,12 @@ fn fatal(host: &SurveyedHost, setback: &Setback) -> Failure {
     Failure::new(Exit::Failed, Escaped(&format!("{}: {}. Run the same command again", host.survey.name, setback.why)))
 }
 
-/// A request that answers with a new survey.
+/// A request that changes the host. After a lost connection, it may have been carried out.
 fn change(host: &mut SurveyedHost, request: &WorkerRequest) -> Result<(), Setback> {
-    let survey = host.worker.ask(request).map_err(|setback| match setback.kind {
+    host.update(request).map_err(|setback| match setback.kind {
         SetbackKind::NotReached => SetbackKind::Unknown.because(format!("{}. Run the same command again", setback.why)),
         _ => setback,
-    })?;
-    host.survey = Survey { name: std::mem::take(&mut host.survey.name), ..survey };
-    Ok(())
+    })
 }
 
 /// Where no admin answers, the members whose service does not run are started first.
@@ -54,8 +52,10 @@ pub(super) fn reach_or_start(
 ) -> Result<EnrolledMesh, Failure> {
     mesh.use_admins(hosts.iter());
     let Err(failure) = mesh.members() else { return Ok(mesh) };
-    let stopped: Vec<_> =
-        hosts.iter_mut().filter(|host| mesh.has_member(host) && host.survey.agent.is_none()).collect();
+    let may_start = |host: &SurveyedHost| {
+        mesh.has_member(host) && host.survey.agent.is_none() && other_site(&host.survey, site.known()).is_none()
+    };
+    let stopped: Vec<_> = hosts.iter_mut().filter(|host| may_start(host)).collect();
     let names = some_of(stopped.iter().map(|host| &host.survey.name));
     if stopped.is_empty() || args.plan {
         let remedy = match stopped.is_empty() {
@@ -139,8 +139,11 @@ fn found(hosts: &mut [Candidate], site: ObeyedSite, access: &Access) -> Result<E
     let (name, membership) = (site.name.clone(), Membership::Found { labels: host.labels.clone() });
     let request = WorkerRequest::Enroll(Enrollment { membership, address: steps.address, site });
     change(host, &request).map_err(|setback| fatal(host, &setback))?;
+    let cluster = host.survey.cluster.clone();
+    let cluster =
+        cluster.ok_or_else(|| fatal(host, &SetbackKind::Failed.because("it has no mesh after founding one")))?;
     tracing::info!("{} has founded the mesh", host.survey.name);
-    let mut mesh = EnrolledMesh::new(&name, host.survey.cluster.clone().unwrap_or_default(), None, access);
+    let mut mesh = EnrolledMesh::new(&name, cluster, None, access);
     mesh.use_admins([&*host].into_iter());
     Ok(mesh)
 }

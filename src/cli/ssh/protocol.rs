@@ -65,7 +65,7 @@ pub(in crate::cli) struct Survey {
     pub(in crate::cli) addresses: Vec<IpAddr>,
     pub(in crate::cli) has_systemd: bool,
     pub(in crate::cli) service: Option<InstalledService>,
-    /// What is in the way of the service, with the remedy.
+    /// Why the service cannot be installed, with the remedy.
     pub(in crate::cli) obstacle: Option<String>,
     /// The files of the graph in the settings.
     pub(in crate::cli) graph_files: Vec<String>,

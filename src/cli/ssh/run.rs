@@ -165,8 +165,7 @@ fn plan_host(
     purpose: Purpose,
 ) -> Result<SitePlan, Setback> {
     if purpose == Purpose::Apply {
-        host.worker.ask::<()>(&WorkerRequest::Lock { wait: Duration::ZERO })?;
-        host.survey = host.worker.ask(&WorkerRequest::Survey { name: Some(host.survey.name.clone()) })?;
+        host.lock(Duration::ZERO)?;
     }
     check_unmanaged(&host.survey)?;
     let mut stage = |wanted: BTreeSet<ContentHash>| {
@@ -214,7 +213,7 @@ impl SshRun {
         [grouped_plan_lines(&plans), self.setbacks.take_lines()].concat()
     }
 
-    /// What has changed on a host between its plan and its apply, or through an earlier resource.
+    /// One line for each repair that the plan of its host did not show.
     fn unplanned_lines(&self) -> Vec<String> {
         let lines = self.hosts.iter().flat_map(|PlannedHost { host, plan, applied }| {
             let repairs = applied.iter().flat_map(|applied| &applied.repairs);

@@ -74,7 +74,7 @@ fn read_lines() -> mpsc::Receiver<String> {
         loop {
             let mut line = String::new();
             let read = io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line);
-            // Half a request is none.
+            // A line without its end is from a broken connection, and is not carried out.
             if read.is_err() || !line.ends_with('\n') || sender.send(line).is_err() {
                 return;
             }

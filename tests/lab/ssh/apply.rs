@@ -164,6 +164,13 @@ fn an_apply_respects_the_host_and_each_refusal_changes_nothing() {
     hosts.expect(APPLY, 69, &["refused: a, b: its service obeys the site prod"]);
     b.sh("mgmt obey --none");
     hosts.expect("mgmt apply /srv/site --ssh b", 69, &["its agent runs graph.d/own.yaml"]);
+    // Where no admin answers, a stopped member is started only if it obeys no other site.
+    let other = format!("test:SHA256:{}", "0".repeat(64));
+    b.sh(&format!("systemctl stop mgmt; mgmt obey {other}"));
+    a.sh("systemctl stop mgmt");
+    hosts.expect("mgmt enroll b", 69, &["nothing was changed"]);
+    assert!(b.sh("mgmt obey").contains(&other));
+    a.sh("systemctl start mgmt");
     assert_eq!([a, b].map(|host| host.read("/etc/new")), [None, None]);
     assert!(a.sh("mgmt undo /etc/motd --list; mgmt status").contains("paused"));
 }

@@ -156,8 +156,8 @@ on_failure: {command: [/bin/sh, -c, 'cat >$0/told; echo MARKED >&2; exit 1', HER
         seen += &host.ok(line);
     }
     let (_page, address, path) = host.page();
-    let status: serde_json::Value = serde_json::from_str(&host.ok("status --json")).unwrap();
-    for name in ["state".to_owned(), format!("hosts/{}", status["hostname"].as_str().unwrap())] {
+    let status: mgmt_base::control::status::AgentStatus = serde_json::from_str(&host.ok("status --json")).unwrap();
+    for name in ["state".to_owned(), format!("hosts/{}", status.hostname)] {
         seen += &http(&address, &format!("GET {path}{name}"), &address);
     }
     agent.wait_for_log("the hook on_failure failed", 1);

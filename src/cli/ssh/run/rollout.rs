@@ -73,7 +73,7 @@ pub(super) fn apply_all(
             setbacks.add(&name, setback);
             stopped_at = Some((number, name));
         } else if host.applied.as_ref().is_some_and(|applied| applied.paused == 0) {
-            // A pause may have kept the very change from this host that does harm.
+            // A host with a pause proves nothing: the paused change may be the harmful one.
             tried.insert(host.plan.summary.group.clone());
         }
     }

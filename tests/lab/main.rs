@@ -61,6 +61,7 @@ mod safeguards;
 mod semaphores;
 mod services;
 mod services_together;
+mod setups;
 mod signals;
 mod site_tools;
 mod sites;

@@ -1,0 +1,68 @@
+protocol: 1
+summary: keeps an account of MariaDB, with its password and grants
+notes: |
+  Works on the server of this host, through its socket, as root. If that needs a password, put it into /root/.my.cnf.
+  An account is a `user` and a `host`. A login gets the account with the most exact host, so a new `shop@localhost`
+  takes the local logins of an existing `shop@%`.
+
+  `grants` only adds. An account loses rights only by `revoked` or `state: absent`. Both lists have entries such as
+  `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`. An underscore in a name is no wildcard. `revoked`
+  fails if a wider grant gives the right, and does not cover narrower grants or roles.
+
+  The server gets only the hash of a password, for `mysql_native_password`. A login by `unix_socket` beside it stays, and
+  an account with another method is an error. A new account without a password is only for the system user of its name.
+
+  The server reports no events, so it is asked every minute, and when `password_file` changes.
+example: |
+  resources:
+    password:
+    - path: /etc/shop/database-password
+    mariadb_user:
+    - user: shop
+      password_file: /etc/shop/database-password
+      grants:
+      - ALL ON shop.*
+      - SELECT, SHOW VIEW ON reports.*
+parameters:
+  user:
+    type: text
+    doc: The name with which the account logs in.
+    required: true
+    key: true
+    match: '[A-Za-z0-9_.@-]{1,128}'
+  host:
+    type: text
+    doc: The host from which it logs in, in lower case. `%` is a wildcard.
+    default: localhost
+    key: true
+    match: '[a-z0-9_.:/%-]{1,255}'
+  state:
+    type: [exists, absent]
+    doc: Whether the account exists.
+    default: exists
+  password:
+    type: secret
+    doc: The password in plain text, in one line.
+  password_file:
+    type: path
+    doc: A file on the host with the password, instead of `password`. A newline at its end is ignored.
+    compare: script
+  grants:
+    type: set
+    doc: Rights that it has, each as `PRIVILEGES ON DATABASE.TABLE`. `GRANT OPTION` is a privilege that `ALL` lacks.
+    match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[A-Za-z0-9_-]+\.(\*|[A-Za-z0-9_-]+))'
+    compare: script
+  revoked:
+    type: set
+    doc: Rights that are taken from it, in the same form.
+    match: '[A-Za-z_]+((, ?| )[A-Za-z_]+)* (ON|on) (\*\.\*|[A-Za-z0-9_-]+\.(\*|[A-Za-z0-9_-]+))'
+    compare: script
+needs:
+  programs: [mariadb]
+  units: [mariadb.service]
+  paths: [$p_password_file]
+writes: []
+watch:
+  paths: [$p_password_file]
+  poll: 60
+predict: true

@@ -1,0 +1,78 @@
+protocol: 1
+summary: keeps a Python virtual environment with its packages
+notes: |
+  Creates the environment with `python3 -m venv`, which is in the package python3-venv on Debian, and lets pip install
+  what is missing or has another version than required. Other packages stay, and none is upgraded without need. After an
+  upgrade of the system to a new Python, the packages are installed again.
+
+  A check needs no network: pip, 22.2 or later, compares the requirements and their dependencies with its records. It
+  does not notice edited or deleted files of a package. A requirement that is a URL or a path is installed when its line
+  changes or its package is removed, and not when the code behind it changes. mgmt records these in `.mgmt-sources` in
+  the environment. Put a proxy, or an index with a password, into /etc/pip.conf.
+
+  Python and pip run as the owner, also in checks. An environment of root is refused if another user can write to it, to
+  `requirements` or to `wheels`, because that user could then run code as root.
+example: |
+  resources:
+    venv:
+    - path: /opt/tools
+      packages: ['httpie==3.2.4', 'requests[socks]>=2.31']
+parameters:
+  path:
+    type: path
+    doc: The directory of the environment.
+    required: true
+    key: true
+  state:
+    type: [exists, absent]
+    doc: Whether a working environment exists. `absent` removes the directory with everything in it, if it has a pyvenv.cfg.
+    default: exists
+  packages:
+    type: set
+    doc: Requirements as pip reads them, such as `django>=5.2,<6`.
+    match: '[A-Za-z0-9/][ -~]*'
+    compare: script
+  requirements:
+    type: path
+    doc: A requirements file. Relative paths in it start at its directory.
+    compare: script
+  owner:
+    type: text
+    doc: The user who owns the environment and runs pip. Without it, the owner of the directory, or root for a new one.
+    match: '[A-Za-z0-9_][A-Za-z0-9_.@-]*'
+    compare: never
+  python:
+    type: text
+    doc: The interpreter, if not `python3`. An existing environment with another version is an error.
+    match: '[A-Za-z0-9/][A-Za-z0-9_./+-]*'
+    compare: never
+  index_url:
+    type: text
+    doc: The package index, if not the one in the settings of pip.
+    match: '(https?|file)://[!-?A-~]+'
+    compare: never
+  wheels:
+    type: path
+    doc: A directory with packages. Without `index_url`, it is the only source.
+    compare: never
+needs:
+  programs: [python3, setpriv, $p_python]
+  paths: [$p_requirements, $p_wheels]
+  users: [$p_owner]
+  resources: ['pkg[python3-venv]']
+owns: [$p_path]
+watch:
+  # With another version of Python, the poll notices a removed package.
+  paths:
+  - $p_requirements
+  - $p_path/pyvenv.cfg
+  - $p_path/bin/
+  - $p_path/lib/python3.11/site-packages/
+  - $p_path/lib/python3.12/site-packages/
+  - $p_path/lib/python3.13/site-packages/
+  - $p_path/lib/python3.14/site-packages/
+  poll: 900
+timeout:
+  get: 120
+  set: 1800
+predict: true

@@ -1,0 +1,40 @@
+# PostgreSQL with a database for an application, its owner, and a role that only reads.
+values:
+  # The one that the release of Debian has.
+  version: "{{ 17 if facts.os.major >= 13 else 15 }}"
+
+resources:
+  pkg:
+  - name: postgresql
+
+  svc:
+  # postgresql.service only groups the servers, and stays active when one of them ends.
+  - name: postgresql@{{ version }}-main
+    state: running
+    after:
+    - pkg[postgresql]
+    before:
+    - postgresql_user[shop]
+    - postgresql_user[backup]
+
+  password:
+  - name: shop
+    path: /etc/shop/database-password
+    mode: '0600'
+
+  postgresql_user:
+  - name: shop
+    password_file: /etc/shop/database-password
+    login: true
+    superuser: false
+  # Debian lets the system user of the same name log in through the socket.
+  - name: backup
+    member_of:
+    - pg_read_all_data
+
+  postgresql_database:
+  - name: shop
+    owner: shop
+    encoding: UTF8
+    extensions:
+    - citext

@@ -1,0 +1,62 @@
+protocol: 1
+summary: keeps one table of nftables loaded, also after a reboot
+notes: |
+  The table is replaced in one transaction, so there is no moment without rules. If nft refuses the rules, nothing changes. Other
+  tables, such as those of Docker or fail2ban, are never touched. Do not name a table in which another program writes rules.
+
+  Spelling does not matter: each check loads the rules into an empty network namespace, and compares nft's listing of them with that
+  of the host. Write addresses, since host names cannot be resolved there. Rules with `iif`, `oif` or `device` need the program `ip`.
+
+  The values of counters and quotas are not compared, nor are the elements of a set with the flag `dynamic` or `timeout`. These
+  elements, and named counters and quotas, also survive a change of the rules. Give such a flag to each set that another program fills.
+
+  At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
+  which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
+example: |
+  resources:
+    nftables:
+    - table: filter
+      rules: |
+        chain input {
+          type filter hook input priority filter; policy drop
+          ct state established,related accept
+          iif lo accept
+          meta l4proto { icmp, ipv6-icmp } accept
+          tcp dport 22 accept
+        }
+parameters:
+  family:
+    type: [inet, ip, ip6, arp, bridge, netdev]
+    doc: The family of the table. `inet` covers IPv4 and IPv6.
+    default: inet
+    key: true
+  table:
+    type: text
+    doc: The name of the table.
+    required: true
+    key: true
+    match: '[A-Za-z][A-Za-z0-9_-]*'
+  rules:
+    type: text
+    doc: The chains, sets and other objects, as between the braces of a table. Needed unless `state` is `absent`.
+    compare: script
+  state:
+    type: [present, absent]
+    doc: With `absent`, the table is deleted and no longer loaded at boot.
+    default: present
+needs:
+  programs: [nft, unshare, systemctl]
+  units: [nftables.service]
+owns:
+- /etc/nftables/mgmt-${p_family}-${p_table}.nft
+- /etc/systemd/system/mgmt-nftables-${p_family}-${p_table}.service
+- /etc/systemd/system/sysinit.target.wants/mgmt-nftables-${p_family}-${p_table}.service
+- /etc/systemd/system/nftables.service.wants/mgmt-nftables-${p_family}-${p_table}.service
+watch:
+  paths:
+  - /etc/nftables/mgmt-${p_family}-${p_table}.nft
+  - /etc/systemd/system/mgmt-nftables-${p_family}-${p_table}.service
+  - /etc/systemd/system/sysinit.target.wants/mgmt-nftables-${p_family}-${p_table}.service
+  command: nft monitor
+serial: true
+predict: true

@@ -1,0 +1,55 @@
+protocol: 1
+summary: enables or disables ufw, and sets its default policies
+notes: |
+  This resource comes after every `ufw_rule` of the graph. So the rule for SSH exists before the firewall starts, and if a rule
+  fails, the firewall is not enabled. mgmt adds no rule by itself: declare the ports of SSH and of the mesh.
+
+  `enabled` is checked in the kernel: the built-in chains have the policies and lead to the chains of ufw, and the loaded rules are
+  the saved ones. After `iptables -F`, `ufw status` still prints "active". mgmt reports `damaged` and loads the rules again.
+  With iptables-legacy, the kernel sends no events, and the next poll finds the damage.
+
+  Rules of other programs in the built-in chains stay. The contents of before.rules and after.rules are not compared.
+example: |
+  resources:
+    ufw_rule:
+    - port: 22
+    ufw:
+    - incoming: deny
+      outgoing: allow
+parameters:
+  state:
+    type: [enabled, disabled]
+    doc: Whether the firewall is loaded, now and at boot.
+    default: enabled
+  incoming:
+    type: [allow, deny, reject]
+    doc: The policy for incoming connections that match no rule.
+  outgoing:
+    type: [allow, deny, reject]
+    doc: The policy for outgoing connections that match no rule.
+  routed:
+    type: [allow, deny, reject]
+    doc: The policy for forwarded connections that match no rule.
+  logging:
+    type: ['off', low, medium, high, full]
+    doc: How much ufw logs.
+needs:
+  programs: [ufw, unshare]
+  paths: [/etc/default/ufw]
+  resources: [ufw_rule]
+writes:
+- /etc/default/ufw
+- /etc/ufw/ufw.conf
+- /etc/ufw/user.rules
+- /etc/ufw/user6.rules
+- /etc/ufw/after.rules
+- /etc/ufw/after6.rules
+- /etc/systemd/system/multi-user.target.wants/ufw.service
+watch:
+  paths: [/etc/default/ufw, /etc/ufw/ufw.conf, /etc/ufw/user.rules, /etc/ufw/user6.rules]
+  units: [ufw.service]
+  command: stdbuf -oL xtables-monitor --event
+  poll: 60
+serial: ufw
+undo: true
+predict: true

@@ -1,0 +1,39 @@
+# The settings that most Debian servers get first.
+graph: base-system
+
+resources:
+  pkg:
+  - name: locales
+    state: installed
+  - name: vim-tiny
+    state: installed
+
+  timezone:
+  - name: zone
+    zone: Europe/Oslo
+
+  locale:
+  - name: en_US.UTF-8
+    default: true
+
+  alternative:
+  - name: editor
+    path: /usr/bin/vim.tiny
+
+  file:
+  - name: limits
+    path: /etc/security/limits.d/open-files.conf
+    state: exists
+    content: |
+      * soft nofile 4096
+
+  # The rest changes the kernel. Leave it out in a container.
+  kernel_module:
+  - name: br_netfilter
+  - name: sctp
+    state: blocked
+
+  swap_file:
+  - name: swap
+    path: /swapfile
+    size: 256M

@@ -11,6 +11,7 @@ use mgmt_engine::dyn_resource::AnyResource;
 
 use crate::host::HostServices;
 use crate::safety::removals::RemovalOwner;
+use crate::traits::KindTraits;
 
 pub use crate::relations::*;
 
@@ -27,6 +28,8 @@ pub struct KindInfo {
     pub example: &'static str,
     /// The parameters, in the order in which `mgmt explain` lists them.
     pub fields: &'static [ParamInfo],
+    /// What other code has to know about it.
+    pub traits: KindTraits,
     /// Builds a resource from its parameters. Changes nothing on the host, because `mgmt validate` calls it too.
     pub build: fn(&mut Params, &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>>,
 }

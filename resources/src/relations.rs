@@ -8,10 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::system::lines::pattern::EditedLines;
+use crate::traits::KindTraits;
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResourceRelations {
+    /// Those of its kind. They are filled in when the resource enters the graph.
+    pub traits: &'static KindTraits,
+    /// Whether no event tells of its drift, so that only its poll finds it.
+    pub only_polled: bool,
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
     pub owns: Option<PathBuf>,
     /// The state that it wants at that path. Another resource may reach the path through a symbolic link if it wants

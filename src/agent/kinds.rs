@@ -4,7 +4,9 @@ pub mod kv;
 mod once;
 pub mod per_boot;
 
+use mgmt_engine::Id;
 use mgmt_resources::KindInfo;
+use mgmt_resources::traits::Subject;
 
 /// All kinds, in the order that `mgmt explain` lists them.
 pub static KINDS: &[&KindInfo] = &ALL_KINDS;
@@ -15,10 +17,15 @@ static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 2] = {
     let mut number = 0;
     while number < SYSTEM_KINDS {
         let info = mgmt_resources::KINDS[number];
-        all[number] = if matches!(info.name.as_bytes(), b"exec") { &once::EXEC_INFO } else { info };
+        all[number] = if matches!(info.traits.subject, Subject::Command) { &once::EXEC_INFO } else { info };
         number += 1;
     }
     all
 };
 
 const SYSTEM_KINDS: usize = mgmt_resources::KINDS.len();
+
+/// The sort of thing that a resource manages. It needs no graph, because all kinds of sites have [`Subject::Other`].
+pub fn subject_of(id: &Id) -> Subject {
+    KINDS.iter().find(|info| info.name == id.kind.as_str()).map_or(Subject::Other, |info| info.traits.subject)
+}

@@ -14,6 +14,7 @@ use serde_json::Value as Json;
 use mgmt_base::diagnostic::Printable;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamType, ParamValue, Params};
+use mgmt_resources::traits::Subject;
 
 /// The version that is written, and the only one that is accepted.
 const VERSION: u32 = 1;
@@ -77,13 +78,13 @@ pub fn decode_export(bytes: &[u8], info: &KindInfo) -> Result<ExportRecord, Stri
         format!("its format is unknown: {}", Printable(&error))
     })?;
     let mut params = Params::default();
-    let is_link = info.name == "file" && stored.params.get("symlink") == Some(&Json::Bool(true));
+    let is_link = info.traits.subject == Subject::File && stored.params.get("symlink") == Some(&Json::Bool(true));
     for (name, value) in &stored.params {
         let Some(field) = info.fields.iter().find(|field| field.name == name) else {
             return Err(format!("it has the unknown field '{}'", Printable(name)));
         };
         // Only file contents may be bytes. All other parameters are text.
-        let is_bytes = info.name == "file" && field.name == "content" && value.is_object();
+        let is_bytes = info.traits.subject == Subject::File && field.name == "content" && value.is_object();
         // The target of a symbolic link may be relative, because it starts at the link.
         let param_type = if is_link && field.name == "source" { ParamType::Text } else { field.param_type };
         match if is_bytes { decode_contents(value) } else { value_from_json(value, param_type) } {

@@ -24,6 +24,7 @@ use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem
 use crate::kinds::download::client::DownloadSummary;
 use crate::kinds::file::{self, ContentProducer, FileResource};
 use crate::system::checksum::{Checksum, ChecksumCache};
+use crate::traits::{Identity, KindTraits, MadePaths};
 
 use client::{DownloadClient, DownloadRequest};
 use url::DownloadUrl;
@@ -41,6 +42,12 @@ static DOWNLOAD_SLOTS: Semaphore = Semaphore::const_new(DOWNLOADS_MAX);
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "download",
+    traits: KindTraits {
+        identity: Identity::Path,
+        paths: MadePaths::At(&["path"]),
+        private_fields: &["url", "sha256"],
+        ..KindTraits::RESTORED
+    },
     summary: "downloads a file from a web server, and verifies its checksum",
     notes: "\
 Fetches `url` and keeps the file at `path`. While a file with the right checksum is there, the server is not contacted.

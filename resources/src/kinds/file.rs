@@ -59,6 +59,7 @@ use crate::safety::undo::change::UndoChange;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;
 use crate::system::watches::FileWatchGuard;
+use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
 pub(crate) use drift::FileDrift;
@@ -69,6 +70,15 @@ pub(crate) use stale_temp::UNPACK_PREFIX;
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "file",
+    traits: KindTraits {
+        identity: Identity::Path,
+        paths: MadePaths::At(&["path", "dirname", "name"]),
+        subject: Subject::File,
+        is_merged: true,
+        foreign_fields: &["content"],
+        private_fields: &["source", "fragments"],
+        ..KindTraits::RESTORED
+    },
     summary: "manages a file, directory or symbolic link: contents, mode and owner",
     notes: "\
 Keeps a file, a directory or a symbolic link at `path` as described. A `path` that ends with a slash is a directory.

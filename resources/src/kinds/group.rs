@@ -18,10 +18,12 @@ use crate::kind::{
 use crate::kinds::account_fields;
 use crate::system::accounts::editing::{self, AccountCommand};
 use crate::system::blocking::run_blocking;
+use crate::traits::{KindTraits, MadePaths};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "group",
+    traits: KindTraits { paths: MadePaths::Nowhere, is_reversible: false, is_merged: true, ..KindTraits::RESTORED },
     summary: "manages a local group",
     notes: "\
 Creates, changes or removes a group in /etc/group. The name of the resource is the name of the group. Its members are

@@ -22,6 +22,7 @@ use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::hostname::names::{HostnameDifference, HostnameFile, HostnameKind, STATIC};
 use crate::system::bus::{Bus, error_text};
 use crate::system::watches::procfs;
+use crate::traits::KindTraits;
 
 /// The kernel reports a change of its host name through this file.
 const KERNEL_HOSTNAME: &str = "/proc/sys/kernel/hostname";
@@ -29,6 +30,7 @@ const KERNEL_HOSTNAME: &str = "/proc/sys/kernel/hostname";
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "hostname",
+    traits: KindTraits { is_reversible: false, ..KindTraits::RESTORED },
     summary: "sets the names of this machine",
     notes: "\
 A machine has three names: the transient name in the running kernel, the static name that it gets at boot (in

@@ -11,6 +11,7 @@ use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem
 use crate::kinds::check_command::FILE_CHECK;
 use crate::kinds::file::edited::FileEdit as _;
 use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
+use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 use std::path::Path;
 
 use setting::{FileSyntax, IniSetting, section_name};
@@ -18,6 +19,13 @@ use setting::{FileSyntax, IniSetting, section_name};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "ini",
+    traits: KindTraits {
+        identity: Identity::Label,
+        subject: Subject::FilePart,
+        paths: MadePaths::At(&["path"]),
+        foreign_fields: &["value"],
+        ..KindTraits::RESTORED
+    },
     summary: "manages one setting in an INI file",
     notes: "\
 Manages one key in one section of a file, and leaves every other byte as it is. A section starts with a line such as

@@ -10,6 +10,7 @@ pub(super) mod text_file;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::check_command::FILE_CHECK;
 use crate::system::lines::pattern::LinePattern;
+use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 use text::{InsertPosition, ManagedPart, PartEdit};
 use text_file::{CREATE_FILE, build_resource, parse_path};
@@ -17,6 +18,13 @@ use text_file::{CREATE_FILE, build_resource, parse_path};
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "line",
+    traits: KindTraits {
+        identity: Identity::Label,
+        subject: Subject::FilePart,
+        paths: MadePaths::At(&["path"]),
+        foreign_fields: &["line", "block"],
+        ..KindTraits::RESTORED
+    },
     summary: "manages one line, or a marked block of lines, in a file",
     notes: "\
 Manages a part of a file, and leaves every other byte as it is. The part is either one `line` or a `block` of lines.

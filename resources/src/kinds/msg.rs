@@ -13,6 +13,7 @@ use mgmt_engine::resource::{
 };
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
+use crate::traits::{Identity, KindTraits, MadePaths, Sharing};
 
 use journal::LogMessage;
 
@@ -27,6 +28,14 @@ pub use journal::push_field as push_journal_field;
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "msg",
+    traits: KindTraits {
+        identity: Identity::Label,
+        paths: MadePaths::Nowhere,
+        sharing: Sharing::AnyHost,
+        foreign_fields: &["body"],
+        private_fields: &["body"],
+        ..KindTraits::RESTORED
+    },
     summary: "sends a message to the journal or syslog",
     notes: "\
 Sends the message once after mgmt starts or after a new graph adds the resource, and again on each refresh (a notify

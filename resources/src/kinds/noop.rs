@@ -6,10 +6,19 @@ use std::sync::Arc;
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource};
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
+use crate::traits::{Identity, KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "noop",
+    traits: KindTraits {
+        identity: Identity::Label,
+        subject: Subject::Junction,
+        paths: MadePaths::Nowhere,
+        sharing: Sharing::AnyHost,
+        private_fields: &["comment"],
+        ..KindTraits::RESTORED
+    },
     summary: "does nothing; gives edges a common point",
     notes: "\
 Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before

@@ -21,10 +21,18 @@ use crate::system::machine::SystemInfo;
 use crate::system::packages::change::RemovalAllowance;
 use crate::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
 use crate::system::packages::wanted::WantedPackage;
+use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "pkg",
+    traits: KindTraits {
+        subject: Subject::Package,
+        paths: MadePaths::Nowhere,
+        is_merged: true,
+        sharing: Sharing::NamedHosts,
+        ..KindTraits::CAUTIOUS
+    },
     summary: "installs, updates or removes a package",
     notes: "\
 The name of the resource is the name of the package. For another architecture

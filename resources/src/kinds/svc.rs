@@ -29,10 +29,12 @@ use crate::kinds::svc::history::UnitHistory;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::kinds::unit_state::keep_unit_state;
 use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
+use crate::traits::{KindTraits, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "svc",
+    traits: KindTraits { subject: Subject::Unit, is_merged: true, ..KindTraits::RESTORED },
     summary: "manages a service or another systemd unit: running or stopped, enabled or disabled",
     notes: "\
 The name of the resource is the name of the unit. `nginx` stands for `nginx.service`; other types need their suffix

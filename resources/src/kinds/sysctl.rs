@@ -27,6 +27,7 @@ use crate::kind::{
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::safety::restore_point::EarlierState;
 use crate::system::blocking::run_blocking;
+use crate::traits::{Identity, KindTraits};
 
 use boot_files::BootConflict;
 use key::{SysctlKey, same_words};
@@ -41,6 +42,7 @@ const SYSCTL_DIR: &str = "/etc/sysctl.d";
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "sysctl",
+    traits: KindTraits { identity: Identity::Parameter("key"), ..KindTraits::RESTORED },
     summary: "sets a kernel parameter, now and at boot",
     notes: "\
 Sets a parameter of the running kernel through /proc/sys. With `persist` it also writes the file

@@ -13,10 +13,12 @@ use mgmt_engine::resource::{
 };
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
+use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "timer",
+    traits: KindTraits { identity: Identity::Label, paths: MadePaths::Nowhere, ..KindTraits::RESTORED },
     summary: "makes the resources after it run again at an interval",
     notes: "\
 Ticks every `interval` seconds. On each tick, the resources directly after the timer are checked again, over plain and

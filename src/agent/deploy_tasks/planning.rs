@@ -10,6 +10,7 @@ use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::{Graph, Id};
 use mgmt_mesh::messages::printable;
 use mgmt_resources::safety::undo::NO_UNDO;
+use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
 use tokio::task::block_in_place;
 
@@ -20,7 +21,7 @@ use crate::deploy::host::logins::{closed_logins, removed_keys};
 use crate::deploy::messages::{ClosedLogin, HostPlan, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
-use crate::kinds::KINDS;
+use crate::kinds::{KINDS, subject_of};
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::loading::open_site;
 use crate::run::plan::{PlannedResult, plan_running_graph};
@@ -33,8 +34,6 @@ const LINES_MAX: usize = 60;
 const NAMES_MAX: usize = 10;
 /// The room that the disk needs besides that for copies, and for the copy of the program.
 const ROOM_BYTES_MIN: u64 = 16 << 20;
-/// The kinds whose changes going back does not undo.
-const IRREVERSIBLE_KINDS: [&str; 6] = ["exec", "pkg", "user", "group", "hostname", "kv"];
 
 fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
@@ -53,7 +52,7 @@ fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult])
             [&change.before, &change.after].map(|bytes| String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()));
         let logins = match index.get(&vertex.id).and_then(|resource| resource.paths.first()) {
             // The only file that an account shows is that of its keys.
-            _ if vertex.id.kind.as_str() == "user" => removed_keys(&before, &after),
+            _ if subject_of(&vertex.id) == Subject::Account => removed_keys(&before, &after),
             Some(path) => closed_logins(path, &before, &after),
             None => continue,
         };
@@ -180,8 +179,11 @@ impl AgentControlHandler {
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
         let unwell: BTreeSet<_> =
             snapshot.vertices.iter().filter(|vertex| !vertex.state.is_right()).map(|vertex| &vertex.id).collect();
-        let settled =
-            kept.iter().filter(|id| id.kind.as_str() == "exec" && (is_new || !unwell.contains(id))).cloned().collect();
+        let settled = kept
+            .iter()
+            .filter(|id| subject_of(id) == Subject::Command && (is_new || !unwell.contains(id)))
+            .cloned()
+            .collect();
         let results = plan_running_graph(graph, guards, &BTreeSet::new(), &settled).await;
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
@@ -208,9 +210,8 @@ impl AgentControlHandler {
             .standstill()
             .or_else(|| self.paused_change(&changed, index))
             .or_else(|| self.lack_of_room(&changed, index));
-        let irreversible = first_names(
-            changed.iter().filter(|id| IRREVERSIBLE_KINDS.contains(&id.kind.as_str())).map(ToString::to_string),
-        );
+        let irreversible =
+            first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
         let (shares, mut lines) =
             (self.changed_shares(exchange), lines.into_iter().map(|(_, line)| line).collect::<Vec<_>>());
         lines.extend(shares.iter().map(|name| PlannedLine {
@@ -245,7 +246,7 @@ impl AgentControlHandler {
             let is_left =
                 |path: &Path| path.symlink_metadata().is_ok() && !path.ancestors().any(|top| trees.contains(top));
             // One line of a file does not stand for another.
-            let is_part = resource.thing.is_none() && ["line", "ini", "block"].contains(&resource.id.0.kind.as_str());
+            let is_part = resource.thing.is_none() && resource.traits.subject == Subject::FilePart;
             new.get(&resource.id.0).is_none_or(|same| same.subject() != resource.subject())
                 && (is_part || resource.subject().is_some_and(|subject| !subjects.contains(subject)))
                 && (resource.thing.is_some() || resource.paths.iter().any(|path| is_left(path)))

@@ -9,6 +9,7 @@ use mgmt_base::time::unix_ms;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::report::VertexState;
 use mgmt_resources::system::tools::Tool;
+use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +25,7 @@ use crate::deploy::records::{HostStage, OfferReport, SiteRecords};
 use crate::deploy::signed::keys::KeyRight;
 use crate::deploy::signed::manifest::{CheckTime, DeployManifest};
 use crate::deploy::signed::text::Signed;
+use crate::kinds::subject_of;
 use crate::run::control_handler::AgentControlHandler;
 use crate::service::selector::ResourceSelector;
 
@@ -245,7 +247,8 @@ impl TrialHost {
         sample.health = self.health(trial, self.changes_before);
         let events = self.events.get_or_insert_with(|| control.events.follow(0).1);
         while let Ok(event) = events.try_recv() {
-            let has_stopped = event.resource.starts_with("svc[")
+            let has_stopped = mgmt_engine::Id::parse(&event.resource)
+                .is_some_and(|id| subject_of(&id) == Subject::Unit)
                 && event.cause.as_deref() == Some("drift")
                 && event.event == "changed";
             if has_stopped && !trial.baseline.ignored.contains(&event.resource) {

@@ -19,6 +19,7 @@ use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
 use mgmt_mesh::node::Node;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
+use mgmt_resources::traits::{Identity, KindTraits, MadePaths, Subject};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::command::{Compare, Relation, Test, Txn, TxnOp};
 use mgmt_store::model::event::KeyEntry;
@@ -46,6 +47,14 @@ const RAISE_ATTEMPTS_MAX: usize = 64;
 /// The table entry of the kind.
 pub static INFO: KindInfo = KindInfo {
     name: "kv",
+    traits: KindTraits {
+        identity: Identity::Parameter("key"),
+        subject: Subject::MeshKey,
+        paths: MadePaths::Nowhere,
+        is_reversible: false,
+        foreign_fields: &["value"],
+        ..KindTraits::RESTORED
+    },
     summary: "writes a key that all hosts of the mesh share",
     notes: "\
 The key has this value on all hosts. It is written if it differs, and again as soon as another writer has changed it. \

@@ -9,7 +9,9 @@ use mgmt_engine::resource::Urgency;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_resources::system::reaper;
+use mgmt_resources::traits::Subject;
 
+use crate::kinds::subject_of;
 use crate::run::signals::{ProcessSignals, SignalRequest};
 use crate::run::{Agent, RunOutcome};
 
@@ -93,7 +95,10 @@ impl Agent {
                 () = tokio::time::sleep(DRAIN_POLL_INTERVAL) => {}
             }
             let working = self.engine.working();
-            if leaves_packages && !working.is_empty() && working.iter().all(|(id, _)| id.kind.as_str() == "pkg") {
+            if leaves_packages
+                && !working.is_empty()
+                && working.iter().all(|(id, _)| subject_of(id) == Subject::Package)
+            {
                 return tracing::info!("a running package transaction continues without the agent");
             } else if self.host.is_service && tokio::time::Instant::now() >= cancel_at {
                 self.engine.drain(Urgency::Cancel);

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use mgmt_engine::Graph;
+use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
+use crate::kinds::subject_of;
 use crate::run::Agent;
 use crate::run::loading::{load_graph, open_site};
 
@@ -91,7 +93,7 @@ impl Agent {
         // An equal resource may have a source that is another file now.
         let index = self.control.records.index();
         self.engine.recheck(|id, _| {
-            id.kind.as_str() != "exec" && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
+            subject_of(id) != Subject::Command && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
         });
         result
     }

@@ -10,6 +10,7 @@ use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::system::files::{Durability, if_present, replace_file};
+use mgmt_resources::traits::KindTraits;
 use serde::{Deserialize, Serialize};
 
 use mgmt_site::exports::GraphExchange;
@@ -70,6 +71,12 @@ pub struct IndexedResource {
     /// The resources that its changes refresh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notifies: Vec<StoredId>,
+    /// Those of its kind. Only the process that has loaded the graph knows them.
+    #[serde(skip)]
+    pub traits: &'static KindTraits,
+    /// Whether only a poll finds its drift.
+    #[serde(skip)]
+    pub only_polled: bool,
 }
 
 impl IndexedResource {
@@ -91,6 +98,8 @@ impl IndexedResource {
             sensitive: vertex.meta.sensitive,
             has_check: relations.has_check,
             notifies: Vec::new(),
+            traits: relations.traits,
+            only_polled: relations.only_polled,
         }
     }
 
@@ -150,6 +159,11 @@ impl HostIndex {
         let numbers =
             self.numbers.get_or_init(|| self.resources.iter().map(|resource| resource.id.0.clone()).zip(0..).collect());
         numbers.get(id).map(|number| &self.resources[*number])
+    }
+
+    /// The traits of a resource. One that has left the graph gets the cautious ones.
+    pub fn traits(&self, id: &Id) -> &'static KindTraits {
+        self.get(id).map(|resource| resource.traits).unwrap_or_default()
     }
 
     /// An index of these resources, and of those that they refresh.

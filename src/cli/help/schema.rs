@@ -8,6 +8,7 @@ use mgmt_agent::kinds::KINDS;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
+use mgmt_resources::traits::Subject;
 use serde_json::{Map, Value, json};
 
 use super::explain::topics::{KeyDoc, META_KEY_DOCS};
@@ -46,10 +47,16 @@ pub fn schema() -> Value {
 }
 
 fn resource(info: &KindInfo) -> Value {
-    let further = authoring::RESOURCE_KEY_DOCS.iter().filter(|key| key.name != "template" || info.name == "file");
+    let further = authoring::RESOURCE_KEY_DOCS
+        .iter()
+        .filter(|key| key.name != "template" || info.traits.subject == Subject::File);
     let mut schema = object(format::RESOURCE_KEY_DOCS.iter().chain(further));
     for field in info.fields.iter().filter(|field| field.name != "after") {
-        let shape = if (info.name, field.name) == ("kv", "value") { json!({}) } else { parameter(field.param_type) };
+        let shape = if (info.traits.subject, field.name) == (Subject::MeshKey, "value") {
+            json!({})
+        } else {
+            parameter(field.param_type)
+        };
         schema["properties"][field.name] = described(shape, field.doc);
     }
     schema

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use mgmt_agent::kinds::subject_of;
 use mgmt_agent::service::history::entry::HistoryEntry;
 use mgmt_agent::service::history::files::HistoryFiles;
 use mgmt_agent::service::index::{HostIndex, IndexedResource};
@@ -19,6 +20,7 @@ use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::plural::some_of;
 use mgmt_resources::system::accounts::Accounts;
 use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_resources::traits::Subject;
 use serde::de::DeserializeOwned;
 
 use super::dialog::print_line;
@@ -242,7 +244,7 @@ pub(super) fn print_graph_reminder(resources: &[&IndexedResource], left: Duratio
 /// Lets the services read a file that was changed by hand.
 pub(super) fn refresh_services(host: &OperatedHost, resources: &[&IndexedResource]) -> Result<(), Failure> {
     let notified = resources.iter().flat_map(|resource| &resource.notifies).map(|id| &id.0);
-    let (services, mut others): (BTreeSet<_>, BTreeSet<_>) = notified.partition(|id| id.kind.as_str() == "svc");
+    let (services, mut others): (BTreeSet<_>, BTreeSet<_>) = notified.partition(|id| subject_of(id) == Subject::Unit);
     if !services.is_empty() {
         match host.ask::<()>(HostControlRequest::Refresh(services.iter().map(ToString::to_string).collect()))? {
             Some(()) => print_line(format!("refreshing {}", some_of(services)))?,

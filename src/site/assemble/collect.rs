@@ -8,6 +8,7 @@ use mgmt_engine::graph::id::Kind;
 use mgmt_resources::KindInfo;
 use mgmt_resources::system::paths::glob;
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::{Sharing, Subject};
 
 use super::unknown_keys::DELETE_GRAPH_LINE;
 use crate::assemble::convert;
@@ -136,6 +137,9 @@ fn item(
             _ => convert::text(pair.value).map(|text| {
                 let kind = KindTable::canonical(text);
                 match kinds.get(&kind) {
+                    Some(kind_info) if kind_info.traits.sharing == Sharing::Never => {
+                        problems.push(GraphProblem::error(pair.value.place(), "collect", not_shared(kind_info)));
+                    }
                     Some(kind_info) => info = Some((Kind::new(&kind), kind_info)),
                     None => problems.push(kinds.unknown_kind_problem(&kind, pair.value.place())),
                 }
@@ -153,7 +157,7 @@ fn item(
     };
     let subject = format!("collect of {kind}");
     let location = node.place();
-    if let Some((_, location)) = pattern.as_ref().filter(|_| info.name != "file") {
+    if let Some((_, location)) = pattern.as_ref().filter(|_| info.traits.subject != Subject::File) {
         problems.push(GraphProblem::warning(
             *location,
             &subject,
@@ -161,10 +165,16 @@ fn item(
         ));
     }
     check_allow(&allow, !hosts.is_empty(), info, &subject, problems);
-    let pattern = pattern.filter(|_| info.name == "file").map(|(text, _)| directory(&text, &options.directory));
+    let pattern =
+        pattern.filter(|_| info.traits.subject == Subject::File).map(|(text, _)| directory(&text, &options.directory));
     let hosts = hosts.into_iter().map(|(text, _)| text.to_owned()).collect();
     let allow = allow.into_iter().map(|(text, _)| text.to_owned()).collect();
     Some(CollectItem { kind, info, location, pattern, name, hosts, allow, rejections })
+}
+
+/// Why the resources of a kind stay on their host.
+pub(super) fn not_shared(info: &KindInfo) -> String {
+    format!("{} resources cannot be exported or collected: declare them on each host that needs them", info.name)
 }
 
 fn key_owner(options: &AssembleOptions) -> KeyOwner<'static> {

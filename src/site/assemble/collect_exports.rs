@@ -16,6 +16,7 @@ use mgmt_engine::graph::meta::Meta;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, ParamValue, Params};
 use mgmt_resources::system::paths::{normalize_path, overlap};
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::Claims;
@@ -255,7 +256,7 @@ fn path_parameter(params: &Params) -> Option<PathBuf> {
 
 /// The parameters, with the path that the file has on this host.
 fn with_local_path(info: &KindInfo, params: Params, name: &str, directory: Option<&Path>) -> Result<Params, String> {
-    if info.name != "file" {
+    if info.traits.subject != Subject::File {
         return Ok(params);
     }
     let text = |field: &str| {

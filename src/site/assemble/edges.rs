@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::{Cycle, Edge, Graph};
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::collect::CollectItem;
 use crate::assemble::convert;
@@ -141,7 +142,9 @@ fn resolve_end(
         return Some(EdgeEnd::Own(*number));
     }
     // A waiting declaration may make it later. A `noop` stands for a whole module.
-    let may_make = |number: &usize| [id.kind.as_str(), "noop"].contains(&graph.vertices()[*number].id.kind.as_str());
+    let may_make = |number: &usize| {
+        graph.vertices()[*number].id.kind == id.kind || vertices.relations[*number].traits.subject == Subject::Junction
+    };
     let placeholders: Vec<_> = vertices.placeholders.iter().copied().filter(may_make).collect();
     let side = edge.key.unwrap_or(side);
     // The name alone, without the exporting host.

@@ -11,8 +11,8 @@ use crate::assemble::foreign_words;
 #[derive(Clone, Copy)]
 pub(super) struct KindTable<'k>(pub(super) &'k [&'static KindInfo]);
 
-/// Kinds that are planned.
-const PLANNED_KINDS: &[&str] = &[];
+/// The kind of the vertices that stand for a module or a class, or for items that are not known yet.
+pub(super) static JUNCTION: &KindInfo = &mgmt_resources::kinds::noop::INFO;
 
 /// Kinds of the original mgmt that are not supported, with alternatives. `x:` covers every kind with this prefix.
 const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
@@ -82,9 +82,6 @@ impl KindTable<'_> {
             let hint = (!alternative.is_empty()).then(|| format!("use {alternative}"));
             return GraphProblem::error(location, "", format!("the kind '{printable}' is not supported")).hint(hint);
         }
-        if PLANNED_KINDS.contains(&kind) {
-            return GraphProblem::error(location, "", format!("the kind '{printable}' is not supported yet"));
-        }
         if let Some(here) = foreign_words::kind_remedy(kind) {
             let message = format!("the kind '{printable}' belongs to another tool");
             return GraphProblem::error(location, "", message)
@@ -92,7 +89,7 @@ impl KindTable<'_> {
         }
         let names = || self.0.iter().map(|info| info.name);
         let mut hint = format!("known kinds: {}", names().collect::<Vec<_>>().join(", "));
-        if let Some(suggestion) = closest_word(kind, names().chain(PLANNED_KINDS.iter().copied())) {
+        if let Some(suggestion) = closest_word(kind, names()) {
             hint = format!("did you mean '{suggestion}'? {hint}");
         }
         GraphProblem::error(location, "", format!("unknown kind '{printable}'")).hint(hint)

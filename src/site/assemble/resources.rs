@@ -6,6 +6,7 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::id::{Id, Kind};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
+use mgmt_resources::traits::Subject;
 
 use super::model::ResourceNote;
 use super::unknown_keys::DELETE_GRAPH_LINE;
@@ -195,7 +196,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         }
         declared.meta.poll = declared.meta.poll.or(poll);
         // Only the output of a command can quote the contents of a file.
-        let runs_nothing = matches!(info.name, "file" | "line" | "ini") && !declared.params.has("check");
+        let runs_nothing = info.traits.writes_contents() && !declared.params.has("check");
         declared.meta.shows_faults = declared.meta.sensitive && (declared.note.has_only_known_secrets || runs_nothing);
         problems.extend(defaults::set_defaults(&mut declared).filter(|_| !declared.note.is_incomplete));
         problems.extend(defaults::link_target_warning(&declared, &self.options.directory));
@@ -265,7 +266,8 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
             return Ok(());
         }
         // In the first format, `comment` is a note on every resource, also on a user.
-        let is_note = self.format == GraphFormat::First && (declared.info.name, pair.key) == ("user", "comment");
+        let is_note = self.format == GraphFormat::First
+            && (declared.info.traits.subject, pair.key) == (Subject::Account, "comment");
         let field = declared.info.fields.iter().find(|field| field.name == pair.key && !is_note);
         // Such a key of a kind is also the one of every resource: what names a resource is an edge.
         let is_edge = field.is_some() && matches!(pair.key, "after" | "before") && self.names_resources(pair.value);
@@ -326,7 +328,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
     ) -> Result<(), GraphProblem> {
         let subject = || declared.id.to_string();
         // Old exec resources have their own interval, from before meta.poll existed.
-        if pair.key == "pollint" && declared.info.name == "exec" && !pair.value.is_null() {
+        if pair.key == "pollint" && declared.info.traits.subject == Subject::Command && !pair.value.is_null() {
             let seconds = convert::count(pair.value).map_err(|error| error.into_problem(&subject(), pair.key))?;
             *poll = Some(std::time::Duration::from_secs(seconds)).filter(|poll| !poll.is_zero());
             return Ok(());
@@ -358,7 +360,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
     ) {
         let fields = declared.info.fields.iter();
         let ignored = fields.clone().filter(|field| field.param_type == ParamType::Ignored);
-        let template = (declared.info.name == "file").then_some("template");
+        let template = (declared.info.traits.subject == Subject::File).then_some("template");
         let known =
             COMMON_KEYS.into_iter().chain(fields.map(|field| field.name)).chain(["for", "when"]).chain(template);
         let known: Vec<_> =

@@ -18,11 +18,12 @@ use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
+use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
 use crate::assemble::builder::VertexBuilder;
 use crate::assemble::claims::Claims;
-use crate::assemble::collect::CollectItem;
+use crate::assemble::collect::{CollectItem, not_shared};
 use crate::assemble::collect_exports::ExportCollector;
 use crate::assemble::convert;
 use crate::assemble::meta::SemaphoreCounts;
@@ -81,7 +82,7 @@ impl VertexBuilder<'_> {
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
         graph.reserve(declarations.built.len());
         let add_vertex = |(built, declared): (BuiltResource, DeclaredResource<'_>)| {
-            let DeclaredResource { id, location, mut meta, note, times, .. } = declared;
+            let DeclaredResource { id, info, location, mut meta, note, times, .. } = declared;
             meta.origin = problems.origin(location).map(Into::into);
             let resource = windowed::within(times, built.resource, (&id, &mut meta), self.host);
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
@@ -93,7 +94,7 @@ impl VertexBuilder<'_> {
             let result = graph.add(Vertex { id, resource, meta });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
-            built.relations
+            ResourceRelations { traits: &info.traits, ..built.relations }
         };
         // This reuses the memory of the first list.
         let relations = declarations.built.into_iter().zip(declarations.declared).map(add_vertex).collect();
@@ -280,7 +281,7 @@ impl VertexBuilder<'_> {
             || items
                 .iter()
                 .filter(is_unknown)
-                .any(|item| item.pattern.as_deref().map_or(item.info.name == "file", overlaps))
+                .any(|item| item.pattern.as_deref().map_or(item.info.traits.subject == Subject::File, overlaps))
     }
 
     fn reread_params(&self, declared: &DeclaredResource<'_>) -> Params {
@@ -456,7 +457,9 @@ fn duplicate_problem(declared: &DeclaredResource<'_>, first: &str) -> GraphProbl
 
 /// The reason why a resource cannot be exported, if there is one.
 fn export_error(declared: &DeclaredResource<'_>) -> Option<String> {
-    if declared.info.name != "file" {
+    if declared.info.traits.sharing == Sharing::Never {
+        return Some(not_shared(declared.info));
+    } else if declared.info.traits.subject != Subject::File {
         return None;
     }
     let unsupported =

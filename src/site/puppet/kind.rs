@@ -14,6 +14,7 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::{KindTraits, Sharing};
 use serde_json::{Map, Value, json};
 
 use super::batches::{PuppetAction, PuppetDeclaration, PuppetOutcome, submit};
@@ -25,6 +26,7 @@ use super::values::from_parameters;
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "puppet",
+    traits: KindTraits { sharing: Sharing::NamedHosts, ..KindTraits::CAUTIOUS },
     summary: "has the installed Puppet manage a resource of one of its types",
     notes: "\
 For types that only Puppet or one of its modules knows, such as Mysql_user. A catalog makes these resources by itself.

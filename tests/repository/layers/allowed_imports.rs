@@ -34,7 +34,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
     (
         "resources/src",
         &[
-            (&["system"], ImportAbove),
+            (&["system", "traits"], ImportAbove),
             (&["safety"], ImportAbove),
             (&["host"], ImportAbove),
             (&["relations"], ImportAbove),

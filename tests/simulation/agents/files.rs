@@ -27,6 +27,7 @@ const fn field(name: &'static str, shape: ParamType) -> ParamInfo {
 
 static FILE: KindInfo = KindInfo {
     name: "file",
+    traits: mgmt_resources::kinds::file::INFO.traits,
     summary: "",
     notes: "",
     example: "",

@@ -12,10 +12,17 @@ use crate::kind::{
 use crate::kinds::archive::{Archive, ArchiveChecksumCache, build};
 use crate::system::checksum::Checksum;
 use crate::system::paths::normalize_path;
+use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
 pub(crate) static INFO: KindInfo = KindInfo {
     name: "archive",
+    traits: KindTraits {
+        identity: Identity::Path,
+        paths: MadePaths::At(&["path"]),
+        private_fields: &["source"],
+        ..KindTraits::RESTORED
+    },
     summary: "unpacks an archive into a directory",
     notes: "\
 Unpacks an archive that is on this machine, for example one that a `download` has fetched. Tar archives (plain, or

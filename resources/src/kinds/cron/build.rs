@@ -18,6 +18,7 @@ use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated, UNIT_DIR};
 use crate::kinds::file::FileResource;
 use crate::system::paths::{normalize_path, paths_in_text};
+use crate::traits::KindTraits;
 
 /// The default accuracy. systemd's own default would be a minute.
 const DEFAULT_ACCURACY: Duration = Duration::from_secs(1);
@@ -25,6 +26,7 @@ const DEFAULT_ACCURACY: Duration = Duration::from_secs(1);
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "cron",
+    traits: KindTraits::RESTORED,
     summary: "runs a command on a schedule, with a systemd timer or in a crontab",
     notes: "\
 Runs `cmd` at the times in `schedule`, like a crontab: with /bin/sh, in the home directory of the user, and with HOME,

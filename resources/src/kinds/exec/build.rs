@@ -16,10 +16,19 @@ use crate::kinds::exec::settings::{CommandSettings, ExecTuning, LoggedOutput};
 use crate::kinds::exec::shell_syntax::{ShellSyntax, find_shell_syntax, has_several_commands};
 use crate::kinds::exec::{Exec, build};
 use crate::system::paths::{normalize_path, paths_in_text};
+use crate::traits::{Identity, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "exec",
+    traits: KindTraits {
+        identity: Identity::Label,
+        subject: Subject::Command,
+        sharing: Sharing::NamedHosts,
+        foreign_fields: &["once", "env"],
+        private_fields: &["env", "stdin", "ifequals", "once", "creates", "cwd"],
+        ..KindTraits::CAUTIOUS
+    },
     summary: "runs a command",
     notes: "\
 Runs `cmd` once after each start of mgmt, and again on every event: a change in `watchfiles` or `mtimes`, a line from

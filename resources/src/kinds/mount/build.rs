@@ -13,10 +13,17 @@ use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
 use crate::safety::mounts::FSTAB;
 use crate::system::paths::{normalize_path, paths_in_text};
+use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "mount",
+    traits: KindTraits {
+        identity: Identity::Path,
+        paths: MadePaths::At(&["path", "name"]),
+        is_merged: true,
+        ..KindTraits::RESTORED
+    },
     summary: "mounts a file system, now and at boot",
     notes: "\
 Mounts `device` at `path`, and with `persist` also keeps the entry in /etc/fstab. All other lines of /etc/fstab stay as

@@ -13,10 +13,18 @@ use crate::kinds::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home};
 use crate::kinds::user::{KeysWatch, User, WantedUser, authorized_keys, password};
 use crate::system::paths::normalize_path;
+use crate::traits::{KindTraits, Subject};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "user",
+    traits: KindTraits {
+        subject: Subject::Account,
+        is_reversible: false,
+        is_merged: true,
+        private_fields: &["password", "authorized_keys"],
+        ..KindTraits::RESTORED
+    },
     summary: "manages a local user: number, groups, home directory, shell, password and SSH keys",
     notes: "\
 Creates, changes or removes a user in /etc/passwd. The name of the resource is the name of the user. Parameters that are

@@ -11,6 +11,7 @@ use crate::deploy::agent_state::locked;
 use super::AgentControlHandler;
 
 const GRAPH_WARNINGS_MAX: usize = 5;
+const POLLED_NAMES_MAX: usize = 20;
 
 impl AgentControlHandler {
     /// Sets or removes the warning about a topic. A new one is logged.
@@ -35,6 +36,16 @@ impl AgentControlHandler {
         *locked(&self.graph_warnings) = lines;
     }
 
+    fn polled_note(&self) -> Option<String> {
+        let index = self.records.index();
+        let mut polled = index.resources.iter().filter(|resource| resource.only_polled);
+        let mut names: Vec<_> = polled.by_ref().take(POLLED_NAMES_MAX).map(|it| it.id.0.to_string()).collect();
+        if let more @ 1.. = polled.count() {
+            names.push(format!("and {more} more"));
+        }
+        (!names.is_empty()).then(|| format!("only polled, because no event tells of a change: {}", names.join(", ")))
+    }
+
     /// The warnings and the notes.
     pub(super) fn remarks(&self) -> (Vec<String>, Vec<String>) {
         let objections = self.guards.objections(&self.engine);
@@ -52,6 +63,7 @@ impl AgentControlHandler {
         }
         let mut notes = locked(&self.graph_warnings).clone();
         notes.extend(objections.notes);
+        notes.extend(self.polled_note());
         let (unrestored, kept) = self.deploys.leftover_remarks();
         warnings.extend(unrestored);
         notes.extend(kept);

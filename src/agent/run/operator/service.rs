@@ -198,7 +198,8 @@ impl Agent {
                 return ControlFlow::Continue(());
             }
         };
-        let Some(working) = self.engine.drain_unless_working(|id| matches!(id.kind.as_str(), "exec" | "pkg")) else {
+        let index = self.control.records.index();
+        let Some(working) = self.engine.drain_unless_working(|id| index.traits(id).runs_commands) else {
             tracing::info!("{reason}: starting again in this process");
             restart.is_certain = true;
             return ControlFlow::Break(());

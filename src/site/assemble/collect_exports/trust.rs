@@ -5,11 +5,10 @@
 //! their parameters, other kinds are refused. No value is ever expanded as a template or interpreted.
 
 use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_resources::traits::{Sharing, Subject};
 
 use crate::assemble::collect::{CollectItem, SETUID};
 
-/// Kinds that any host may add to a graph, because they change nothing.
-const HARMLESS_KINDS: [&str; 2] = ["noop", "msg"];
 /// File parameters that are always accepted.
 const ACCEPTED_PARAMETERS: [&str; 9] =
     ["path", "dirname", "basename", "content", "encoding", "state", "mode", "replace", "keep_directories"];
@@ -28,8 +27,8 @@ pub(super) fn filter_parameters(item: &CollectItem, params: &Params) -> Result<(
     if params.has("check") && !item.allow.contains("check") {
         return Err("it has check, a command that this item does not allow".to_owned());
     }
-    if kind != "file" {
-        if item.hosts.is_empty() && !HARMLESS_KINDS.contains(&kind) {
+    if item.info.traits.subject != Subject::File {
+        if item.hosts.is_empty() && item.info.traits.sharing != Sharing::AnyHost {
             return Err(format!("{kind} resources of other hosts are collected only by an item with `hosts`"));
         }
         return Ok((params.clone(), Vec::new()));

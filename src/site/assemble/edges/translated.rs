@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::{Edge, Graph};
+use mgmt_resources::traits::Subject;
 
 use super::written_order::add_written_order;
 use crate::assemble::automatic::reachable;
@@ -46,7 +47,7 @@ pub(in crate::assemble) fn finish(
             }
         }
         Err(cycle) => {
-            let is_resource = |number: &&usize| graph.vertices()[**number].id.kind.as_str() != "noop";
+            let is_resource = |number: &&usize| vertices.relations[**number].traits.subject != Subject::Junction;
             let first = cycle.vertices.iter().find(is_resource).unwrap_or(&cycle.vertices[0]);
             return problems.push(GraphProblem::error(vertices.locations[*first], "", cycle.to_string()));
         }

@@ -6,20 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::GraphProblem;
+use mgmt_resources::traits::Subject;
 
 use super::output::ExpandedItem;
 use crate::jinja::{Datum, Marks};
 
-/// The parameters that reach their program on a private way.
-const PRIVATE_FIELDS: [(&str, &[&str]); 7] = [
-    ("exec", &["env", "stdin", "ifequals", "once", "creates", "cwd"]),
-    ("user", &["password", "authorized_keys"]),
-    ("download", &["url", "sha256"]),
-    ("msg", &["body"]),
-    ("noop", &["comment"]),
-    ("file", &["source", "fragments"]),
-    ("archive", &["source"]),
-];
 /// The parameters that are written into the file of their resource.
 const CONTENT_FIELDS: [&str; 6] = ["content", "line", "block", "value", "key", "section"];
 
@@ -42,13 +33,13 @@ pub(super) fn exposed_secrets(items: &[Arc<ExpandedItem>], is_here: bool) -> Vec
     let mut warnings = Vec::new();
     for item in resources().filter(|item| item.get("sensitive").is_some() && !item.is_kept) {
         let kind = item.section.name();
-        let is_private = |key: &str| PRIVATE_FIELDS.iter().any(|(own, keys)| *own == kind && keys.contains(&key));
+        let is_private = |key: &str| item.section.traits().private_fields.contains(&key);
         for field in item
             .fields
             .iter()
             .filter(|field| field.datum.totals().marks.has(Marks::HIDDEN) && !is_private(field.name()))
         {
-            let is_content = matches!(kind, "file" | "line" | "ini") && CONTENT_FIELDS.contains(&field.name());
+            let is_content = item.section.traits().writes_contents() && CONTENT_FIELDS.contains(&field.name());
             let (place, message, hint) = match item.path().filter(|_| is_content) {
                 Some(path) => {
                     let modes = modes.get_or_insert_with(|| {
@@ -62,7 +53,7 @@ pub(super) fn exposed_secrets(items: &[Arc<ExpandedItem>], is_here: bool) -> Vec
                         "{}: every user can read this secret, in the list of processes or in a file of the system",
                         field.name()
                     );
-                    let hint = if kind == "exec" {
+                    let hint = if item.section.is_about(Subject::Command) {
                         "pass it in `env` or `stdin`"
                     } else {
                         "put it into a `file` with a `mode`, and name that file here"
@@ -84,7 +75,7 @@ fn public_file(
     modes: &HashMap<PathBuf, bool>,
     is_here: bool,
 ) -> Option<(&'static str, &'static str)> {
-    let is_file = item.section.name() == "file";
+    let is_file = item.section.is_about(Subject::File);
     let hint =
         if is_file { "set `mode`, such as '0600'" } else { "add a `file` for this path with a `mode`, such as '0600'" };
     let present = || path.metadata().ok().filter(|_| is_here).map(|file| file.mode() & 0o004 != 0);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_resources::kind::ParamType;
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::{Identity, Subject};
 
 use super::evaluate::{all_of, has_expressions};
 use super::expander::{ErrorHandling, Expander};
@@ -19,20 +20,6 @@ use crate::site_files::list_directory;
 /// What a declaration has made last, by name.
 pub(super) type EarlierItems<'m> = HashMap<Cow<'m, str>, &'m ExpandedItem>;
 
-/// Kinds whose names belong to their module.
-const MODULE_KINDS: [&str; 6] = ["exec", "noop", "timer", "msg", "line", "ini"];
-/// Kinds that are known by their `path`.
-pub(super) const PATH_KINDS: [&str; 4] = ["file", "download", "archive", "mount"];
-/// The parameters in which the values of other hosts may stand, besides the values of `env`.
-const CONTENT_FIELDS: [(&str, &str); 7] = [
-    ("file", "content"),
-    ("ini", "value"),
-    ("line", "line"),
-    ("line", "block"),
-    ("msg", "body"),
-    ("kv", "value"),
-    ("exec", "once"),
-];
 /// Keys whose values are shown even for a sensitive resource.
 pub(super) const SHOWN_KEYS: [&str; 10] =
     ["name", "names", "path", "dirname", "basename", "key", "after", "order_after", "notify", "meta"];
@@ -43,7 +30,7 @@ fn plain_pairs(node: YamlNode<'_>, section: ItemSection) -> impl Iterator<Item =
     pairs.into_iter().flatten().filter(move |pair| match pair.key {
         "when" => false,
         "for" | "hosts" => matches!(section, ItemSection::Collect),
-        "template" => section.name() != "file",
+        "template" => !section.is_about(Subject::File),
         _ => true,
     })
 }
@@ -122,22 +109,26 @@ impl Expander<'_> {
         node: YamlNode<'_>,
         scope: &Arc<ValueScope>,
     ) -> Result<(), Unavailable> {
-        let kind = item.section.name();
-        let thing = match kind {
-            "kv" | "sysctl" => "key",
-            _ if PATH_KINDS.contains(&kind) => "path",
-            _ => "",
+        let identity = item.section.traits().identity;
+        let thing = match identity {
+            Identity::Parameter(key) => key,
+            Identity::Path => "path",
+            Identity::Name | Identity::Label | Identity::Keys(_) => "",
         };
+        let keys = if let Identity::Keys(keys) = identity { keys } else { &[thing] };
         let has_name = node.get("name").or(node.get("names")).is_some();
         for pair in plain_pairs(node, item.section)
-            .filter(|pair| matches!(pair.key, "name" | "names") || (!has_name && pair.key == thing))
+            .filter(|pair| matches!(pair.key, "name" | "names") || (!has_name && keys.contains(&pair.key)))
         {
             self.fill_field(item, pair, node, scope)?;
         }
         if let Some(name) = item.get(thing).cloned() {
             item.set("name", name);
+        } else if let (Identity::Keys(keys), false) = (identity, has_name) {
+            item.set("name", name_from_keys(item, keys));
         } else if !item.module.prefix.is_empty() {
-            let is_own = MODULE_KINDS.contains(&kind) || node.get(thing).or(node.get("dirname")).is_some();
+            let is_own = matches!(identity, Identity::Label | Identity::Keys(_))
+                || node.get(thing).or(node.get("dirname")).is_some();
             let is_group = item.get("names").is_some();
             let prefixed = |name: &Datum| match name.text().filter(|name| !name.is_empty() && !name.starts_with("@@")) {
                 Some(text) => name.with_text(&format!("{}{text}", item.module.prefix)),
@@ -169,7 +160,7 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
     ) -> Result<(), Unavailable> {
         // The keys of a map differ, so only those that were filled in for the name can be there already.
-        if item.fields.iter().take(3).any(|field| field.name() == pair.key) {
+        if item.fields.iter().take(3 + keys_of(item).len()).any(|field| field.name() == pair.key) {
             return Ok(());
         }
         let binding = self
@@ -182,15 +173,16 @@ impl Expander<'_> {
 
     /// Checks that a value is allowed in a field, and gives it the form that the field takes.
     fn admit(&mut self, item: &ExpandedItem, key: &str, datum: Datum, node: YamlNode<'_>) -> Binding {
-        let kind = item.section.name();
-        if let (Some(variables), "exec", "env") = (datum.entries(), kind, key) {
+        let may_be_foreign = item.section.traits().foreign_fields.contains(&key);
+        let is_json = item.section.is_about(Subject::MeshKey) && key == "value";
+        if let Some(variables) = datum.entries().filter(|_| may_be_foreign && !is_json) {
             variables.iter().try_for_each(|variable| {
                 self.check_not_foreign(
                     &Datum::new((), datum.place).marked(variable.key.marks),
                     "the name of a variable",
                 )
             })?;
-        } else if !CONTENT_FIELDS.contains(&(kind, key)) {
+        } else if !may_be_foreign {
             self.check_not_foreign(&datum, key)?;
         }
         let is_path = match item.section {
@@ -204,10 +196,11 @@ impl Expander<'_> {
             }
             _ => key == "pattern",
         };
-        if SHOWN_KEYS.contains(&key) || !matches!(item.section, ItemSection::Resources(_)) {
+        let is_shown = SHOWN_KEYS.contains(&key) && !item.section.traits().secret_fields.contains(&key);
+        if is_shown || keys_of(item).contains(&key) || !matches!(item.section, ItemSection::Resources(_)) {
             self.check_not_secret(&datum, key)?;
         }
-        if (kind, key) == ("kv", "value") && matches!(datum.data_type(), DataType::List | DataType::Map) {
+        if is_json && matches!(datum.data_type(), DataType::List | DataType::Map) {
             return Ok(
                 datum.with_text(&serde_json::to_string(&datum).expect("texts, numbers, lists and maps are JSON"))
             );
@@ -248,7 +241,7 @@ impl Expander<'_> {
         scope: &Arc<ValueScope>,
         last: Option<&ExpandedItem>,
     ) -> Result<(), Unavailable> {
-        if item.section.name() != "file" {
+        if !item.section.is_about(Subject::File) {
             return Ok(());
         }
         let Some((name, named)) = self.text_setting(node, "template", scope)? else { return Ok(()) };
@@ -297,7 +290,7 @@ impl Expander<'_> {
         item.note.has_only_known_secrets = !item.has_flag("sensitive");
         item.set("sensitive", Datum::new(true, item.place));
         let secret = item.fields.iter().find(|field| field.datum.totals().marks.has(Marks::SECRET | Marks::SECRET_KEY));
-        if let Some(field) = secret.filter(|_| item.section.name() == "kv" || item.is_export()) {
+        if let Some(field) = secret.filter(|_| item.section.is_about(Subject::MeshKey) || item.is_export()) {
             let message = format!(
                 "{}: a secret cannot be exported or announced, because every host of the mesh could read it",
                 field.name()
@@ -308,6 +301,20 @@ impl Expander<'_> {
         }
         Ok(())
     }
+}
+
+fn keys_of(item: &ExpandedItem) -> &'static [&'static str] {
+    if let Identity::Keys(keys) = item.section.traits().identity { keys } else { &[] }
+}
+
+/// The value of the first key, and the others with their names: `22 from=10.0.0.0/8`. Without any, the kind.
+fn name_from_keys(item: &ExpandedItem, keys: &[&str]) -> Datum {
+    let part = |key: &&str| {
+        let value = item.get(key)?.text().filter(|value| !value.is_empty())?;
+        Some(if *key == keys[0] { value.into_owned() } else { format!("{key}={value}") })
+    };
+    let parts: Vec<_> = keys.iter().filter_map(part).collect();
+    Datum::new(if parts.is_empty() { item.section.name().to_owned() } else { parts.join(" ") }, item.place)
 }
 
 /// Gives a waiting resource the parameters of its last version, if there is one. Its edges are the present ones.

@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::Printable;
+use mgmt_resources::traits::{MadePaths, Subject};
 
 use super::evaluate::has_expressions;
 use super::expander::{ErrorHandling, Expander};
 use super::fields::EarlierItems;
 use super::output::{ExpandedItem, ItemSection, ModuleUse};
 use super::rounds::ItemRound;
+use crate::assemble::kinds::JUNCTION;
 use crate::document::YamlNode;
 use crate::jinja::{Datum, TextPiece, Unavailable, ValueScope};
 
@@ -27,7 +29,8 @@ impl Expander<'_> {
         file: &ItemRound,
     ) {
         self.subject = (section.name(), None);
-        if node.get("sensitive").or(node.get("password").filter(|password| !has_expressions(*password))).is_some() {
+        let mut secrets = section.traits().secret_fields.iter().chain(&["password"]).filter_map(|key| node.get(key));
+        if node.get("sensitive").is_some() || secrets.any(|secret| !has_expressions(secret)) {
             self.problems.hide_lines(node.place(), node.last_line());
         }
         let is_computed =
@@ -135,10 +138,11 @@ impl Expander<'_> {
         let is_resource = matches!(section, ItemSection::Resources(_));
         self.pass.needs_dry_run = true;
         self.pass.result.gaps.has_unnamed_modules |= matches!(section, ItemSection::Use);
-        self.pass.result.gaps.may_share_more |= written.starts_with("@@") || matches!(section.name(), "use" | "kv");
+        self.pass.result.gaps.may_share_more |=
+            written.starts_with("@@") || matches!(section, ItemSection::Use) || section.is_about(Subject::MeshKey);
         self.defer_purges(section, node, module, scope);
-        let info = if is_resource { Some(section) } else { self.input.kinds.get("noop").map(ItemSection::Resources) };
-        let mut item = ExpandedItem::new(info.expect("every table of kinds has noop"), module, node.place());
+        let stand_in = if is_resource { section } else { ItemSection::Resources(JUNCTION) };
+        let mut item = ExpandedItem::new(stand_in, module, node.place());
         if is_resource && node.get("for").or(node.get("when")).is_none() {
             self.fill_elsewhere(&mut item, node, scope);
             item.fields.retain(|field| matches!(field.name(), "after" | "order_after" | "notify"));
@@ -167,11 +171,11 @@ impl Expander<'_> {
         module: &ModuleUse,
         scope: &Arc<ValueScope>,
     ) {
-        let keys: &[&str] = match section.name() {
-            "file" | "mount" => &["path", "dirname", "name"],
-            "line" | "ini" | "download" | "archive" => &["path"],
-            "pkg" | "kv" | "msg" | "noop" | "timer" | "group" | "edge" => return,
-            _ => &[],
+        let keys = match section.traits().paths {
+            _ if matches!(section, ItemSection::Edges) => return,
+            MadePaths::Nowhere => return,
+            MadePaths::At(keys) => keys,
+            MadePaths::Anywhere => &[],
         };
         let path = keys.iter().find_map(|key| node.get(key)?.as_text()).unwrap_or_default();
         let mut known = String::new();

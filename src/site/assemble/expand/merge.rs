@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use super::output::ExpandedItem;
 use crate::jinja::{DataEntry, Datum};
+use mgmt_resources::traits::{Identity, Subject};
 
-/// The kinds in which a missing parameter means "leave it as it is".
-const MERGED_KINDS: [&str; 6] = ["file", "svc", "user", "group", "pkg", "mount"];
 /// Keys that each resource keeps for itself.
 const OWN_KEYS: [&str; 7] = ["name", "names", "path", "meta", "after", "order_after", "notify"];
 /// Flags that change what the other parameters mean: with `recurse`, a `mode` is for all members. All must agree on them.
@@ -19,9 +18,9 @@ const USER_LISTS: [(&str, &str, bool); 2] = [("groups", "append", false), ("auth
 /// What a resource with this name is about.
 pub(super) fn thing(item: &ExpandedItem, name: &Datum) -> Option<(&'static str, String)> {
     let (kind, name) = (item.section.name(), name.text()?);
-    Some(match item.path().filter(|_| super::fields::PATH_KINDS.contains(&kind)) {
+    Some(match item.path().filter(|_| item.section.traits().identity == Identity::Path) {
         Some(path) => (kind, path.to_string_lossy().into_owned()),
-        None if kind == "svc" => (kind, name.trim_end_matches(".service").to_owned()),
+        None if item.section.is_about(Subject::Unit) => (kind, name.trim_end_matches(".service").to_owned()),
         None => (kind, name.into_owned()),
     })
 }
@@ -32,7 +31,7 @@ pub(super) fn things(item: &ExpandedItem) -> impl Iterator<Item = (&'static str,
 }
 
 fn is_mergeable(item: &ExpandedItem) -> bool {
-    MERGED_KINDS.contains(&item.section.name()) && item.is_local_resource() && item.note.waits_for.is_none()
+    item.section.traits().is_merged && item.is_local_resource() && item.note.waits_for.is_none()
 }
 
 pub(super) fn complete_duplicates(items: &mut Vec<Arc<ExpandedItem>>) {
@@ -96,7 +95,7 @@ fn merged_fields(group: &[&ExpandedItem]) -> Option<Vec<DataEntry>> {
         return None;
     }
     let mut merged = Vec::new();
-    if group[0].section.name() == "user" {
+    if group[0].section.is_about(Subject::Account) {
         for list in USER_LISTS {
             merged.extend(merged_list(group, list)?);
         }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, suggest_word};
 use mgmt_engine::Id;
+use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
 use super::merge::things;
 use super::output::{ExpandedItem, ItemSection, ModuleEdge, ModuleUse};
-use crate::assemble::kinds::KindTable;
+use crate::assemble::kinds::{JUNCTION, KindTable};
 use crate::jinja::{DataEntry, Datum};
 
 /// The kind and the name of a resource.
@@ -38,11 +39,11 @@ fn end_name(prefix: &str) -> String {
 }
 
 /// Adds the edges, and returns the references that are wrong.
-pub(super) fn order_modules(pass: &mut ExpansionPass, kinds: KindTable<'_>) -> Vec<GraphProblem> {
+pub(super) fn order_modules(pass: &mut ExpansionPass) -> Vec<GraphProblem> {
     let names_module = |reference: &Datum| reference.text().is_some_and(|text| module_name(&text).is_some());
     let has_reference =
         |item: &ExpandedItem| item.get("after").is_some_and(|after| after.as_list().iter().any(names_module));
-    let Some(noop) = kinds.get("noop").map(ItemSection::Resources) else { return Vec::new() };
+    let noop = ItemSection::Resources(JUNCTION);
     let root = ModuleUse {
         prefix: String::new(),
         directory: "/".into(),
@@ -83,7 +84,7 @@ impl<'p> ModuleOrder<'p> {
         // A `use` that waits for a value has only its placeholder.
         let is_member = |item: &&ExpandedItem| {
             item.module.prefix.starts_with(prefix)
-                || (!is_known && item.note.is_placeholder && item.section.name() == "noop")
+                || (!is_known && item.note.is_placeholder && item.section.is_about(Subject::Junction))
         };
         self.pass.items.iter().map(|item| &**item).filter(|item| item.is_local_resource()).filter(is_member).collect()
     }
@@ -128,7 +129,7 @@ impl<'p> ModuleOrder<'p> {
             }
         };
         if self.finished.insert(prefix.clone()) {
-            let (root, end) = (Arc::clone(&self.root), ("noop".to_owned(), end_name(&prefix)));
+            let (root, end) = (Arc::clone(&self.root), (JUNCTION.name.to_owned(), end_name(&prefix)));
             let mut noop = ExpandedItem::new(self.noop, &root, place);
             noop.set("name", Datum::new(end.1.as_str(), place));
             self.added.push(Arc::new(noop));
@@ -147,7 +148,10 @@ impl<'p> ModuleOrder<'p> {
         let (other, shared): (EdgeEnd, HashSet<_>) = match (name, Id::parse(&text)) {
             (Some(name), _) if !notifies => {
                 let Some(other) = self.module_end(user, name, reference) else { return };
-                (("noop".to_owned(), end_name(&other)), self.members(&other).into_iter().flat_map(things).collect())
+                (
+                    (JUNCTION.name.to_owned(), end_name(&other)),
+                    self.members(&other).into_iter().flat_map(things).collect(),
+                )
             }
             (None, Some(id)) => {
                 let kind = KindTable::canonical(id.kind.as_str()).into_owned();

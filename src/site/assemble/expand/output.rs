@@ -8,6 +8,7 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{GraphProblems, SourceLocation};
 use mgmt_resources::KindInfo;
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::{KindTraits, Subject};
 use serde::Serialize;
 
 use super::shapes::Assignment;
@@ -75,6 +76,15 @@ pub(super) enum ItemSection {
 }
 
 impl ItemSection {
+    /// Items that are no resources get the cautious ones.
+    pub(super) fn traits(self) -> &'static KindTraits {
+        if let Self::Resources(info) = self { &info.traits } else { &KindTraits::CAUTIOUS }
+    }
+
+    pub(super) fn is_about(self, subject: Subject) -> bool {
+        self.traits().subject == subject
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Resources(info) => info.name,
@@ -135,7 +145,8 @@ impl ExpandedItem {
 
     /// The absolute path that it is about.
     pub(super) fn path(&self) -> Option<PathBuf> {
-        let name = || self.get("name")?.text().filter(|name| name.starts_with('/') && self.section.name() == "file");
+        let name =
+            || self.get("name")?.text().filter(|name| name.starts_with('/') && self.section.is_about(Subject::File));
         let path = self.get("path").map_or_else(name, Datum::text)?;
         Some(normalize_path(&self.module.directory.join(&*path)))
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 use mgmt_base::diagnostic::{GraphProblems, Severity, SourceLocation};
+use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
 use super::output::{ExpandedItem, ItemSection, RuleChange};
@@ -94,7 +95,7 @@ pub(super) fn hold(earlier: &mut ExpansionPass, current: &ExpansionPass, changes
         Arc::new(item)
     }));
     for item in earlier.items.iter_mut().filter(|item| item.is_local_resource()) {
-        let is_announced = item.section.name() == "kv" && !item.note.is_incomplete;
+        let is_announced = item.section.is_about(Subject::MeshKey) && !item.note.is_incomplete;
         let Some(difference) = differences.get(&label(item)).filter(|_| !is_announced) else { continue };
         let reason = format!(
             "the upgrade of mgmt has changed its result ({difference}). See `mgmt plan`. To continue: mgmt resume --accept"

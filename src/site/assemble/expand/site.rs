@@ -274,7 +274,7 @@ impl GraphSite {
         let ExpandedFiles { mut pass, has_second_format, is_stopped } = files;
         pass.result.gaps.unused_modules.retain(|prefix| !pass.used_modules.contains_key(prefix));
         if !is_stopped && (has_second_format || self.directory().is_some()) {
-            let wrong_references = order_modules(&mut pass, kinds);
+            let wrong_references = order_modules(&mut pass);
             problems.extend(wrong_references);
             complete_duplicates(&mut pass.items);
             problems.extend(exposed_secrets(&pass.items, options.site.other_host.is_none()));

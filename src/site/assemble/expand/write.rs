@@ -8,8 +8,8 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::Id;
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::Identity;
 
-use super::fields::PATH_KINDS;
 use super::output::{ExpandedItem, Expansion, ItemSection, ModuleUse};
 use crate::assemble::kinds::KindTable;
 use crate::assemble::model::ResourceNote;
@@ -51,12 +51,12 @@ impl ResourceIndex<'_> {
         if !module.prefix.is_empty() && self.has_name(kind, &own).is_some() {
             return Some(own);
         }
-        if !PATH_KINDS.contains(&kind) || self.has_name(kind, name) == Some(true) {
+        if self.has_name(kind, name) == Some(true) {
             return None;
         }
         let paths = self.paths.get_or_init(|| {
             self.resources()
-                .filter(|item| PATH_KINDS.contains(&item.section.name()))
+                .filter(|item| item.section.traits().identity == Identity::Path)
                 .filter_map(|item| {
                     let name = item.get("name")?.text().filter(|name| !name.starts_with("@@"))?;
                     let path = item.get("path").and_then(Datum::text).unwrap_or_else(|| name.clone());

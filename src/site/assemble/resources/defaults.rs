@@ -4,6 +4,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::GraphProblem;
 use mgmt_resources::kind::{ParamValue, Params};
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::convert;
 use crate::assemble::model::{DeclaredResource, GraphFormat, ParameterOrigin};
@@ -11,7 +12,7 @@ use crate::document::{YamlNode, YamlValue};
 
 /// Sets the parameters that the author left out. Returns a problem if they are missing or contradict each other.
 pub(in crate::assemble) fn set_defaults(declared: &mut DeclaredResource<'_>) -> Option<GraphProblem> {
-    if declared.info.name != "file" {
+    if declared.info.traits.subject != Subject::File {
         return None;
     }
     set_default_path(declared);
@@ -52,7 +53,7 @@ pub(in crate::assemble) fn link_target_warning(
             _ => None,
         })
     };
-    if declared.info.name != "file" || !declared.params.has("symlink") {
+    if declared.info.traits.subject != Subject::File || !declared.params.has("symlink") {
         return None;
     }
     let (path, target) = (text("path")?, text("source")?);

@@ -65,6 +65,7 @@ const fn field(name: &'static str, param_type: ParamType) -> ParamInfo {
 
 static FILE: KindInfo = KindInfo {
     name: "file",
+    traits: mgmt_resources::kinds::file::INFO.traits,
     summary: "",
     notes: "",
     example: "",
@@ -85,6 +86,7 @@ static FILE: KindInfo = KindInfo {
 
 static EXEC: KindInfo = KindInfo {
     name: "exec",
+    traits: mgmt_resources::kinds::exec::build::INFO.traits,
     summary: "",
     notes: "",
     example: "",
@@ -100,7 +102,15 @@ static EXEC: KindInfo = KindInfo {
     build: exec,
 };
 
-static USER: KindInfo = KindInfo { name: "user", summary: "", notes: "", example: "", fields: &[], build: user };
+static USER: KindInfo = KindInfo {
+    name: "user",
+    traits: mgmt_resources::kinds::user::INFO.traits,
+    summary: "",
+    notes: "",
+    example: "",
+    fields: &[],
+    build: user,
+};
 
 type TakenParams = BTreeMap<&'static str, ParamValue>;
 

@@ -2,6 +2,7 @@
 //! withdrawn when its resource goes.
 
 use mgmt_resources::kind::BuiltResource;
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::model::{DeclaredResource, GraphFormat};
 use crate::exports::GraphExchange;
@@ -15,7 +16,10 @@ pub(super) struct MeshEntry {
 
 impl MeshEntry {
     pub(super) fn of(declared: &DeclaredResource<'_>) -> Option<Self> {
-        if declared.info.name != "kv" || declared.format != GraphFormat::Second || declared.note.is_placeholder {
+        if declared.info.traits.subject != Subject::MeshKey
+            || declared.format != GraphFormat::Second
+            || declared.note.is_placeholder
+        {
             return None;
         }
         let mut params = declared.params.clone();

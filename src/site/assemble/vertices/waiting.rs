@@ -8,6 +8,7 @@ use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
 use mgmt_resources::kind::{BuiltResource, DependencyKey, ParamValue, ResourceRelations};
 use mgmt_resources::system::paths::normalize_path;
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::model::DeclaredResource;
 
@@ -70,13 +71,13 @@ pub(super) fn waiting(
 ) -> BuiltResource {
     let (resource, relations) = built.map(|built| (built.resource, built.relations)).unzip();
     let mut relations = relations.unwrap_or_else(|| {
-        let made = paths.iter().filter(|_| !matches!(declared.info.name, "line" | "ini"));
+        let made = paths.iter().filter(|_| declared.info.traits.subject != Subject::FilePart);
         ResourceRelations { provides: made.cloned().map(DependencyKey::Path).collect(), ..ResourceRelations::default() }
     });
     // A command would run again, and a directory may have unknown members.
     let is_repaired = !declared.note.is_incomplete
         && !declared.note.is_held
-        && matches!(declared.info.name, "file" | "line" | "ini")
+        && declared.info.traits.writes_contents()
         && !relations.manages_members;
     if !is_repaired {
         (relations.purges, relations.manages_members, relations.edits, relations.edited_file) =

@@ -153,6 +153,22 @@ pub struct PlannedEffects {
     ordered: EffectMap,
     /// Effects of resources without a known order. The path may or may not be changed, so each counts as "anything".
     unordered: EffectMap,
+    package: Option<Arc<PlannedPackage>>,
+}
+
+/// A package that a plan would install before a resource that lacks something.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedPackage {
+    /// Its resource, such as `pkg[nginx]`.
+    pub resource: String,
+    /// Whether edges lead from it to the resource. Otherwise it is only the first of the packages.
+    pub is_predecessor: bool,
+}
+
+impl Display for PlannedPackage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_predecessor { &self.resource } else { "a package" })
+    }
 }
 
 type EffectMap = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
@@ -160,12 +176,12 @@ type EffectMap = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
 impl PlannedEffects {
     /// No effects.
     pub const fn none() -> Self {
-        Self { ordered: None, unordered: None }
+        Self { ordered: None, unordered: None, package: None }
     }
 
     /// Creates the set from the effect on each path and the resource that causes it.
     pub fn new(effects: BTreeMap<PathBuf, (PlannedEffect, String)>) -> Self {
-        Self { ordered: (!effects.is_empty()).then(|| Arc::new(effects)), unordered: None }
+        Self { ordered: (!effects.is_empty()).then(|| Arc::new(effects)), ..Self::none() }
     }
 
     /// Adds the effects of resources that may run before or after this one. Their paths count as
@@ -173,6 +189,17 @@ impl PlannedEffects {
     #[must_use]
     pub fn with_unordered(self, effects: Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>) -> Self {
         Self { unordered: Some(effects), ..self }
+    }
+
+    /// Sets the package that may bring what the resource lacks.
+    #[must_use]
+    pub fn with_package(self, package: Option<PlannedPackage>) -> Self {
+        Self { package: package.map(Arc::new), ..self }
+    }
+
+    /// The package that may bring what the resource lacks.
+    pub fn package(&self) -> Option<&PlannedPackage> {
+        self.package.as_deref()
     }
 
     /// Adds a directory that this resource creates.
@@ -545,7 +572,19 @@ pub struct Fault {
     message: String,
     missing: bool,
     held: bool,
+    forecast: Option<Forecast>,
     directory: Option<Box<Path>>,
+}
+
+/// What a plan expects of a resource that cannot be checked until an earlier change has brought what it lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Forecast {
+    /// It changes something.
+    Change,
+    /// It changes something, unless the thing arrives as wanted.
+    LikelyChange,
+    /// It changes something because of its pending refresh.
+    Refresh,
 }
 
 /// How the standard library ends the message of an error for a path that does not exist.
@@ -554,7 +593,7 @@ const NOT_FOUND_ENDING: &str = "(os error 2)";
 impl Fault {
     /// Creates a fault from its message.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), missing: false, held: false, directory: None }
+        Self { message: message.into(), missing: false, held: false, forecast: None, directory: None }
     }
 
     /// Creates a fault for something that does not exist, and that a package may bring: a file, a directory, a unit, an
@@ -572,6 +611,17 @@ impl Fault {
     /// Creates a fault for a repair that needs the consent of an operator. It is not retried, and blocks no successor.
     pub fn held(message: impl Into<String>) -> Self {
         Self { held: true, ..Self::new(message) }
+    }
+
+    /// Only in a plan: ends a check that has nothing to compare yet, but knows the outcome. The plan shows the words as
+    /// a change without effects on paths, so they must name each condition.
+    pub fn with_forecast(forecast: Forecast, words: impl Into<String>) -> Self {
+        Self { forecast: Some(forecast), ..Self::new(words) }
+    }
+
+    /// See [`with_forecast`](Self::with_forecast).
+    pub const fn forecast(&self) -> Option<Forecast> {
+        self.forecast
     }
 
     /// Whether the repair needs the consent of an operator.

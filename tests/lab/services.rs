@@ -88,10 +88,7 @@ fn changes_of_services_are_repaired() {
         plan.contains("svc[sleeps]: would change: is disabled, wanted enabled; is stopped, wanted running"),
         "{plan}"
     );
-    assert!(
-        plan.contains("svc[kept]: unknown, because file[/etc/systemd/system/kept.service] would change first"),
-        "{plan}"
-    );
+    assert!(plan.contains("svc[kept]: would be started with the unit from file[/etc/systemd/system/kept."), "{plan}");
     assert_eq!(LabService(&host, "sleeps").state(), ("inactive".into(), "disabled".into()), "a plan changes nothing");
 
     let agent = host.agent(SERVICES_GRAPH);

@@ -12,6 +12,7 @@ mod drift;
 pub(crate) mod edited;
 mod entry_ref;
 mod fields;
+mod forecast;
 mod modes;
 mod other_resources;
 mod remove;
@@ -293,7 +294,7 @@ impl Resource for FileResource {
         {
             return Ok(CheckResult::Drifted(FileDrift::sync_pending(&self.desired)));
         }
-        Ok(result)
+        forecast::after_package(&self.desired, &self.host, result, context)
     }
 
     async fn apply(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -318,6 +319,9 @@ impl FileResource {
         let ids = match self.owner_ids().await {
             Ok(ids) => ids,
             // In a plan, an earlier resource may create the missing user or group.
+            Err(fault) if fault.is_missing() && forecast::has_planned_owner(&self.desired, &self.host, context) => {
+                OwnerIds::default()
+            }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
         let warn = matches!(context.cause, Cause::First | Cause::Reload);

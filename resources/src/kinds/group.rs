@@ -89,6 +89,7 @@ struct Drift {
     command: AccountCommand,
     /// Whether the graph gives the number. Such a group is created at once, before a package chooses another one.
     has_gid: bool,
+    name: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +120,9 @@ impl resource::Drift for Drift {
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        editing::planned_effects()
+        let creation =
+            (self.problem == GroupProblem::Missing).then(|| editing::PlannedAccount::Group(&self.name).creation());
+        editing::planned_effects().into_iter().chain(creation).collect()
     }
 }
 
@@ -155,7 +158,7 @@ impl Resource for Group {
         command.check_runnable()?;
         self.host.accounts.check_not_just_failed(&command)?;
         let has_gid = matches!(self.wanted, WantedGroup::Exists { gid: Some(_) });
-        Ok(CheckResult::Drifted(Drift { problem, command, has_gid }))
+        Ok(CheckResult::Drifted(Drift { problem, command, has_gid, name: self.name.clone() }))
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -132,14 +132,14 @@ struct Pkg {
 #[derive(Debug, PartialEq, Eq)]
 struct PkgDrift {
     difference: PackageDrift,
-    /// In a plan: the other packages that the change would remove.
-    removed: Vec<String>,
+    /// In a plan: what else the change would do, or what it depends on.
+    remark: Option<String>,
 }
 
 impl fmt::Display for PkgDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.difference.fmt(f)?;
-        if self.removed.is_empty() { Ok(()) } else { write!(f, "; would also remove {}", list_packages(&self.removed)) }
+        self.remark.iter().try_for_each(|remark| write!(f, "; {remark}"))
     }
 }
 
@@ -181,7 +181,7 @@ impl Resource for Pkg {
             if let Some(wait) = self.host.packages.work().await {
                 return Ok(CheckResult::NotReady(wait));
             }
-            return Ok(CheckResult::Drifted(PkgDrift { difference, removed: Vec::new() }));
+            return Ok(CheckResult::Drifted(PkgDrift { difference, remark: None }));
         }
         self.forecast(difference, context).await
     }
@@ -235,16 +235,16 @@ impl Pkg {
         if difference == PackageDrift::SourcesChanged {
             return Ok(CheckResult::Unknown(format!("it {difference}; a run refreshes them first")));
         }
-        let removed = match self.host.packages.forecast(self.provider, &self.package, &self.wanted).await {
-            Ok(removed) => removed,
-            Err(error) if error.depends_on_sources && changes_sources(&context.planned_effects) => Vec::new(),
-            Err(error) if error.lists_missing => {
-                let why = "this machine has no package lists yet; a run refreshes them first";
-                return Ok(CheckResult::Unknown(format!("it {difference}, and {why}")));
+        let remark = match self.host.packages.forecast(self.provider, &self.package, &self.wanted).await {
+            Ok(removed) => (!removed.is_empty()).then(|| format!("would also remove {}", list_packages(&removed))),
+            Err(error)
+                if error.lists_missing || (error.depends_on_sources && changes_sources(&context.planned_effects)) =>
+            {
+                Some("it has to be in the package lists, which a run refreshes first".to_owned())
             }
             Err(error) => return Err(error.fault),
         };
-        Ok(CheckResult::Drifted(PkgDrift { difference, removed }))
+        Ok(CheckResult::Drifted(PkgDrift { difference, remark }))
     }
 }
 

@@ -3,18 +3,17 @@
 mod crashes;
 mod decide;
 mod files;
+mod forecast;
 mod history;
 mod name;
 mod refresh_command;
 mod repair;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, PlannedEffects, Purpose, Resource, ResourceWatch,
-    Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
 
 use crate::host::HostRef;
@@ -25,6 +24,7 @@ use crate::kind::{
 use crate::kinds::check_command::{CheckCommand, SERVICE_CHECK};
 use crate::kinds::svc::decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
+use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::kinds::unit_state::keep_unit_state;
@@ -182,10 +182,16 @@ impl Resource for Svc {
         if self.desired == DesiredUnitState::default() && (is_plan || !context.refresh_pending) {
             return Ok(CheckResult::Converged);
         }
-        if let Some(resource) = self.earlier_change(&context.planned_effects) {
-            return Ok(CheckResult::Unknown(format!("{resource} would change first")));
+        let mut result = self.compare(context).await;
+        if is_plan {
+            let unit = PlannedUnit {
+                name: &self.unit,
+                files: &self.files,
+                desired: self.desired,
+                may_change: self.may_change(),
+            };
+            result = unit.forecast(result, context);
         }
-        let result = self.compare(context).await;
         let has_work = match &result {
             Ok(CheckResult::Converged) => context.refresh_pending,
             Err(_) if self.manager().is_disconnected() => {
@@ -278,15 +284,10 @@ impl Svc {
 
     /// The result for a missing unit. A generator may make it from another file, but only when systemd reloads.
     fn search_missing(&self, fault: Fault, context: &CheckContext) -> Result<CheckResult<UnitDrift>, Fault> {
-        let quadlets = Path::new("/etc/containers/systemd");
-        let has_new_quadlet = context.planned_effects.effect_below(quadlets).is_some();
         match context.purpose {
             _ if self.host.noop || !self.may_change() => Err(fault),
             Purpose::Converge if context.refresh_pending || self.history.may_be_generated() => {
                 Ok(CheckResult::Drifted(UnitDrift { reload: true, is_missing: true, ..UnitDrift::default() }))
-            }
-            Purpose::Plan | Purpose::PlanWithoutGuards if has_new_quadlet => {
-                Ok(CheckResult::Unknown(format!("{fault}, unless a generator makes it from an earlier change")))
             }
             _ => Err(fault),
         }
@@ -406,15 +407,6 @@ impl Svc {
             }
             wait => wait,
         })
-    }
-
-    /// The resource that would first change the unit's files. Always `None` outside of a plan.
-    fn earlier_change<'p>(&self, planned: &'p PlannedEffects) -> Option<&'p str> {
-        let unit_file_change = self.files.unit_paths.iter().find_map(|path| planned.effect_on(path));
-        let drop_in_change = || {
-            self.files.drop_ins.iter().find_map(|path| planned.effect_on(path).or_else(|| planned.effect_below(path)))
-        };
-        unit_file_change.or_else(drop_in_change).map(|(_, _, resource)| resource)
     }
 }
 

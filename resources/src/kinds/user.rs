@@ -6,6 +6,7 @@
 mod authorized_keys;
 mod build;
 mod compare;
+mod creation;
 mod password;
 mod ssh_directory;
 #[cfg(test)]
@@ -95,8 +96,8 @@ enum WantedUser {
 struct Drift {
     differences: Vec<UserDifference>,
     commands: Vec<AccountCommand>,
-    /// A home directory that may be created, or whose files may get another owner.
-    home: Option<PathBuf>,
+    /// The new accounts, and the effects on the home directory.
+    effects: Vec<(PathBuf, PlannedEffect)>,
     /// Whether the graph gives the number. Such a user is created at once, before a package chooses another one.
     has_uid: bool,
     /// In a plan: the file of keys, if it changes or ends with the user.
@@ -129,8 +130,7 @@ impl resource::Drift for Drift {
     }
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        let home = self.home.iter().map(|home| (home.clone(), PlannedEffect::Anything));
-        editing::planned_effects().into_iter().chain(home).collect()
+        [editing::planned_effects(), self.effects.clone()].concat()
     }
 }
 
@@ -158,7 +158,7 @@ impl Resource for User {
                 return self.drifted(Drift {
                     differences: vec![UserDifference::Present],
                     commands,
-                    home: None,
+                    effects: Vec::new(),
                     has_uid: false,
                     keys: planned_keys(None),
                 });
@@ -171,6 +171,9 @@ impl Resource for User {
         };
         let numbers = match self.group_numbers(desired).await {
             Ok(numbers) => numbers,
+            Err(_) if present.is_none() && remote.is_none() && self.would_be_created(desired, context) => {
+                return self.drifted(self.plan_repair(desired, vec![UserDifference::Missing], None)?);
+            }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
         let mut differences = match present.as_ref().or(remote.as_ref()) {
@@ -193,7 +196,7 @@ impl Resource for User {
             return Ok(CheckResult::Converged);
         }
         if remote.is_some() {
-            let drift = Drift { differences, commands: Vec::new(), home: None, has_uid: false, keys: None };
+            let drift = Drift { differences, commands: Vec::new(), effects: Vec::new(), has_uid: false, keys: None };
             return Err(Fault::new(format!("it is in a directory service, which mgmt does not change: {drift}")));
         }
         if let Err(fault) = self.check_uid_free(desired, &differences) {
@@ -240,6 +243,18 @@ impl User {
         Ok(CheckResult::Drifted(drift))
     }
 
+    /// Whether a missing user can be created after the groups that a plan creates.
+    fn would_be_created(&self, desired: &Desired, context: &CheckContext) -> bool {
+        let mut groups = compare::primary_group(desired).into_iter().chain(desired.groups.iter().flatten().cloned());
+        let would_exist = |name: String| {
+            editing::PlannedAccount::Group(&name).is_created(context)
+                || matches!(self.host.accounts.cached_gid(&name), Ok(Some(_)))
+        };
+        context.purpose != Purpose::Converge
+            && groups.all(would_exist)
+            && self.check_uid_free(desired, &[UserDifference::Missing]).is_ok()
+    }
+
     /// Finds the commands that repair these differences.
     fn plan_repair(
         &self,
@@ -248,15 +263,18 @@ impl User {
         present: Option<AccountUser>,
     ) -> Result<Drift, Fault> {
         let is_new = present.is_none();
-        let (command, home) = match present {
+        let (command, effects) = match present {
             Some(user) => {
-                let home = differences.iter().any(UserDifference::changes_home).then_some(user.home);
-                (compare::modify_command(&self.name, desired, &differences), home)
+                let home = differences
+                    .iter()
+                    .any(UserDifference::changes_home)
+                    .then_some((user.home, PlannedEffect::Anything));
+                (compare::modify_command(&self.name, desired, &differences), Vec::from_iter(home))
             }
             None => {
                 let group_exists = self.host.accounts.local_group(&self.name)?.is_some();
                 let command = compare::create_command(&self.name, desired, group_exists);
-                (Some(command), desired.home.clone().filter(|home| compare::is_own_home(home)))
+                (Some(command), creation::planned_effects(&self.name, desired))
             }
         };
         let sets_password = is_new || differences.iter().any(|found| matches!(found, UserDifference::Password(_)));
@@ -265,7 +283,7 @@ impl User {
         Ok(Drift {
             differences,
             commands: command.into_iter().chain(password).collect(),
-            home,
+            effects,
             has_uid: desired.uid.is_some(),
             keys: None,
         })

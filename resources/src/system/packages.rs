@@ -51,7 +51,7 @@ pub struct Packages {
     providers: [OnceLock<ActiveProvider>; 3],
     queue: Arc<TransactionQueue>,
     wanted: Arc<WantedPackages>,
-    forecasts: tokio::sync::OnceCell<PackageForecasts>,
+    forecasts: [tokio::sync::Mutex<PackageForecasts>; 3],
     work: work::PackageWork,
 }
 
@@ -64,7 +64,7 @@ impl Packages {
             providers: Default::default(),
             queue: Arc::default(),
             wanted: Arc::default(),
-            forecasts: tokio::sync::OnceCell::new(),
+            forecasts: Default::default(),
             work: work::PackageWork::new(),
         }
     }
@@ -84,11 +84,14 @@ impl Packages {
     /// Registers that a resource wants this state of a package, until the returned value is dropped. Transactions do not
     /// remove packages that are wanted.
     pub fn register(&self, provider: Provider, name: &str, wanted: &DesiredPackageState) -> WantedPackage {
+        if let PackageBackend::Apt(apt) = &*self.active_provider(provider).backend {
+            apt.announce(name);
+        }
         self.wanted.register(provider, name, wanted)
     }
 
-    /// For a plan: the other packages that the change of this one would remove. The first call examines all registered
-    /// packages together, and its results are used for the life of this process. Cancel safe.
+    /// For a plan: the other packages that the change of this one would remove. All registered packages are examined
+    /// together, and each result is used until one is asked for that is missing. Cancel safe.
     ///
     /// # Errors
     /// The change would fail.
@@ -100,15 +103,14 @@ impl Packages {
     ) -> Result<Vec<String>, ForecastError> {
         let backend = &self.active_provider(provider).backend;
         let member = change::PackageChange { name: name.to_owned(), wanted: wanted.clone() };
-        let examine = || forecast::examine(backend, self.wanted.of_provider(provider), &self.wanted);
-        let forecasts = self.forecasts.get_or_init(examine).await;
-        match forecasts.of(&member) {
-            Some(forecast) => forecast,
-            None => forecast::examine(backend, vec![member.clone()], &self.wanted)
-                .await
-                .of(&member)
-                .unwrap_or(Ok(Vec::new())),
+        let mut forecasts = self.forecasts[provider as usize].lock().await;
+        if forecasts.of(&member).is_none() {
+            // The running graph may want another state of the package than the planned one.
+            let mut changes = self.wanted.of_provider(provider);
+            changes.retain(|other| other.name != member.name || *other == member);
+            *forecasts = forecast::examine(backend, changes, &self.wanted).await;
         }
+        forecasts.of(&member).unwrap_or(Ok(Vec::new()))
     }
 
     /// How a package differs from its wanted state; `None` if it does not. Cancel safe.

@@ -59,6 +59,8 @@ pub(crate) async fn plan_running_graph(
             Some(reason) => (PlannedResult::Unknown { reason }, Vec::new()),
             None => {
                 let mut context = check_context(graph, number, &incoming[number], &results, &changes, guards);
+                context.planned_effects =
+                    context.planned_effects.with_package(packages.planned_for(number, &incoming[number]));
                 context.refresh_pending |= is_passed;
                 let is_owed = !context.refresh_pending && pending_refreshes.contains(id);
                 context.refresh_pending |= is_owed;
@@ -68,6 +70,9 @@ pub(crate) async fn plan_running_graph(
                 let mut prediction = predict(graph, number, context.clone()).await;
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
                     drift.push_str("; an earlier run did not finish this refresh");
+                }
+                if !is_passed && !is_owed {
+                    packages.qualify_refresh(graph, number, &incoming[number], &results, &mut prediction);
                 }
                 let prediction = packages.reconsider(graph, number, &incoming[number], context, prediction).await;
                 lacking.extend(prediction.lacks_something.then_some(number));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Forecast, Resource, ResourceWatch, Signal,
 };
 
 use crate::kind::{
@@ -46,7 +46,18 @@ impl<E: FileEdit> Resource for TextPartResource<E> {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PartDrift>, Fault> {
-        self.0.check(context).await
+        let result = self.0.check(context).await;
+        let Some(package) = context.planned_effects.package() else { return result };
+        let words = match &result {
+            Err(fault) if *fault == Fault::missing(MISSING_FILE) => {
+                format!("would be edited if {package} brings the file, unless that is as wanted")
+            }
+            Ok(CheckResult::Converged) if package.is_predecessor && !self.0.edited_file().path.exists() => {
+                format!("would be removed, unless {package} comes without it")
+            }
+            _ => return result,
+        };
+        Err(Fault::with_forecast(Forecast::LikelyChange, words))
     }
 
     async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -341,7 +341,7 @@ fn add_uid(command: AccountCommand, desired: &Desired) -> AccountCommand {
     }
 }
 
-fn primary_group(desired: &Desired) -> Option<String> {
+pub(super) fn primary_group(desired: &Desired) -> Option<String> {
     desired.group.clone().or_else(|| desired.gid.map(|gid| gid.to_string()))
 }
 

@@ -92,6 +92,29 @@ pub fn planned_effects() -> Vec<(PathBuf, PlannedEffect)> {
 /// The account files that hold users and groups.
 pub const ACCOUNT_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 
+/// A user or group, as a plan tracks it: like a member of its account file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum PlannedAccount<'a> {
+    User(&'a str),
+    Group(&'a str),
+}
+
+impl PlannedAccount<'_> {
+    /// The effect of its creation.
+    pub(crate) fn creation(self) -> (PathBuf, PlannedEffect) {
+        let (file, name) = match self {
+            Self::User(name) => (ACCOUNT_FILES[0], name),
+            Self::Group(name) => (ACCOUNT_FILES[1], name),
+        };
+        (format!("{file}/{name}").into(), PlannedEffect::File)
+    }
+
+    /// Whether an earlier resource of the plan would create it.
+    pub(crate) fn is_created(self, context: &CheckContext) -> bool {
+        matches!(context.planned_effects.effect_on(&self.creation().0), Some((_, PlannedEffect::File, _)))
+    }
+}
+
 /// Handles an account that is missing or in the way. That is a failure, except in a plan where another resource would
 /// change the accounts first: then the result is unknown.
 ///

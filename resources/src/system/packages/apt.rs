@@ -127,23 +127,39 @@ impl AptBackend {
         let versions = self.version_cache.get(names, &SOURCES, async |missing| {
             let mut found = output::parse_policy(&query_cache("policy", &missing).await?);
             // apt leaves out the architecture of this machine, and that of packages for all architectures.
-            for name in missing {
-                if !name.contains(':') || found.contains_key(&name) {
-                    continue;
-                }
-                if let Some((_, versions)) = output::parse_policy(&query_cache("policy", [&name]).await?).pop_first() {
-                    found.insert(name, versions);
-                }
+            let is_shortened = |name: &String| {
+                split_architecture(name).1.is_some_and(|architecture| self.dpkg.supports(architecture))
+                    && !found.contains_key(name)
+            };
+            let shortened: Vec<_> = missing.into_iter().filter(is_shortened).collect();
+            if !shortened.is_empty() {
+                let plain = output::parse_policy(&query_cache("policy", &shortened).await?);
+                let versions = |name: &String| Some((name.clone(), plain.get(split_architecture(name).0)?.clone()));
+                found.extend(shortened.iter().filter_map(versions));
             }
             Ok(found)
         });
         versions.await
     }
 
-    /// The packages that provide a virtual package. An unknown name has none.
-    pub(super) async fn providers(&self, name: &str) -> Vec<String> {
-        let text = query_cache("showpkg", [name]).await.unwrap_or_default();
-        output::parse_providers(&text)
+    /// Lets the next query of versions include this package.
+    pub(super) fn announce(&self, name: &str) {
+        self.version_cache.announce(name);
+    }
+
+    /// The packages that provide each of these names, for messages. An unknown name has none.
+    pub(super) async fn providers(&self, names: &[&str]) -> BTreeMap<String, Vec<String>> {
+        let known = self.available_versions(names).await.unwrap_or_default();
+        if known.is_empty() {
+            return BTreeMap::new();
+        }
+        let text = format!("\n{}", query_cache("showpkg", known.keys()).await.unwrap_or_default());
+        let parts: BTreeMap<_, _> = text.split("\nPackage: ").filter_map(|part| part.split_once('\n')).collect();
+        let providers = |name: &&str| {
+            let part = parts.get(name).or_else(|| parts.get(split_architecture(name).0))?;
+            Some(((*name).to_owned(), output::parse_providers(part)))
+        };
+        names.iter().filter_map(providers).collect()
     }
 
     /// Why a name with an architecture is unknown.

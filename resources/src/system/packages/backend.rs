@@ -100,15 +100,20 @@ impl PackageBackend {
         }
     }
 
-    /// The packages that provide this name, installed or not, if it is that of a virtual package.
-    pub(super) async fn providers(&self, name: &str) -> Vec<String> {
-        match self {
-            Self::Apt(apt) => apt.providers(name).await,
-            Self::Dnf(dnf) => dnf.providers(name).await,
-            Self::PackageKit(_) => Vec::new(),
-            #[cfg(test)]
-            Self::Scripted(scripted) => scripted.providers(name),
+    /// The packages, installed or not, that provide each of these names if it is that of a virtual package.
+    pub(super) async fn providers(&self, names: &[&str]) -> BTreeMap<String, Vec<String>> {
+        let mut found = BTreeMap::new();
+        for name in names {
+            let providers = match self {
+                Self::Apt(apt) => return apt.providers(names).await,
+                Self::Dnf(dnf) => dnf.providers(name).await,
+                Self::PackageKit(_) => Vec::new(),
+                #[cfg(test)]
+                Self::Scripted(scripted) => scripted.providers(name),
+            };
+            found.insert((*name).to_owned(), providers);
         }
+        found
     }
 
     /// Why no source can have a package of this name, if the reason is known.
@@ -119,10 +124,10 @@ impl PackageBackend {
         }
     }
 
-    /// Whether the package lists were never read on this machine, so that nothing is known about any package.
+    /// Whether the package lists were never read, or not since a source has changed.
     pub(super) fn lacks_lists(&self) -> bool {
         match self {
-            Self::Apt(_) => !apt::has_lists(),
+            Self::Apt(_) => !apt::has_lists() || self.has_changed_sources(),
             _ => false,
         }
     }

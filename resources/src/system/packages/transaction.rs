@@ -142,13 +142,12 @@ impl<'t> PackageTransaction<'t> {
 
     /// Looks up what provides the names that no package has.
     async fn find_providers(&mut self, members: &[PackageChange]) {
-        for member in members {
-            let name = &member.name;
-            let is_installed = self.before.get(name).is_some_and(|state| state.version.is_some());
-            if !is_installed && self.available.get(name).is_none_or(|versions| versions.newest.is_none()) {
-                self.providers.insert(name.clone(), self.backend.providers(name).await);
-            }
-        }
+        let is_unknown = |name: &&str| {
+            self.before.get(*name).is_none_or(|state| state.version.is_none())
+                && self.available.get(*name).is_none_or(|versions| versions.newest.is_none())
+        };
+        let names: Vec<_> = members.iter().map(|member| member.name.as_str()).filter(is_unknown).collect();
+        self.providers = self.backend.providers(&names).await;
     }
 
     /// Why a change of this package cannot succeed; `None` if it can be tried.

@@ -31,6 +31,11 @@ struct QueryResults {
 }
 
 impl VersionCache {
+    /// Adds a name to the next query, so that checks which run one after the other share it too.
+    pub(super) fn announce(&self, name: &str) {
+        self.requested_names.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+    }
+
     /// The available versions of these packages. Calls `query` with all names that were not looked up since one of the
     /// files in `lists` has changed.
     pub(super) async fn get<P: AsRef<Path>, F: Future<Output = Result<VersionsByPackage, Fault>>>(

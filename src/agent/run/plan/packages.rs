@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
-use mgmt_engine::resource::{Cause, CheckContext, ContentChange, PlannedEffect, Purpose};
+use mgmt_engine::resource::{Cause, CheckContext, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose};
 
 use crate::run::plan::predict::{PlannedResult, Prediction, predict};
 
@@ -18,6 +18,8 @@ pub(super) struct PlannedPackages {
     before: Vec<Option<String>>,
     /// Whether each vertex would wait for a package.
     awaiting: Vec<bool>,
+    /// Whether the change of each vertex depends on the contents of a package.
+    uncertain: Vec<bool>,
     /// The first package that would be installed.
     first: Option<String>,
     /// What all other resources would change, once a package needs to know it.
@@ -40,6 +42,7 @@ impl PlannedPackages {
             leads_to_package,
             before: vec![None; count],
             awaiting: vec![false; count],
+            uncertain: vec![false; count],
             first: None,
             source_effects: None,
         }
@@ -61,6 +64,39 @@ impl PlannedPackages {
     fn expected_package(&self, number: usize, incoming: &[(usize, bool)]) -> Option<String> {
         let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
         before.or_else(|| self.first.clone().filter(|_| !self.leads_to_package[number]))
+    }
+
+    /// The same for the check of this vertex.
+    pub(super) fn planned_for(&self, number: usize, incoming: &[(usize, bool)]) -> Option<PlannedPackage> {
+        let is_predecessor = incoming.iter().any(|(from, _)| self.before[*from].is_some());
+        Some(PlannedPackage { resource: self.expected_package(number, incoming)?, is_predecessor })
+    }
+
+    /// Corrects the prediction for a vertex whose refresh depends on the contents of a package.
+    pub(super) fn qualify_refresh(
+        &mut self,
+        graph: &Graph,
+        number: usize,
+        incoming: &[(usize, bool)],
+        results: &[PlannedResult],
+        prediction: &mut Prediction,
+    ) {
+        let notifiers = incoming.iter().filter(|(from, notify)| *notify && results[*from] != PlannedResult::Ok);
+        if !notifiers.clone().all(|(from, _)| self.uncertain[*from] || self.awaiting[*from]) {
+            return;
+        }
+        let Some(first) = notifiers.map(|(from, _)| &graph.vertices()[*from].id).next() else { return };
+        match &mut prediction.result {
+            PlannedResult::WouldChange { drift, .. } if prediction.forecast == Some(Forecast::Refresh) => {
+                drift.push_str(", unless nothing that notifies it changes");
+                prediction.forecast = Some(Forecast::LikelyChange);
+            }
+            PlannedResult::Ok if graph.vertices()[number].resource.planned_refresh().is_some() => {
+                self.awaiting[number] = true;
+                prediction.result = PlannedResult::Unknown { reason: format!("{first} may refresh it") };
+            }
+            _ => {}
+        }
     }
 
     /// Predicts a vertex again that would fail: with the directory that a package may bring, or, for a package, with
@@ -102,7 +138,8 @@ impl PlannedPackages {
         prediction: Prediction,
     ) -> (PlannedResult, Vec<(PathBuf, PlannedEffect)>) {
         let vertex = &graph.vertices()[number];
-        let Prediction { result, effects, lacks_something, .. } = prediction;
+        let Prediction { result, effects, lacks_something, forecast, .. } = prediction;
+        self.uncertain[number] = forecast == Some(Forecast::LikelyChange);
         let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
         self.before[number].clone_from(&before);
         if vertex.resource.installs_package() {

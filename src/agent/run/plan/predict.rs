@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mgmt_engine::Graph;
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect};
+use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 
 /// The prediction for one vertex.
 #[derive(Debug, Clone, PartialEq)]
@@ -53,11 +53,13 @@ pub(super) struct Prediction {
     pub(super) lacks_something: bool,
     /// The directory that does not exist, if that is what makes the vertex fail.
     pub(super) missing_directory: Option<PathBuf>,
+    /// The basis of a change that no comparison has found.
+    pub(super) forecast: Option<Forecast>,
 }
 
 impl Prediction {
     fn new(result: PlannedResult) -> Self {
-        Self { result, effects: Vec::new(), lacks_something: false, missing_directory: None }
+        Self { result, effects: Vec::new(), lacks_something: false, missing_directory: None, forecast: None }
     }
 }
 
@@ -88,7 +90,8 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
     match result {
         Ok(CheckResult::Converged) => match vertex.resource.planned_refresh().filter(|_| refresh_pending) {
             Some(refresh) => {
-                Prediction::new(PlannedResult::WouldChange { drift: refresh.to_owned(), change: None, noop })
+                let result = PlannedResult::WouldChange { drift: refresh.to_owned(), change: None, noop };
+                Prediction { forecast: Some(Forecast::Refresh), ..Prediction::new(result) }
             }
             None => Prediction::new(PlannedResult::Ok),
         },
@@ -107,6 +110,10 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let result = PlannedResult::WouldChange { drift: hide(drift.to_string()), change, noop };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
+        }
+        Err(fault) if fault.forecast().is_some() => {
+            let result = PlannedResult::WouldChange { drift: fault.to_string(), change: None, noop };
+            Prediction { forecast: fault.forecast(), ..Prediction::new(result) }
         }
         Err(fault) => {
             let (lacks_something, missing_directory) = (fault.is_missing(), fault.directory().map(Into::into));

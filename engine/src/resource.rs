@@ -99,6 +99,8 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
 pub enum CheckEffect {
     /// It compares the host with the desired state, so it may be repeated at any time.
     Compares,
+    /// It tests the result of other resources, and no repair follows. It is repeated when one of them has changed.
+    Observes,
     /// It runs a command unless a guard says that there is nothing to do. A plan asks the guard and runs nothing.
     AsksGuard,
     /// It always runs a command.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use mgmt_engine::dyn_resource::AnyResource;
 
@@ -171,6 +172,11 @@ impl Params {
             ParamValue::Seconds(value) => Some(value),
             other => unreachable!("the table declares another type for {field}: {other:?}"),
         }
+    }
+
+    /// The same as a duration of at most 136 years, which can be added to any time.
+    pub fn duration(&mut self, field: &str) -> Option<Duration> {
+        self.seconds(field).map(|seconds| Duration::from_secs_f64(seconds.min(u32::MAX.into())))
     }
 
     /// Removes and returns a list; empty if it is not given.

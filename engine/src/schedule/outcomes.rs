@@ -233,7 +233,7 @@ impl Schedule {
         }
     }
 
-    /// After a change: refreshes the successors behind notify edges, and checks failed successors again.
+    /// After a change: refreshes the successors behind notify edges, and checks failed and observing ones again.
     fn notify_successors(&mut self, slot: u32, now: Moment) {
         let from = self.vertices[slot as usize].replacement.unwrap_or(slot);
         let chain = self.recent_repairs.chain_of(slot);
@@ -247,7 +247,7 @@ impl Schedule {
                 self.update_pending_refresh(to);
             }
             let vertex = &mut self.vertices[to as usize];
-            if vertex.last_check == LastCheck::Failed {
+            if vertex.last_check == LastCheck::Failed || vertex.observes {
                 vertex.raise(revision, Cause::Refresh, now);
             }
             self.update_vertex(to, now);

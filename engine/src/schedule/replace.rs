@@ -106,6 +106,7 @@ impl Schedule {
         new.uses_shipped_things = vertex.resource.uses_shipped_things();
         new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
         new.runs_last = vertex.resource.runs_last();
+        new.observes = vertex.resource.check_effect() == crate::resource::CheckEffect::Observes;
         new.passes_refresh = vertex.passes_refresh();
         new.pause = self.paused.contains(&vertex.id).then(Default::default);
         if refresh_pending {

@@ -69,6 +69,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) waits_for_new_graph: bool,
     /// See [`Resource::runs_last`](crate::resource::Resource::runs_last).
     pub(crate) runs_last: bool,
+    /// See [`CheckEffect::Observes`](crate::resource::CheckEffect::Observes).
+    pub(crate) observes: bool,
     /// See [`Resource::passes_refresh`](crate::resource::Resource::passes_refresh).
     pub(crate) passes_refresh: bool,
     pub(crate) pause: Option<VertexPause>,
@@ -151,6 +153,7 @@ impl ScheduledVertex {
             uses_shipped_things: false,
             waits_for_new_graph: false,
             runs_last: false,
+            observes: false,
             passes_refresh: false,
             pause: None,
             lacks_something: false,

@@ -4,6 +4,7 @@
 //! compares and remembers checksums. The submodules parse the URL and talk to servers.
 
 mod client;
+pub(crate) mod probe;
 #[cfg(test)]
 mod tests;
 mod url;

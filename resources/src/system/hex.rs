@@ -18,6 +18,17 @@ pub fn unhex(digits: impl AsRef<[u8]>) -> Option<Vec<u8>> {
     pairs.map(|pair| if let [high, low] = *pair { Some(value(high)? << 4 | value(low)?) } else { None }).collect()
 }
 
+/// Decodes percent-encoded bytes, such as `%41`.
+pub(crate) fn percent_decode(text: &str) -> Vec<u8> {
+    let (mut out, mut rest) = (Vec::new(), text.as_bytes());
+    while let Some((&first, tail)) = rest.split_first() {
+        let byte = tail.get(..2).filter(|_| first == b'%').and_then(|digits| unhex(digits)?.pop());
+        out.push(byte.unwrap_or(first));
+        rest = if byte.is_some() { &tail[2..] } else { tail };
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

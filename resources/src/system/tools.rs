@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 
 use crate::system::reaper::ensure_sweeper;
 
@@ -40,6 +40,8 @@ const SHOWN_LINES_MAX: usize = 3;
 const SHOWN_CHARS_MAX: usize = 300;
 /// The default time limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a cancelled program may take to remove its lock files.
+const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// A command to run: a program with its arguments, environment, input and limits.
 #[derive(Debug)]
@@ -50,6 +52,9 @@ pub struct Tool {
     input: Vec<u8>,
     time_limit: Option<Duration>,
     output_bytes_max: usize,
+    /// The arguments of a copy of mgmt that starts the program. Empty: it is started directly.
+    launcher: Vec<String>,
+    stop: StopSignal,
 }
 
 /// The exit status of a program and the end of its output.
@@ -115,7 +120,21 @@ impl Tool {
             input: Vec::new(),
             time_limit: Some(DEFAULT_TIMEOUT),
             output_bytes_max: OUTPUT_BYTES_MAX,
+            launcher: Vec::new(),
+            stop: StopSignal::never(),
         }
+    }
+
+    /// Starts it through a copy of mgmt with these arguments, which changes to another user first.
+    #[must_use]
+    pub(crate) fn through_mgmt(self, launcher: Vec<String>) -> Self {
+        Self { launcher, ..self }
+    }
+
+    /// Lets this signal end the whole process group, unless the program is [uninterrupted](Self::uninterrupted).
+    #[must_use]
+    pub(crate) fn stopped_by(self, stop: &StopSignal) -> Self {
+        Self { stop: stop.clone(), ..self }
     }
 
     /// Adds an argument.
@@ -191,6 +210,10 @@ impl Tool {
             return Err(Fault::missing(message));
         };
         let mut command = Command::new(&path);
+        if !self.launcher.is_empty() {
+            command = Command::new("/proc/self/exe");
+            command.args(&self.launcher).arg(&path);
+        }
         command.args(&self.arguments).env_clear().env("PATH", TOOL_PATH).env("HOME", "/root").env("LANG", "C.UTF-8");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(if self.input.is_empty() { Stdio::null() } else { Stdio::piped() });
@@ -211,16 +234,26 @@ impl Tool {
                 (Ok(output), Some(files)) => files.read_output(output.status, bytes_max),
                 (result, _) => result,
             },
-            Some(time) => match timeout(time, communication).await {
-                Ok(result) => result,
-                Err(_) => {
-                    if let Some(group) = group {
-                        // The group may have ended by itself just now.
-                        kill_process_group(group, Signal::KILL).ok();
+            Some(time) => {
+                // The group may have ended by itself just now.
+                let signal = |signal| group.and_then(|group| kill_process_group(group, signal).ok());
+                let mut communication = Box::pin(communication);
+                tokio::select! {
+                    biased;
+                    result = &mut communication => result,
+                    () = self.stop.wait_for(Urgency::Cancel) => {
+                        signal(Signal::TERM);
+                        if timeout(STOP_GRACE, communication).await.is_err() {
+                            signal(Signal::KILL);
+                        }
+                        return Err(Fault::new(format!("{name} was cancelled")));
                     }
-                    return Err(Fault::new(format!("{name} took longer than {} s and was killed", time.as_secs())));
+                    () = tokio::time::sleep(time) => {
+                        signal(Signal::KILL);
+                        return Err(Fault::new(format!("{name} took longer than {} s and was killed", time.as_secs())));
+                    }
                 }
-            },
+            }
         };
         result.map_err(output_fault(name))
     }

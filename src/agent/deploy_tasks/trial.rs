@@ -8,6 +8,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::report::VertexState;
+use mgmt_engine::resource::CheckEffect;
 use mgmt_resources::system::tools::Tool;
 use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
@@ -136,6 +137,7 @@ impl TrialHost {
                 });
             }
             DeployAction::RunChecks => {
+                self.repeat_health_checks();
                 return Ok(DeployEvent::Checked(self.run_checks(&trial().manifest, CheckTime::AfterChange).await));
             }
             DeployAction::ProbeReach => {
@@ -182,6 +184,13 @@ impl TrialHost {
         };
         tracing::info!("deploy: {}", Escaped(&text));
         self.control.records.note("deploy", text);
+    }
+
+    /// Their own interval may be longer than the soak. The next sample finds them busy, or has their results.
+    fn repeat_health_checks(&self) {
+        let graph = self.control.engine.graph();
+        let observes = |number: usize| graph.vertices()[number].resource.check_effect() == CheckEffect::Observes;
+        self.control.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
     }
 
     async fn run_checks(&self, manifest: &DeployManifest, time: CheckTime) -> Result<(), String> {

@@ -153,6 +153,8 @@ const KINDS: &[(&str, &str)] = &[
     ("cronjob cron_job crontab job", "cron"),
     ("get_url remote_file fetch url", "download"),
     ("unarchive tar unzip", "archive"),
+    ("vcsrepo", "git"),
+    ("wait_for", "wait"),
     ("accounts users account", "user"),
     ("groups", "group"),
     ("debug notify echo message log", "msg"),

@@ -133,6 +133,29 @@ impl DownloadClient {
         write_response(response.into_body().into_reader(), length, request, file, stop)
     }
 
+    /// A client with the same CA certificates that uses no proxy.
+    pub(super) fn without_proxies(&self) -> Self {
+        Self::new(self.ca_bundles.clone(), self.read_timeout, ProxySettings::default())
+    }
+
+    /// The status code of a GET request. It follows no redirect, and reads no body.
+    pub(super) fn status(&self, url: &DownloadUrl, verifies: bool, limit: Duration) -> Result<u16, String> {
+        let mut request = self.agent(url.is_secure() && verifies)?.get(&url.uri);
+        if let Some(authorization) = &url.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let mut config = request.config().max_redirects(0).timeout_global(Some(limit));
+        if !verifies {
+            let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(Arc::clone(&CRYPTO_PROVIDER));
+            config = config.tls_config(tls.disable_verification(true).build());
+        }
+        match config.build().call() {
+            Ok(response) => Ok(response.status().as_u16()),
+            Err(Error::Timeout(_)) => Err("no answer in time".to_owned()),
+            Err(error) => Err(error_text(&error)),
+        }
+    }
+
     /// An agent with the current CA certificates: it is replaced when their file changes.
     fn agent(&self, secure: bool) -> Result<Agent, String> {
         let mut cached = self.cached_agent.lock().unwrap_or_else(PoisonError::into_inner);

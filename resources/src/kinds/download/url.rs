@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use ureq::http::Uri;
 
 use crate::system::checksum::{Checksum, ChecksumHasher};
-use crate::system::hex::unhex;
+use crate::system::hex::percent_decode;
 
 /// The limit for a URL. A longer one is a mistake.
 const URL_BYTES_MAX: usize = 8 * 1024;
@@ -87,17 +87,6 @@ impl fmt::Debug for DownloadUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Url({self})")
     }
-}
-
-/// Decodes percent-encoded bytes, such as `%41`.
-fn percent_decode(text: &str) -> Vec<u8> {
-    let (mut out, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some((&first, tail)) = rest.split_first() {
-        let byte = tail.get(..2).filter(|_| first == b'%').and_then(|digits| unhex(digits)?.pop());
-        out.push(byte.unwrap_or(first));
-        rest = if byte.is_some() { &tail[2..] } else { tail };
-    }
-    out
 }
 
 /// Base64 for one short header, which is not worth a dependency.

@@ -23,13 +23,14 @@ use crate::kinds::exec::start_errors::explain_start_error;
 use crate::system::accounts::Accounts;
 use crate::system::accounts::database::AccountUser;
 use crate::system::keeper::feed::run_fed_keeper;
+use crate::system::tools::Tool;
 
 /// The hidden first argument that selects [`become_and_exec`].
 pub const RUN_AS_VERB: &str = "__as";
 
 /// The user that a command runs as, with the values for its environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CommandIdentity {
+pub(crate) struct CommandIdentity {
     pub(super) home: String,
     pub(super) name: String,
     /// The IDs to change to; `None` if mgmt already has them.
@@ -49,7 +50,7 @@ impl CommandIdentity {
     ///
     /// # Errors
     /// The user or group does not exist, or mgmt may not change to it.
-    pub(super) async fn lookup(user: Option<&str>, group: Option<&str>, host: &HostRef) -> Result<Self, Fault> {
+    pub(crate) async fn lookup(user: Option<&str>, group: Option<&str>, host: &HostRef) -> Result<Self, Fault> {
         if user.is_none() && group.is_none() {
             let (name, home) = current_user(&host.accounts).clone();
             return Ok(Self { home, name, change_to: None });
@@ -59,6 +60,18 @@ impl CommandIdentity {
         let lookup_task =
             tokio::task::spawn_blocking(move || look_up(user.as_deref(), group.as_deref(), &host.accounts));
         lookup_task.await.map_err(|error| Fault::new(format!("the lookup of a user failed: {error}")))?
+    }
+
+    /// The numbers of the user and the group.
+    pub(crate) fn ids(&self) -> (u32, u32) {
+        self.change_to.as_ref().map_or_else(|| (geteuid().as_raw(), getegid().as_raw()), |ids| (ids.uid, ids.gid))
+    }
+
+    /// A program of the host that runs with this identity.
+    pub(crate) fn tool(&self, program: &'static str) -> Tool {
+        let setup = PreExecSetup { change_to: self.change_to.clone(), ..PreExecSetup::default() };
+        let tool = Tool::new(program).env("HOME", &self.home).env("USER", &self.name);
+        if setup.is_empty() { tool } else { tool.through_mgmt(setup.arguments()) }
     }
 }
 

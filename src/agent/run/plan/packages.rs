@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
-use mgmt_engine::resource::{Cause, CheckContext, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose};
+use mgmt_engine::resource::{Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose};
 
 use crate::run::plan::predict::{PlannedResult, Prediction, predict};
 
@@ -55,7 +55,7 @@ impl PlannedPackages {
         [first, last].concat()
     }
 
-    /// Whether this vertex would wait for a package. Those after it are predicted all the same.
+    /// Whether this vertex would only wait, such as for a package. Those after it are predicted all the same.
     pub(super) fn awaits(&self, number: usize) -> bool {
         self.awaiting[number]
     }
@@ -142,6 +142,7 @@ impl PlannedPackages {
         self.uncertain[number] = forecast == Some(Forecast::LikelyChange);
         let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
         self.before[number].clone_from(&before);
+        self.awaiting[number] = vertex.resource.check_effect() == CheckEffect::Observes;
         if vertex.resource.installs_package() {
             if let PlannedResult::WouldChange { noop: false, .. } = result {
                 let id = vertex.id.to_string();

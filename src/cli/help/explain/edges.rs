@@ -23,6 +23,8 @@ pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 8] = [
     key_doc("user", "", "Its groups."),
     key_doc("group", "", "With `state: absent`: the users that leave it."),
     key_doc("archive", "", "The file that it unpacks."),
+    key_doc("git", "", "The nearest directory above it, its owner, its SSH files, and the package of git."),
+    key_doc("wait", "", "The resource that makes its `path`, and its user. Write the edge to a service yourself."),
     key_doc("mount", "", "The directory on which it is mounted. Resources below that directory wait for the mount."),
     key_doc("cron", "", "The user it runs as, and what an `exec` with the same command would wait for."),
 ];

@@ -1,0 +1,276 @@
+//! The `git` kind: a clone whose work tree is at a commit, a tag or the tip of a branch.
+//!
+//! This file decides what has to be done. Git always runs as the owner of the directory, and never removes an untracked
+//! file that is not in the way.
+
+pub(crate) mod build;
+mod directory;
+mod program;
+mod remote;
+mod submodules;
+mod url;
+mod work_tree;
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, PlannedEffects, Purpose,
+    Resource, ResourceWatch, Signal, StopSignal, Wait,
+};
+
+use crate::host::HostRef;
+use crate::kinds::exec::identity::CommandIdentity;
+use crate::system::blocking::run_blocking;
+use crate::system::polls::poll;
+use crate::system::tools::is_installed;
+
+use directory::{Contents, LockedDirectory};
+use program::{GitProgram, GitSource};
+use remote::Target;
+use work_tree::{LocalWork, WorkTree};
+
+/// Where packages install git.
+const PACKAGED_PROGRAM: &str = "/usr/bin/git";
+
+#[derive(Debug, PartialEq)]
+struct Checkout {
+    id: String,
+    path: PathBuf,
+    source: GitSource,
+    reference: String,
+    owner: Option<String>,
+    local_work: LocalWork,
+    submodules: bool,
+    interval: Option<Duration>,
+    host: HostRef,
+}
+
+#[derive(Debug)]
+struct CheckoutDrift {
+    difference: String,
+    /// The directory, or the highest of the parents that are created with it.
+    top: PathBuf,
+    /// `None` without a clone, because the source was not asked then.
+    target: Option<Target>,
+}
+
+impl fmt::Display for CheckoutDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.difference)
+    }
+}
+
+impl Drift for CheckoutDrift {
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        vec![(self.top.clone(), PlannedEffect::Anything)]
+    }
+}
+
+impl Checkout {
+    /// The contents of the directory, and git for it. Fails if they cannot be adopted.
+    async fn inspect(&self, stop: &StopSignal) -> Result<(Contents, GitProgram<'_>), Fault> {
+        let path = self.path.clone();
+        let found = run_blocking(move || directory::inspect(&path)).await?;
+        let (contents, present_owner) = found.map_err(|error| Fault::path("use", &self.path, error))?;
+        if contents == Contents::OtherFiles && self.local_work == LocalWork::Keep {
+            let why = "it has files, and is no clone. Move them away, or set `force` to overwrite those in the way";
+            return Err(Fault::path("clone into", &self.path, why));
+        }
+        let other_user = present_owner.filter(|owner| *owner != rustix::process::geteuid().as_raw());
+        let user = self.owner.clone().or(other_user.map(|owner| owner.to_string()));
+        let identity = CommandIdentity::lookup(user.as_deref(), None, &self.host).await?;
+        if let Some(present) = present_owner.filter(|it| contents != Contents::Nothing && *it != identity.ids().0) {
+            let present = self.host.accounts.user_name(present).unwrap_or_else(|| present.to_string());
+            let wanted = user.unwrap_or_default();
+            let why =
+                format!("it belongs to {present}, not {wanted}. Correct `owner`, or run `chown -R {wanted}:` on it");
+            return Err(Fault::path("use", &self.path, why));
+        }
+        Ok((contents, GitProgram { source: &self.source, identity, directory: self.path.clone(), stop: stop.clone() }))
+    }
+
+    async fn compare(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
+        let planned = &context.planned_effects;
+        match planned.effect_on(&self.path) {
+            Some((_, _, resource)) if self.path.exists() => {
+                return Ok(CheckResult::Unknown(format!("{resource} would change first")));
+            }
+            _ => {}
+        }
+        let contents = match self.inspect(&StopSignal::never()).await {
+            Ok((Contents::Clone, git)) => return self.compare_clone(git, context).await,
+            Ok((contents, _)) => contents,
+            // The owner is only planned.
+            Err(fault) if fault.is_missing() && !self.path.join(".git").exists() && creates_users(planned) => {
+                Contents::Nothing
+            }
+            Err(fault) => return Err(fault),
+        };
+        if !is_installed("git") && context.purpose == Purpose::Converge {
+            return Err(Fault::missing("the program 'git' is not installed: add a pkg resource for it"));
+        }
+        let state = match contents {
+            Contents::OtherFiles => "has files that `force` may overwrite",
+            Contents::Moving => "its clone was interrupted",
+            Contents::Nothing | Contents::Clone => "not cloned",
+        };
+        let is_created = |path: &&Path| !path.exists() && planned.effect_on(path).is_none();
+        Ok(CheckResult::Drifted(CheckoutDrift {
+            difference: format!("{state}, wanted {} of {}", self.reference, self.source.url),
+            top: self.path.ancestors().take_while(is_created).last().unwrap_or(&self.path).to_owned(),
+            target: None,
+        }))
+    }
+
+    async fn compare_clone(
+        &self,
+        git: GitProgram<'_>,
+        context: &CheckContext,
+    ) -> Result<CheckResult<CheckoutDrift>, Fault> {
+        if work_tree::is_in_use(&self.path) {
+            let what = format!("another git in {}", self.path.display()).into();
+            return Ok(CheckResult::NotReady(Wait { what, retry: Some(directory::LOCK_POLL) }));
+        }
+        let tree = WorkTree::open(git).await?;
+        let origin = self.origin_difference(&tree).await?;
+        let target = match tree.known_tag(&self.reference).await?.filter(|_| origin.is_none()) {
+            Some(target) => target,
+            None if context.purpose == Purpose::PlanWithoutGuards && !remote::is_commit(&self.reference) => {
+                return Ok(CheckResult::Unknown(format!("the source was not asked for {}", self.reference)));
+            }
+            None => remote::resolve(&tree.git, &self.reference).await?,
+        };
+        let differences: Vec<_> = origin.into_iter().chain(self.difference(&tree, &target).await?).collect();
+        if differences.is_empty() {
+            if let (Some(edits), Cause::First | Cause::Reload) = (&tree.edits, context.cause) {
+                tracing::warn!("{}: the {edits} are kept, and will stop the next update", self.id);
+            }
+            return Ok(CheckResult::Converged);
+        }
+        let (difference, top) = (differences.join("; "), self.path.clone());
+        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target) }))
+    }
+
+    async fn origin_difference(&self, tree: &WorkTree<'_>) -> Result<Option<String>, Fault> {
+        let Some(origin) = tree.other_origin().await? else { return Ok(None) };
+        let difference = format!("its origin is {origin}, wanted {}", self.source.url);
+        if self.local_work == LocalWork::Discard {
+            return Ok(Some(difference));
+        }
+        let remedy = "If the repository has moved, run `git config remote.origin.url URL` there, or set `force`";
+        Err(Fault::path("use", &self.path, format!("{difference}. {remedy}")))
+    }
+
+    async fn difference(&self, tree: &WorkTree<'_>, target: &Target) -> Result<Option<String>, Fault> {
+        match tree.difference(target, self.local_work).await? {
+            None if self.submodules => submodules::difference(&tree.git, self.local_work).await,
+            difference => Ok(difference),
+        }
+    }
+
+    /// Brings a clone to the target, and verifies the result. Returns whether it had to change.
+    async fn update(&self, git: GitProgram<'_>, target: &Target) -> Result<bool, Fault> {
+        let (tree, url) = (WorkTree::open(git).await?, &self.source.url.text);
+        let has_other_origin = self.origin_difference(&tree).await?.is_some();
+        if !has_other_origin && self.difference(&tree, target).await?.is_none() {
+            return Ok(false);
+        }
+        tree.update(url, target, self.local_work).await?;
+        if has_other_origin {
+            tree.git.run(&["config", "--replace-all", "remote.origin.url", url]).await?;
+        }
+        if self.submodules {
+            submodules::update(&tree.git, self.local_work).await?;
+        }
+        match self.difference(&WorkTree::open(tree.git).await?, target).await? {
+            None => Ok(true),
+            Some(difference) => Err(Fault::path("update", &self.path, format!("after the checkout: {difference}"))),
+        }
+    }
+
+    async fn create_clone(
+        &self,
+        directory: &Arc<LockedDirectory>,
+        contents: Contents,
+        git: &GitProgram<'_>,
+        target: &Target,
+    ) -> Result<(), Fault> {
+        let on_disk = async |step: fn(&LockedDirectory) -> io::Result<()>| {
+            let directory = Arc::clone(directory);
+            run_blocking(move || step(&directory)).await?.map_err(|error| Fault::path("clone into", &self.path, error))
+        };
+        if contents != Contents::Moving {
+            on_disk(LockedDirectory::remove_partial_clones).await?;
+            let name = directory::partial_name();
+            let mut result = remote::clone(git, target, &name).await;
+            // Among other files, the checkout has to be made in place.
+            if result.is_ok() && contents == Contents::Nothing {
+                result = Box::pin(self.update(git.in_directory(self.path.join(name)), target)).await.map(drop);
+            }
+            if result.is_err() {
+                return result.and(on_disk(LockedDirectory::remove_partial_clones).await);
+            }
+            on_disk(LockedDirectory::complete_clone).await?;
+        }
+        on_disk(LockedDirectory::move_clone_up).await
+    }
+}
+
+fn creates_users(planned: &PlannedEffects) -> bool {
+    planned.effect_on(Path::new("/etc/passwd")).is_some()
+}
+
+impl Resource for Checkout {
+    type Drift = CheckoutDrift;
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        let (watches, inside) = (&self.host.watches, |name| self.path.join(".git").join(name));
+        let guards = Box::new([
+            watches.watch_path(&inside("HEAD"), signal)?,
+            watches.watch_path(&inside("index"), signal)?,
+            watches.watch_tree(&inside("refs/heads"), signal)?,
+        ]);
+        Ok(match self.interval {
+            Some(interval) => ResourceWatch::Both(guards, poll(interval, signal)),
+            None => ResourceWatch::Guard(guards),
+        })
+    }
+
+    fn uses_shipped_things(&self) -> bool {
+        true
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
+        let result = Box::pin(self.compare(context)).await;
+        match (&result, self.host.safety.commands_wait_for()) {
+            (Ok(CheckResult::Drifted(_)), Some(event)) => Ok(CheckResult::NotReady(event.into())),
+            _ => self.host.safety.mounts.guard(&self.path, result),
+        }
+    }
+
+    async fn apply(&self, drift: CheckoutDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
+        let (contents, git) = self.inspect(&context.stop).await?;
+        if contents == Contents::Nothing {
+            directory
+                .set_owner(git.identity.ids())
+                .map_err(|error| Fault::path("set the owner of", &self.path, error))?;
+        }
+        let target = match drift.target {
+            Some(target) => target,
+            None => remote::resolve(&git, &self.reference).await?,
+        };
+        if contents != Contents::Clone {
+            Box::pin(self.create_clone(&directory, contents, &git, &target)).await?;
+        }
+        Ok(match (contents, Box::pin(self.update(git, &target)).await?) {
+            (Contents::Clone, false) => Applied::Unchanged,
+            (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
+            _ => Applied::changed(format!("cloned at {target}")),
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! The directory of a clone, and how a new clone gets into it.
+//!
+//! The clone is made in a hidden directory inside, because the directory itself may be a mount point or a home. When it
+//! is complete it is renamed, and then its entries move up, `.git` last. After an interruption, a partial clone is
+//! removed and a complete one continues to move. The owner may change the directory meanwhile, so no link is followed.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, openat, renameat, renameat_with, statat, unlinkat};
+use rustix::io::Errno;
+
+use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+
+use crate::system::files::{if_present, paths_in};
+
+/// A process number follows, because the git of a killed run may still be writing.
+const PARTIAL_PREFIX: &str = ".mgmt-clone-";
+const COMPLETE: &str = ".mgmt-cloned";
+/// No event tells of a released lock.
+pub(super) const LOCK_POLL: Duration = Duration::from_millis(100);
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contents {
+    /// The directory is missing or empty, apart from partial clones.
+    Nothing,
+    /// A complete clone has not finished moving up.
+    Moving,
+    OtherFiles,
+    Clone,
+}
+
+fn is_partial(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PARTIAL_PREFIX.as_bytes()))
+}
+
+pub(super) fn partial_name() -> String {
+    format!("{PARTIAL_PREFIX}{}", std::process::id())
+}
+
+/// The contents of the directory, and its owner if it exists.
+pub(super) fn inspect(path: &Path) -> io::Result<(Contents, Option<u32>)> {
+    let Some(entry) = if_present(path.symlink_metadata())? else { return Ok((Contents::Nothing, None)) };
+    let owner = path.metadata()?.uid();
+    if ![0, owner].contains(&entry.uid()) {
+        return Err(io::Error::other("it is a link of one user to the directory of another. Give the real path"));
+    }
+    let contents = if if_present(path.join(".git").symlink_metadata())?.is_some() {
+        Contents::Clone
+    } else if path.join(COMPLETE).join(".git").exists() {
+        Contents::Moving
+    } else if paths_in(path)?.iter().all(|entry| is_partial(entry) || entry.ends_with("lost+found")) {
+        Contents::Nothing
+    } else {
+        Contents::OtherFiles
+    };
+    Ok((contents, Some(owner)))
+}
+
+/// The open directory. Other runs of mgmt wait until it is dropped.
+pub(super) struct LockedDirectory {
+    path: PathBuf,
+    handle: File,
+}
+
+impl LockedDirectory {
+    /// Creates the directory and its parents if they are missing.
+    pub(super) async fn open(path: &Path, limit: Duration, stop: &StopSignal) -> Result<Self, Fault> {
+        let created = DirBuilder::new().recursive(true).mode(0o755).create(path);
+        let opened = created.and_then(|()| Ok(openat(CWD, path, DIRECTORY, Mode::empty())?));
+        let handle = File::from(opened.map_err(|error| Fault::path("create", path, error))?);
+        let start = tokio::time::Instant::now();
+        // NFS cannot lock a directory. The locks of git remain there.
+        while let Err(TryLockError::WouldBlock) = handle.try_lock() {
+            if start.elapsed() > limit || stop.urgency() >= Urgency::Cancel {
+                return Err(Fault::path("lock", path, "another program holds the lock, such as a second mgmt"));
+            }
+            tokio::time::sleep(LOCK_POLL).await;
+        }
+        Ok(Self { path: path.to_owned(), handle })
+    }
+
+    /// Gives the empty directory to the owner of the clone.
+    pub(super) fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
+        if self.handle.metadata()?.uid() == user {
+            return Ok(());
+        }
+        fchown(openat(CWD, &self.path, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?, Some(user), Some(group))
+    }
+
+    pub(super) fn remove_partial_clones(&self) -> io::Result<()> {
+        paths_in(&self.path)?.iter().filter(|entry| is_partial(entry)).try_for_each(fs::remove_dir_all)
+    }
+
+    /// Makes the partial clone of this process durable, and declares it complete.
+    pub(super) fn complete_clone(&self) -> io::Result<()> {
+        rustix::fs::syncfs(&self.handle)?;
+        Ok(renameat(&self.handle, partial_name(), &self.handle, COMPLETE)?)
+    }
+
+    /// Moves the entries of the complete clone up. It replaces nothing.
+    pub(super) fn move_clone_up(&self) -> io::Result<()> {
+        let clone = openat(&self.handle, COMPLETE, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?;
+        let mut entries = paths_in(&self.path.join(COMPLETE))?;
+        entries.sort_by_key(|entry| entry.ends_with(".git"));
+        for name in entries.iter().filter_map(|entry| entry.file_name()) {
+            if statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
+                return Err(io::Error::other(format!("{name:?} has appeared there meanwhile. Move it away")));
+            }
+            match renameat_with(&clone, name, &self.handle, name, RenameFlags::NOREPLACE) {
+                // NFS does not have the flag.
+                Err(Errno::INVAL) => renameat(&clone, name, &self.handle, name)?,
+                result => result?,
+            }
+        }
+        Ok(unlinkat(&self.handle, COMPLETE, AtFlags::REMOVEDIR)?)
+    }
+}

@@ -1,0 +1,136 @@
+//! The parameters of `wait`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::condition::Condition;
+use super::{SharedReadiness, WaitResource};
+use crate::host::HostRef;
+use crate::kind::{
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+};
+use crate::kinds::download::probe::HttpProbe;
+use crate::system::paths::normalize_path;
+use crate::traits::{Identity, KindTraits, MadePaths, Sharing};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The kind's table entry.
+pub(crate) static INFO: KindInfo = KindInfo {
+    name: "wait",
+    traits: KindTraits {
+        identity: Identity::Label,
+        paths: MadePaths::Nowhere,
+        sharing: Sharing::Never,
+        foreign_fields: &["host", "port"],
+        private_fields: &["url"],
+        ..KindTraits::RESTORED
+    },
+    summary: "waits until a port, URL, path or command is ready",
+    notes: "\
+Give one of `port`, `url`, `path` and `command`. The resources after it run once the condition holds. Until then it is
+tested at least once a second, and after `timeout` the resource fails. It never counts as a change.
+
+In an agent it is a health check: the condition is tested again every `interval`, and whenever a resource directly before
+it has changed. If it no longer holds, `mgmt status` shows the resource as waiting, and after `timeout` as failed. It
+recovers by itself. A deploy tests all conditions at the start and the end of its soak, and goes back if one fails.
+
+A plan tests the condition once, as it runs a guard, so a command must change nothing. If the condition does not hold,
+the answer is `unknown`; the resources after it are planned all the same. `--noop` does not wait either.
+
+A URL is requested with GET and without a proxy. Redirects are not followed. Its password and query appear in no message.
+
+A refresh is passed on over its own notify edges, once the condition holds.",
+    example: "\
+resources:
+  svc:
+  - name: shop
+    state: running
+  wait:
+  - name: shop
+    url: http://localhost:8080/health
+    timeout: 120
+    after:
+    - svc[shop]
+",
+    fields: &[
+        field("port", ParamType::Count, "", "A TCP port that has to accept a connection."),
+        field("host", ParamType::Text, "127.0.0.1 or ::1", "With `port`: the name or address to connect to."),
+        field("url", ParamType::Text, "", "An http or https address that has to answer."),
+        field("status", ParamType::Texts, "200 to 399", "With `url`: the status codes that count as ready."),
+        field("verify", ParamType::Bool, "true", "With `url`: verify the server's certificate, as `download` does."),
+        field("path", ParamType::Path, "", "A path that has to exist, such as a socket. Symbolic links are followed."),
+        field("command", ParamType::Text, "", "A line for `sh` that has to exit with 0, such as `pg_isready`."),
+        field("user", ParamType::Text, "the user of mgmt", "With `command`: the user that it runs as."),
+        field("timeout", ParamType::Seconds, "60", "The seconds until it fails. With 0, the first test decides."),
+        field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test, in seconds."),
+        field("interval", ParamType::Seconds, "10", "The seconds between the health checks of an agent. 0: none."),
+    ],
+    build,
+};
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let mut problems = Vec::new();
+    for (option, owner) in [("host", "port"), ("status", "url"), ("verify", "url"), ("user", "command")] {
+        if params.has(option) && !params.has(owner) {
+            problems.push(ParamProblem::new(option, format!("has no effect without `{owner}`: remove it")));
+        }
+    }
+    let attempt_timeout = params.duration("attempt_timeout").unwrap_or(DEFAULT_ATTEMPT_TIMEOUT);
+    if attempt_timeout.is_zero() {
+        problems.push(ParamProblem::new("attempt_timeout", "has to be more than 0"));
+    }
+    let condition = parse_condition(params).map_err(|problem| problems.push(problem));
+    let (Ok(condition), true) = (condition, problems.is_empty()) else { return Err(problems) };
+    let wants = match &condition {
+        Condition::Path(path) => vec![DependencyKey::Path(path.clone())],
+        Condition::Command { user: Some(user), .. } => vec![DependencyKey::User(user.clone())],
+        _ => Vec::new(),
+    };
+    let resource = Arc::new(WaitResource {
+        condition,
+        timeout: params.duration("timeout").unwrap_or(DEFAULT_TIMEOUT),
+        attempt_timeout,
+        interval: Some(params.duration("interval").unwrap_or(DEFAULT_INTERVAL)).filter(|time| !time.is_zero()),
+        sensitive: context.sensitive,
+        host: HostRef(Arc::clone(context.host)),
+        readiness: SharedReadiness::default(),
+    });
+    let only_polled = resource.interval.is_some() && !matches!(resource.condition, Condition::Path(_));
+    let relations = ResourceRelations { wants, only_polled, ..ResourceRelations::default() };
+    Ok(BuiltResource { resource, relations, warnings: Vec::new() })
+}
+
+fn parse_condition(params: &mut Params) -> Result<Condition, ParamProblem> {
+    let [url, path, command] = ["url", "path", "command"].map(|field| params.non_empty_text(field));
+    match (params.count("port"), url, path, command) {
+        (Some(port), None, None, None) => match (u16::try_from(port), params.text("host")) {
+            (_, Some(host)) if !is_host(&host) => {
+                Err(ParamProblem::new("host", "has to be a host name or an address, without a port"))
+            }
+            (Ok(port @ 1..), host) => Ok(Condition::Port { host, port }),
+            _ => Err(ParamProblem::new("port", "has to be from 1 to 65535")),
+        },
+        (None, Some(url), None, None) => {
+            let probe = HttpProbe::new(&url, params.bool("verify").unwrap_or(true));
+            let parse = |text: &String| text.parse().ok().filter(|code| (100..600).contains(code));
+            let statuses: Option<_> = params.texts("status").iter().map(parse).collect();
+            Ok(Condition::Url {
+                probe: probe.map_err(|why| ParamProblem::new("url", why))?,
+                statuses: statuses.ok_or_else(|| ParamProblem::new("status", "has to list codes from 100 to 599"))?,
+            })
+        }
+        (None, None, Some(path), None) => Ok(Condition::Path(normalize_path(Path::new(&path)))),
+        (None, None, None, Some(line)) => Ok(Condition::Command { line, user: params.non_empty_text("user") }),
+        _ => Err(ParamProblem::new("", "needs exactly one of `port`, `url`, `path` and `command`")),
+    }
+}
+
+fn is_host(text: &str) -> bool {
+    let is_name =
+        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+    is_name || text.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok()
+}

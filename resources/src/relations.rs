@@ -65,6 +65,8 @@ pub struct ResourceRelations {
     pub ticks: bool,
     /// Whether it acts only when it is refreshed.
     pub needs_refresh: bool,
+    /// Whether its repair only asks for work that is done later. Times and semaphores of `meta` would not cover that.
+    pub acts_later: bool,
     /// Whether it works on data that hosts share. A graph with such a resource needs a mesh.
     pub needs_mesh: bool,
     /// The map in which it keeps an entry that lives only while the host is healthy.

@@ -3,6 +3,7 @@
 pub mod kv;
 mod once;
 pub mod per_boot;
+pub mod reboot;
 
 use mgmt_engine::Id;
 use mgmt_resources::KindInfo;
@@ -11,9 +12,10 @@ use mgmt_resources::traits::Subject;
 /// All kinds, in the order that `mgmt explain` lists them.
 pub static KINDS: &[&KindInfo] = &ALL_KINDS;
 
-static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 2] = {
-    let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 2];
-    all[SYSTEM_KINDS + 1] = &mgmt_site::front_end::FOREIGN_KIND;
+static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 3] = {
+    let mut all = [&crate::kinds::kv::INFO; SYSTEM_KINDS + 3];
+    all[SYSTEM_KINDS + 1] = &reboot::INFO;
+    all[SYSTEM_KINDS + 2] = &mgmt_site::front_end::FOREIGN_KIND;
     let mut number = 0;
     while number < SYSTEM_KINDS {
         let info = mgmt_resources::KINDS[number];

@@ -171,6 +171,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
         agent.ask_guards_regularly();
+        agent.reboot_on_request();
         agent.run_loop().await;
         Ok(Box::pin(agent.shut_down()).await)
     });

@@ -8,3 +8,4 @@ pub mod key_watch;
 pub mod lease;
 pub mod one_shot;
 pub mod pipe;
+pub mod turns;

@@ -147,7 +147,7 @@ impl RestorePoint {
     }
 
     /// Records what a repair has left at its paths. `written` is a file of them, and the number of its bytes.
-    pub(crate) fn note_left(&self, paths: UntouchedPaths, written: Option<(&Path, u64)>) {
+    pub fn note_left(&self, paths: UntouchedPaths, written: Option<(&Path, u64)>) {
         let stamps = paths.0.into_iter().filter_map(|path| Some((FileStamp::of(&path)?, path)));
         // Another program may have been quicker than this.
         self.add_stamps(

@@ -1,5 +1,6 @@
 //! Handles the inputs that come from running a host.
 
+mod reboots;
 mod service;
 
 use std::ops::ControlFlow;
@@ -38,6 +39,13 @@ impl Agent {
         }
         let (control, interval) = (Arc::clone(&self.control), self.settings.timer_divisor.shorten(GUARD_INTERVAL));
         self.upkeep.spawn(async move { control.guards.follow(&control.engine, &control.host, interval).await });
+    }
+
+    /// Call it after the first graph.
+    pub(super) fn reboot_on_request(&mut self) {
+        if self.host.is_service && !self.host.noop {
+            self.upkeep.spawn(reboots::RebootTask::new(Arc::clone(&self.control), &self.settings.host_directory).run());
+        }
     }
 
     /// Lets an edit of the table end the wait for a mount. `run` calls it only when a resource waits.

@@ -140,7 +140,7 @@ pub struct ListedLock {
 #[serde(default)]
 pub struct ListedClaim {
     pub host: String,
-    /// The time of its lease.
+    /// The time of its lease; 0 for a turn to reboot, which has none.
     pub ttl_s: u32,
     /// `None` for a waiter.
     pub fence: Option<u64>,

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use mgmt_agent::exchange::cache_file::ExportCacheFile;
 use mgmt_agent::kinds::kv::WithheldEntries;
+use mgmt_agent::kinds::reboot::CheckedReboot;
 use mgmt_agent::settings::GraphSource;
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Printable;
@@ -232,7 +233,10 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
         noop,
         protected_paths,
         safety,
-        extensions: Extensions::default().with(MeshHandle::new()).with(WithheldEntries::default()),
+        extensions: Extensions::default()
+            .with(MeshHandle::new())
+            .with(WithheldEntries::default())
+            .with(CheckedReboot::default()),
         ..HostServices::with(watches)
     }))
 }

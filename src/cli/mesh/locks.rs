@@ -38,12 +38,17 @@ fn table(list: &LockList) -> String {
     let mut rows = vec![["lock", "count", "host", "state", "ttl", "fence"].map(str::to_owned).to_vec()];
     for lock in &list.locks {
         rows.extend(lock.holders.iter().chain(&lock.waiters).map(|claim| {
+            let (state, ttl) = match (claim.fence, claim.ttl_s) {
+                (Some(_), 0) => ("reboots", "-".to_owned()),
+                (Some(_), ttl_s) => ("holds", format!("{ttl_s} s")),
+                (None, ttl_s) => ("waits", format!("{ttl_s} s")),
+            };
             vec![
                 Escaped(&lock.name).to_string(),
                 lock.count.to_string(),
                 claim.host.clone(),
-                (if claim.fence.is_some() { "holds" } else { "waits" }).to_owned(),
-                format!("{} s", claim.ttl_s),
+                state.to_owned(),
+                ttl,
                 print::cell(claim.fence),
             ]
         }));

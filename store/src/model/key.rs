@@ -182,7 +182,7 @@ impl Key {
     pub fn user_map(&self) -> Option<&str> {
         let (map, _) = self.0.strip_prefix(Space::Maps.prefix())?.split_once('/')?;
         let is_internal = ["mgmt-announced", "mgmt-exports-complete"].contains(&map)
-            || [Self::ONCE, Self::BREAK_REQUESTS].iter().any(|prefix| self.0.starts_with(prefix));
+            || [Self::ONCE, Self::BREAK_REQUESTS, Self::REBOOT_TURNS].iter().any(|prefix| self.0.starts_with(prefix));
         (!is_internal).then_some(map)
     }
 
@@ -195,6 +195,9 @@ impl Key {
 
     /// Prefix of the maps in which hosts record that a command has run for all of them.
     pub const ONCE: &'static str = "m/mgmt-once-";
+
+    /// Prefix of the maps with the hosts that have their turn to reboot.
+    pub const REBOOT_TURNS: &'static str = "m/mgmt-turn-";
 
     /// The key of one export of a host.
     ///

@@ -196,6 +196,15 @@ impl ServiceManager {
             && self.property::<String>("SystemState").await.is_some_and(|state| state == "stopping")
     }
 
+    /// Whether the boot is over, and no shutdown has begun.
+    pub async fn is_running(&self) -> bool {
+        self.missing().is_none()
+            && self
+                .property::<String>("SystemState")
+                .await
+                .is_some_and(|state| ["running", "degraded"].contains(&&*state))
+    }
+
     /// A property of the manager; `None` if it has none of this name and type, or cannot be reached.
     async fn property<T: TryFrom<zbus::zvariant::OwnedValue>>(&self, name: &str) -> Option<T> {
         let reply =

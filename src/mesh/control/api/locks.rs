@@ -20,6 +20,7 @@ use crate::control::api::errors::{self, ADMIN_TIMEOUT, shell_quoted};
 use crate::control::api::keys::request_caller;
 use crate::control::api::members::state_age_ms;
 use crate::control::lease::lease_deadlines;
+use crate::control::turns::RebootTurn;
 use crate::node::Node;
 use crate::state::Mesh;
 
@@ -113,8 +114,31 @@ pub(super) fn list(mesh: &Mesh) -> LockList {
             let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(listed).collect());
             Some(ListedLock { name: key.as_str()[Space::Locks.prefix().len()..].to_owned(), count, holders, waiters })
         });
-        LockList { position: ReadPosition { revision: keyspace.revision().0, age_ms }, locks: locks.collect() }
+        let mut locks: Vec<_> = locks.collect();
+        for RebootTurn { name, host, count, taken_at, .. } in RebootTurn::all(keyspace) {
+            let claim = ListedClaim { host, ttl_s: 0, fence: Some(taken_at.0) };
+            match locks.iter_mut().find(|lock| lock.name == name) {
+                Some(lock) => lock.holders.push(claim),
+                None => locks.push(ListedLock { name, count, holders: vec![claim], waiters: Vec::new() }),
+            }
+        }
+        LockList { position: ReadPosition { revision: keyspace.revision().0, age_ms }, locks }
     })
+}
+
+/// Ends turns to reboot. Their holders cannot be asked, so it needs `force`.
+async fn end_turns(node: &Node, turns: &[RebootTurn], force: bool) -> Result<(), Failure> {
+    for RebootTurn { key, name, host, .. } in turns {
+        if !force {
+            let remedy = format!("mgmt locks --break {} --holder {host} --force", shell_quoted(name));
+            let message =
+                format!("{host} is not ready after its reboot. To let the next host reboot anyway: `{remedy}`");
+            return Err(Failure::new(Exit::TryAgain, message));
+        }
+        let deleted = node.client.delete(key.clone(), ADMIN_TIMEOUT).await;
+        deleted.map_err(|error| errors::store_failure(error, request_caller(node, None)))?;
+    }
+    Ok(())
 }
 
 /// Asks the holders of a lock to stop, and waits until they have released it. With `force`, ends their leases instead.
@@ -128,8 +152,12 @@ pub(super) async fn break_lock(
     let key = Key::lock(name).map_err(|error| Failure::new(Exit::Usage, LockError::Name(error)))?;
     let record = node.client.read(ReadConsistency::Linearizable(ADMIN_TIMEOUT), |keyspace| keyspace.lock(&key)).await;
     let mut claims = record.map_err(failure)?.value.map(|record| record.holders).unwrap_or_default();
-    claims.retain(|claim| holder.is_none_or(|holder| claim.host.as_str().eq_ignore_ascii_case(holder)));
-    if claims.is_empty() {
+    let is_meant = |host: &str| holder.is_none_or(|holder| host.eq_ignore_ascii_case(holder));
+    claims.retain(|claim| is_meant(claim.host.as_str()));
+    let mut turns: Vec<_> = node.store.read(|keyspace| RebootTurn::all(keyspace).collect());
+    turns.retain(|turn| turn.name == name && is_meant(&turn.host));
+    end_turns(node, &turns, force).await?;
+    if claims.is_empty() && turns.is_empty() {
         let by = holder.map(|holder| format!(" by {}", Escaped(holder))).unwrap_or_default();
         return Err(Failure::new(
             Exit::Failed,
@@ -161,5 +189,5 @@ pub(super) async fn break_lock(
         let message = format!("{silent} has not released the lock; it is free when its lease ends. {remedy}");
         return Err(Failure::new(Exit::TryAgain, message));
     }
-    Ok(LockBroken { hosts: hosts(&claims) })
+    Ok(LockBroken { hosts: hosts(&claims).into_iter().chain(turns.into_iter().map(|turn| turn.host)).collect() })
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::time::{local_second_of_week, unix_ms};
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::graph::id::Id;
@@ -15,11 +16,13 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
     PackageOverlap, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_resources::kind::BuiltResource;
 use mgmt_resources::system::blocking::run_blocking;
 use mgmt_resources::{HostRef, HostServices};
 use tokio::time::Instant;
 
 use crate::assemble::meta::AllowedTimes;
+use crate::assemble::model::DeclaredResource;
 
 /// The kind of the saved record with the time of the last success, in Unix milliseconds.
 const RECORD_KIND: &str = "period";
@@ -70,6 +73,16 @@ struct WindowedResource {
 impl PartialEq for WindowedResource {
     fn eq(&self, other: &Self) -> bool {
         (&self.timetable, self.poll) == (&other.timetable, other.poll) && self.inner.equals(&*other.inner)
+    }
+}
+
+/// Refuses limits in `meta` that would cover only the request of a resource, and not its work.
+pub(super) fn check_meta_applies(declared: &DeclaredResource<'_>, built: &BuiltResource, problems: &mut GraphProblems) {
+    let is_shared = || declared.meta.sema.iter().any(|semaphore| semaphore.is_cluster_wide());
+    if built.relations.acts_later && (declared.times != AllowedTimes::default() || is_shared()) {
+        let message = "`window`, `period` and cluster semaphores in `meta` would limit only its request";
+        let problem = GraphProblem::error(declared.location, declared.id.to_string(), message);
+        problems.push(problem.hint("write `window` and `sema` beside `name`".to_owned()));
     }
 }
 

@@ -1,0 +1,245 @@
+//! The kind `reboot`. The resource only records that a reboot is needed, and hands its rules to the service.
+//!
+//! A task of the service reboots, because that depends on the whole graph. So a reboot that waits for days blocks
+//! neither convergence nor a deploy.
+
+pub(crate) mod request;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch as latest;
+
+use mgmt_base::diagnostic::Printable;
+use mgmt_base::time_window::TimeWindow;
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource, ResourceWatch,
+    Signal,
+};
+use mgmt_mesh::control::turns::TurnSemaphore;
+use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
+use mgmt_resources::safety::restore_point::PathChange;
+use mgmt_resources::system::files::ignore_missing;
+use mgmt_resources::traits::{Identity, KindTraits, MadePaths, Sharing};
+use mgmt_resources::{HostRef, HostServices, KindInfo};
+
+use request::{REQUEST_FILE, RebootRequest, uptime_s};
+
+const DEFAULT_MARKER: &str = "/run/reboot-required";
+const DEFAULT_COOLDOWN: Duration = Duration::from_secs(600);
+
+/// The table entry of the kind.
+pub(super) static INFO: KindInfo = KindInfo {
+    name: "reboot",
+    traits: KindTraits {
+        identity: Identity::Name,
+        paths: MadePaths::Nowhere,
+        sharing: Sharing::Never,
+        ..KindTraits::RESTORED
+    },
+    summary: "reboots the host when something asks for it, one host of the mesh at a time",
+    notes: "\
+A notify edge, or a file of `if_exists`, asks for a reboot. The resource notes that in /run/mgmt-reboot-requested, which
+is its whole change: resources after it run before the reboot. Any reboot fulfils all requests. To withdraw them, remove
+the files of `if_exists`, and then that file. A graph has at most one such resource.
+
+Only the service (`mgmt setup`) reboots, because only it returns afterwards. `mgmt apply` and `mgmt run` note the
+request and warn. The service runs `systemctl reboot` once the window is open, all resources are right, no pause is in
+force, no version is on trial, no package tool or `mgmt apply` is at work, and the host has its turn. Until then,
+`mgmt status` has a warning with the reason. With `noop` it never reboots.
+
+In a mesh, a host keeps its turn until it is back and all its resources are right again, including each `wait`. The turn
+never expires, so a host that stays away stops the others. `mgmt locks` shows it, and
+`mgmt locks --break NAME --holder HOST --force` frees it. No turn begins without a quorum, or while `mgmt lock NAME` or a
+resource holds the semaphore. A turn does not block those. A host without a mesh needs no turn.
+
+A request that appears during the return from such a reboot, or in the `cooldown` after it, would probably appear after
+each boot. It causes a warning and no reboot, until it is withdrawn or you reboot by hand.
+
+A deploy that goes back withdraws its notification. Watches the files.",
+    example: "\
+resources:
+  file:
+  - name: /etc/modprobe.d/no-floppy.conf
+    content: |
+      blacklist floppy
+    notify:
+    - reboot[host]
+  reboot:
+  - name: host
+    window: Sat,Sun 02:00-05:00
+",
+    fields: &[
+        field("if_exists", ParamType::Paths, DEFAULT_MARKER, "Files that ask for a reboot. With `[]`, only notify edges do."),
+        field(
+            "window",
+            ParamType::Texts,
+            "any time",
+            "The local times in which a reboot may begin, such as `02:00-04:00` or `Mon-Fri 22:00-02:00`.",
+        ),
+        field(
+            "sema",
+            ParamType::Text,
+            "`cluster/reboot`, if the host is in a mesh",
+            "The semaphore of the hosts that take turns: `cluster/NAME`, or `cluster/NAME:COUNT` for several at a time. \
+             With it, the graph needs a mesh.",
+        ),
+        field("cooldown", ParamType::Seconds, "600", "For this many seconds after its return, a request counts as a loop."),
+    ],
+    build,
+};
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct RebootResource {
+    markers: Vec<PathBuf>,
+    pub(crate) windows: Vec<TimeWindow>,
+    pub(crate) semaphore: Option<TurnSemaphore>,
+    pub(crate) cooldown: Duration,
+    host: HostRef,
+}
+
+/// The resource that was checked last. It may have left the graph since. Each check and repair wakes the receiver.
+#[derive(Debug, Clone, Default)]
+pub struct CheckedReboot(pub(crate) latest::Sender<Option<RebootResource>>);
+
+impl CheckedReboot {
+    pub(crate) fn of(host: &HostServices) -> Self {
+        host.extensions.get::<Self>().cloned().unwrap_or_default()
+    }
+}
+
+/// The request as it should be.
+#[derive(Debug)]
+pub(crate) struct RequestDrift(Option<RebootRequest>);
+
+impl fmt::Display for RequestDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(request) => write!(f, "needs a reboot: {request}"),
+            None => f.write_str("no longer needs a reboot"),
+        }
+    }
+}
+
+impl Drift for RequestDrift {
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        Vec::new()
+    }
+}
+
+impl RebootResource {
+    /// A request keeps its time when its reason changes, so that a loop stays recognised.
+    fn wanted_request(&self, present: Option<&RebootRequest>, is_notified: bool) -> Option<RebootRequest> {
+        let uptime_s = present.map_or_else(uptime_s, |request| request.uptime_s);
+        if is_notified || present.is_some_and(|request| request.marker.is_none()) {
+            return Some(RebootRequest { uptime_s, marker: None });
+        }
+        // The marker of the present request may be that of another graph.
+        let mut markers = present.and_then(|request| request.marker.as_ref()).into_iter().chain(&self.markers);
+        markers.find(|path| path.exists()).map(|path| RebootRequest { uptime_s, marker: Some(path.clone()) })
+    }
+
+    fn hand_to_service(&self, request: Option<&RebootRequest>) {
+        if self.host.is_service {
+            CheckedReboot::of(&self.host).0.send_replace(Some(self.clone()));
+        } else if let Some(request) = request {
+            static WARNING: std::sync::Once = std::sync::Once::new();
+            let remedy = "Only a service with a reboot resource does that; otherwise run `systemctl reboot`";
+            WARNING.call_once(|| tracing::warn!("this host needs a reboot: {request}. {remedy}"));
+        }
+    }
+
+    /// In a plan: a resource that may create a marker.
+    fn planned_cause(&self, context: &CheckContext) -> Option<String> {
+        let planned = &context.planned_effects;
+        self.markers.iter().find_map(|path| Some(planned.effect_on(path)?.2.to_owned()))
+    }
+}
+
+impl Resource for RebootResource {
+    type Drift = RequestDrift;
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        let paths = self.markers.iter().map(PathBuf::as_path).chain([Path::new(REQUEST_FILE)]);
+        let guards: Result<Vec<_>, _> = paths.map(|path| self.host.watches.watch_target(path, signal)).collect();
+        Ok(ResourceWatch::Guard(Box::new(guards?)))
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<RequestDrift>, Fault> {
+        if !self.host.system_info.has_systemd() {
+            let init = self.host.system_info.init_name();
+            return Err(Fault::new(format!("this needs systemd, but the init process is {init}")));
+        }
+        let present = RebootRequest::load()?;
+        let wanted = self.wanted_request(present.as_ref(), context.refresh_pending);
+        if context.purpose == Purpose::Converge {
+            self.hand_to_service(wanted.as_ref().and(present.as_ref()));
+        }
+        Ok(match self.planned_cause(context) {
+            _ if wanted != present => CheckResult::Drifted(RequestDrift(wanted)),
+            Some(cause) if present.is_none() => CheckResult::Unknown(format!("{cause} may ask for a reboot")),
+            _ => CheckResult::Converged,
+        })
+    }
+
+    async fn apply(&self, RequestDrift(wanted): RequestDrift, _: &ApplyContext) -> Result<Applied, Fault> {
+        let (path, restore_point) = (Path::new(REQUEST_FILE), &self.host.safety.restore_point);
+        let kept = restore_point.keep_paths([(path.to_owned(), PathChange::Entry)])?;
+        let (result, summary) = match &wanted {
+            Some(request) => (request.save(), "requested"),
+            None => (ignore_missing(std::fs::remove_file(path)), "request withdrawn"),
+        };
+        result.map_err(|error| Fault::path("write", path, error))?;
+        restore_point.note_left(kept, None);
+        self.hand_to_service(wanted.as_ref());
+        Ok(Applied::changed(summary))
+    }
+
+    /// For a notification that has arrived after the check.
+    async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        let present = RebootRequest::load()?;
+        match self.wanted_request(present.as_ref(), true) {
+            wanted if wanted == present => Ok(Applied::Unchanged),
+            wanted => self.apply(RequestDrift(wanted), context).await,
+        }
+    }
+}
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let mut problems = Vec::new();
+    let mut report = |field, form: &str, text: &str| {
+        problems.push(ParamProblem::new(field, format!("expected {form}, found '{}'", Printable(text))));
+    };
+    let mut windows = Vec::new();
+    for text in params.texts("window") {
+        match TimeWindow::parse(&text) {
+            Some(window) => windows.push(window),
+            None => report("window", "a time such as 02:00-04:00 or Sat,Sun 22:00-02:00", &text),
+        }
+    }
+    let text = params.text("sema");
+    let semaphore = text.as_deref().and_then(TurnSemaphore::parse);
+    if let (Some(text), None) = (&text, &semaphore) {
+        report("sema", "cluster/NAME or cluster/NAME:COUNT, where NAME has letters, digits and ._-", text);
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let markers = if params.has("if_exists") { params.texts("if_exists") } else { vec![DEFAULT_MARKER.to_owned()] };
+    let relations = ResourceRelations {
+        exclusive_name: Some("the reboot of this host".to_owned()),
+        needs_mesh: semaphore.is_some(),
+        acts_later: true,
+        ..ResourceRelations::default()
+    };
+    let resource = Arc::new(RebootResource {
+        markers: markers.into_iter().map(PathBuf::from).collect(),
+        windows,
+        semaphore,
+        cooldown: params.duration("cooldown").unwrap_or(DEFAULT_COOLDOWN),
+        host: HostRef(Arc::clone(context.host)),
+    });
+    Ok(BuiltResource { resource, relations, warnings: Vec::new() })
+}

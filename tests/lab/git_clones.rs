@@ -1,0 +1,194 @@
+//! The kind `git`, with the real git as the judge.
+
+use mgmt_testkit::process::ProgramOutput;
+
+use crate::tools::requirements::Requirement;
+use crate::tools::slots::LIGHT;
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+
+const GIT_NEEDS: &[Requirement] = &[Requirement::Program("git", "git"), Requirement::Program("python3", "python3")];
+/// `/srv/source` has the tags v1 and v2, and a third commit on main. v2 adds paths that v1 ignores or lacks.
+const SOURCE: &str = "rm -rf /etc/gitconfig ~/.gitconfig /var/lib/mgmt; useradd -m app
+    git config --system user.name lab; git config --system user.email lab@localhost
+    git init -qb main /srv/source; cd /srv/source
+    echo 1 >version; echo '*.db' >.gitignore; git add .; git commit -qm 1; git tag -am 1 v1
+    mkdir dir.db; echo 2 | tee version new seed.db dir.db/a; git add -f .; git commit -qm 2; git tag v2
+    echo 3 >version; git commit -qam 3";
+
+fn host_with_source() -> SystemdHost {
+    let host = SystemdHost::boot();
+    host.sh(SOURCE);
+    host
+}
+
+fn graph(parameters: &str) -> String {
+    let url = if parameters.contains("url:") { "" } else { "url: /srv/source, " };
+    format!("resources:\n  git:\n  - {{path: /srv/app, {url}{parameters}}}\n")
+}
+
+fn mgmt(host: &SystemdHost, verb: &str, parameters: &str) -> ProgramOutput {
+    host.write("/root/graph.yaml", &graph(parameters));
+    host.run_any(&["env", "no_proxy=*", "mgmt", verb, "/root/graph.yaml"])
+}
+
+/// The first run changes the clone, and the second does not.
+#[track_caller]
+fn assert_changes(host: &SystemdHost, parameters: &str, version: &str) {
+    mgmt(host, "apply", parameters).expect_code(0).expect_text("1 changed");
+    assert_eq!(host.read("/srv/app/version").unwrap().trim(), version);
+    assert_right(host, parameters);
+}
+
+#[track_caller]
+fn assert_right(host: &SystemdHost, parameters: &str) {
+    let out = mgmt(host, "apply", parameters).expect_code(0).out;
+    assert!(!out.contains("+ git["), "{out}");
+}
+
+#[track_caller]
+fn assert_refused(host: &SystemdHost, parameters: &str, reason: &str) {
+    mgmt(host, "apply", parameters).expect_text("1 failed").expect_text(reason);
+}
+
+#[test]
+fn tags_commits_and_branches_are_checked_out() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    let commit = format!("ref: '{}'", host.sh("git -C /srv/source rev-parse v2").trim());
+    mgmt(&host, "plan", "ref: v1").expect_text("1 would change");
+    assert!(!host.path("/srv/app").exists());
+    assert_refused(&host, "ref: v9", "has no branch or tag v9");
+    for (options, commits) in [("owner: app", "3\n"), ("owner: app, depth: 1", "1\n")] {
+        for (reference, version) in [("ref: v1", "1"), (&commit, "2")] {
+            assert_changes(&host, &format!("{options}, {reference}"), version);
+            host.sh("mv /srv/source /srv/away");
+            assert_right(&host, reference);
+            assert_refused(&host, "ref: main", "ls-remote failed");
+            host.sh("mv /srv/away /srv/source");
+        }
+        assert_changes(&host, options, "3");
+        // The source drops the commit that the clone has. That does not make it local work.
+        host.sh(&format!("git -C /srv/source commit -q --amend -m '{options}'"));
+        assert_changes(&host, options, "3");
+        let judge = "cd /srv/app; git status -s; git branch --show-current; git rev-list --count HEAD";
+        assert_eq!(host.run(&["runuser", "app", "-c", judge]), format!("main\n{commits}"));
+        assert_eq!(host.sh("find /srv/app ! -user app; rm -r /srv/app"), "");
+    }
+}
+
+#[test]
+fn local_work_is_lost_only_with_force() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    let state = || host.sh("cd /srv/app; git rev-parse HEAD main; git status -s --ignored; grep -r . *");
+    for (work, reason) in [
+        ("echo mine >version", "local changes in version"),
+        ("echo mine >added; git add added", "local changes in added"),
+        ("git update-index --assume-unchanged version; echo mine >version", "would be overwritten"),
+        ("echo mine >new", "would be overwritten"),
+        ("echo mine >seed.db", "would be overwritten"),
+        ("echo mine >dir.db", "would be overwritten"),
+        ("mkdir new; echo mine >new/a.db", "would lose untracked files"),
+        ("git commit -qm mine --allow-empty", "the local commit"),
+        ("git checkout -q main; git commit -qm mine --allow-empty; git checkout -q v1", "the local commit"),
+        ("git bisect start", "an unfinished bisect"),
+    ] {
+        host.sh(
+            "rm -rf /srv/app; git clone -q /srv/source /srv/app; cd /srv/app; git checkout -q v1; touch own own.db",
+        );
+        host.sh(&format!("cd /srv/app; {work}"));
+        let before = state();
+        assert_refused(&host, "ref: main", reason);
+        assert_eq!(state(), before, "{work}");
+        assert_changes(&host, "ref: main, force: true", "3");
+        host.sh("cd /srv/app; ls own own.db");
+    }
+    host.write("/srv/app/version", "mine");
+    mgmt(&host, "apply", "ref: main").expect_code(0).expect_text("local changes in version are kept");
+    assert_changes(&host, "ref: main, force: true", "3");
+}
+
+#[test]
+fn existing_directories_are_adopted_or_refused() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    host.sh("mkdir /srv/app; mount -t tmpfs none /srv/app; echo mine | tee /srv/app/version /srv/app/own");
+    assert_refused(&host, "ref: v1", "it has files, and is no clone");
+    assert_changes(&host, "ref: v1, force: true", "1");
+    host.sh("cd /srv/app; ls own; git remote set-url origin https://anna:sesame@localhost/other");
+    assert_refused(&host, "ref: v1", "its origin is https://localhost/other, wanted /srv/source");
+    assert_changes(&host, "ref: v1, force: true", "1");
+    // The hook and the filter note who runs them.
+    host.sh("cd /srv/app; git remote set-url origin file:///srv/source/.git/
+        printf '#!/bin/sh\\necho hook >>/tmp/ran' >.git/hooks/post-checkout; chmod +x .git/hooks/post-checkout
+        git config filter.note.smudge 'id -un >>/tmp/ran; cat'; echo 'version filter=note' >.git/info/attributes
+        git config --system safe.directory '*'; chown -R app: .git");
+    assert_refused(&host, "ref: v2", "/srv/app/.git: it belongs to user");
+    host.sh("chown -R app: /srv/app");
+    assert_refused(&host, "ref: v2, owner: root", "it belongs to app, not root");
+    assert_right(&host, "ref: v1, owner: app");
+    assert_changes(&host, "ref: v2", "2");
+    assert_eq!(host.read("/tmp/ran").unwrap(), "app\n");
+}
+
+#[test]
+fn an_interrupted_clone_is_not_in_the_way() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    host.sh("git config --system uploadpack.packObjectsHook 'touch /tmp/packing; tail -f /dev/null;'");
+    host.write("/root/graph.yaml", &graph("ref: v1"));
+    host.sh("systemd-run mgmt apply /root/graph.yaml");
+    host.wait_for("ls /tmp", "packing");
+    host.reset();
+    assert!(host.sh("ls -A /srv/app").starts_with(".mgmt-clone-"));
+    assert_refused(&host, "ref: v1, timeout: 2", "took longer than 2 s");
+    host.sh("git config --system --unset uploadpack.packObjectsHook");
+    assert_changes(&host, "ref: v1", "1");
+    host.sh("cd /srv/app; mkdir .mgmt-cloned; mv .git version .mgmt-cloned");
+    assert_changes(&host, "ref: v1", "1");
+    assert_eq!(host.sh("ls -A /srv/app"), ".git\n.gitignore\nversion\n");
+}
+
+#[test]
+fn submodules_follow_and_a_password_is_kept_nowhere() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    host.write("/srv/web-server", include_str!("scripts/web-server"));
+    host.sh("systemd-run python3 /srv/web-server 8000 /srv; git config --system credential.helper store
+        git config --system trace2.normalTarget /tmp/arguments
+        git clone -q --bare /srv/source /srv/private-part; git init -q /srv/top; cd /srv/top
+        git -c protocol.file.allow=always submodule -q add ../private-part 'a part'; ln -s 'a part/version'
+        for tag in v1 v2; do git -C 'a part' checkout -q $tag; git add .; git commit -qm $tag; git tag $tag; done
+        git clone -q --bare . ../private-top; for it in /srv/private-*; do git -C $it update-server-info; done");
+    host.wait_for("ss -ltn", ":8000");
+    let at = |tag| format!("url: 'http://anna:open%2Fsesame@127.0.0.1:8000/private-top', submodules: true, ref: {tag}");
+    let planned = mgmt(&host, "plan", &at("v1")).expect_text("http://127.0.0.1:8000/private-top");
+    let refused = mgmt(&host, "apply", &at("v1").replace("open", "shut")).expect_text("Authentication failed");
+    assert!(![planned.out, planned.err, refused.out, refused.err].concat().contains("sesame"));
+    assert_changes(&host, &at("v1"), "1");
+    host.write("/srv/app/a part/seed.db", "mine");
+    assert_refused(&host, &at("v2"), "seed.db");
+    host.sh("cd '/srv/app/a part'; grep mine seed.db; rm seed.db; git commit -qm mine --allow-empty");
+    assert_refused(&host, &at("v2"), "the local commit");
+    host.sh("cd '/srv/app/a part'; git branch mine");
+    assert_changes(&host, &at("v2"), "2");
+    host.sh("rm -r '/srv/app/a part'; grep -q ls-remote /tmp/arguments");
+    assert_changes(&host, &at("v2"), "2");
+    assert_eq!(host.shell("grep -rsl sesame /srv/app /var/lib/mgmt /tmp/arguments ~/.git-credentials"), "");
+}
+
+#[test]
+fn an_agent_repairs_head_at_the_event_and_polls_a_branch() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    let _agent = host.agent(&(graph("interval: 0") + "  - {path: /srv/new/tip, url: /srv/source, interval: 1}\n"));
+    for damage in ["git checkout -q v1", "git reset -q --hard v2", "mv /srv/app /srv/old"] {
+        host.wait_for("cat /srv/app/version", "3");
+        host.wait_until_right();
+        host.sh(&format!("cd /srv/app; {damage}"));
+    }
+    host.wait_for("cat /srv/app/version", "3");
+    host.sh("cd /srv/source; echo 4 >version; git commit -qam 4");
+    host.wait_for("cat /srv/new/tip/version", "4");
+    assert!(!host.log().contains("failed"), "{}", host.log());
+}

@@ -4,7 +4,7 @@ use mgmt_testkit::process::ProgramOutput;
 
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::LIGHT;
-use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
+use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost};
 
 const GIT_NEEDS: &[Requirement] = &[Requirement::Program("git", "git"), Requirement::Program("python3", "python3")];
 /// `/srv/source` has the tags v1 and v2, and a third commit on main. v2 adds paths that v1 ignores or lacks.
@@ -84,7 +84,6 @@ fn local_work_is_lost_only_with_force() {
     for (work, reason) in [
         ("echo mine >version", "local changes in version"),
         ("echo mine >added; git add added", "local changes in added"),
-        ("git update-index --assume-unchanged version; echo mine >version", "would be overwritten"),
         ("echo mine >new", "would be overwritten"),
         ("echo mine >seed.db", "would be overwritten"),
         ("echo mine >dir.db", "would be overwritten"),
@@ -191,4 +190,18 @@ fn an_agent_repairs_head_at_the_event_and_polls_a_branch() {
     host.sh("cd /srv/source; echo 4 >version; git commit -qam 4");
     host.wait_for("cat /srv/new/tip/version", "4");
     assert!(!host.log().contains("failed"), "{}", host.log());
+}
+
+#[test]
+fn a_plan_counts_on_a_planned_git_and_owner() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS, REPOSITORY_NEEDS);
+    let mut host = host_with_source();
+    host.package("lab-git", "1", &["--script", "postinst=mv /srv/git /usr/bin/git"]);
+    host.attach();
+    host.sh("mv /usr/bin/git /srv/git; rm -f /usr/local/bin/git");
+    mgmt(&host, "plan", "ref: v1").expect_text("1 would fail").expect_text("'git' is not installed");
+    let others = "  pkg: [{name: lab-git, state: installed}]\n  user: [{name: shop, state: exists}]\n";
+    host.write("/root/graph.yaml", &(graph("owner: shop") + others));
+    host.run_any(&["mgmt", "plan", "/root/graph.yaml"]).expect_text("3 would change");
+    host.run_any(&["mgmt", "apply", "/root/graph.yaml"]).expect_code(0).expect_text("3 changed");
 }

@@ -18,12 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, PlannedEffects, Purpose,
-    Resource, ResourceWatch, Signal, StopSignal, Wait,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
+    ResourceWatch, Signal, StopSignal, Wait,
 };
 
 use crate::host::HostRef;
 use crate::kinds::exec::identity::CommandIdentity;
+use crate::system::accounts::editing::PlannedAccount;
 use crate::system::blocking::run_blocking;
 use crate::system::polls::poll;
 use crate::system::tools::is_installed;
@@ -95,24 +96,23 @@ impl Checkout {
 
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
         let planned = &context.planned_effects;
-        match planned.effect_on(&self.path) {
-            Some((_, _, resource)) if self.path.exists() => {
-                return Ok(CheckResult::Unknown(format!("{resource} would change first")));
-            }
-            _ => {}
+        if let Some((_, _, resource)) = planned.effect_on(&self.path).filter(|_| self.path.exists()) {
+            return Ok(CheckResult::Unknown(format!("{resource} would change first")));
         }
+        let is_owner_planned = self.owner.as_deref().is_some_and(|name| PlannedAccount::User(name).is_created(context));
         let contents = match self.inspect(&StopSignal::never()).await {
             Ok((Contents::Clone, git)) => return self.compare_clone(git, context).await,
             Ok((contents, _)) => contents,
-            // The owner is only planned.
-            Err(fault) if fault.is_missing() && !self.path.join(".git").exists() && creates_users(planned) => {
+            Err(fault) if fault.is_missing() && !self.path.join(".git").exists() && is_owner_planned => {
                 Contents::Nothing
             }
             Err(fault) => return Err(fault),
         };
-        if !is_installed("git") && context.purpose == Purpose::Converge {
-            return Err(Fault::missing("the program 'git' is not installed: add a pkg resource for it"));
-        }
+        let condition = match planned.package() {
+            _ if is_installed("git") => String::new(),
+            Some(package) => format!(" (it needs git from {package})"),
+            None => return Err(Fault::missing("the program 'git' is not installed")),
+        };
         let state = match contents {
             Contents::OtherFiles => "has files that `force` may overwrite",
             Contents::Moving => "its clone was interrupted",
@@ -120,7 +120,7 @@ impl Checkout {
         };
         let is_created = |path: &&Path| !path.exists() && planned.effect_on(path).is_none();
         Ok(CheckResult::Drifted(CheckoutDrift {
-            difference: format!("{state}, wanted {} of {}", self.reference, self.source.url),
+            difference: format!("{state}, wanted {} of {}{condition}", self.reference, self.source.url),
             top: self.path.ancestors().take_while(is_created).last().unwrap_or(&self.path).to_owned(),
             target: None,
         }))
@@ -218,10 +218,6 @@ impl Checkout {
         }
         on_disk(LockedDirectory::move_clone_up).await
     }
-}
-
-fn creates_users(planned: &PlannedEffects) -> bool {
-    planned.effect_on(Path::new("/etc/passwd")).is_some()
 }
 
 impl Resource for Checkout {

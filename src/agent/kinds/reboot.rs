@@ -154,7 +154,8 @@ impl RebootResource {
     /// In a plan: a resource that may create a marker.
     fn planned_cause(&self, context: &CheckContext) -> Option<String> {
         let planned = &context.planned_effects;
-        self.markers.iter().find_map(|path| Some(planned.effect_on(path)?.2.to_owned()))
+        let writer = self.markers.iter().find_map(|path| Some(planned.effect_on(path)?.2.to_owned()));
+        writer.or_else(|| planned.package().filter(|_| !self.markers.is_empty()).map(ToString::to_string))
     }
 }
 

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::Graph;
-use mgmt_engine::resource::{Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose};
+use mgmt_engine::resource::{
+    Cause, CheckContext, CheckEffect, ContentChange, Forecast, PlannedEffect, PlannedPackage, Purpose,
+};
 
 use crate::run::plan::predict::{PlannedResult, Prediction, predict};
 

@@ -6,7 +6,7 @@ use crate::cli::help::explain::topics::{KeyDoc, key_doc, paragraph, table};
 use crate::cli::print::FORMAT_VERSION;
 
 /// What resources of each kind wait for.
-pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 8] = [
+pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 10] = [
     key_doc(
         "file",
         "",

@@ -69,7 +69,7 @@ install_packages() {
   apt-get update -qq
   install_missing strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
     systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
-    openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr rpm lintian chromium \
+    openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr libcap2-bin rpm lintian chromium \
     chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}
   command -v promtool >/dev/null || unpack_program prometheus promtool
 }

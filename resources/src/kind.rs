@@ -74,6 +74,8 @@ pub enum ParamType {
     Paths,
     /// A map from text to text.
     TextMap,
+    /// A map whose values may be lists and maps, and keep their types.
+    Nested,
     /// Accepted so that old files load; has no effect.
     Ignored,
 }
@@ -81,7 +83,7 @@ pub enum ParamType {
 /// The value of a parameter, converted to the type in the table.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ParamValue {
-    /// For [`ParamType::Text`], [`ParamType::Path`] and [`ParamType::Choice`].
+    /// For [`ParamType::Text`], [`ParamType::Path`] and [`ParamType::Choice`]. For [`ParamType::Nested`]: JSON.
     Text(String),
     /// For [`ParamType::Text`] if the resource does not come from a graph file: contents that may not be valid UTF-8.
     Bytes(Vec<u8>),

@@ -1,6 +1,7 @@
 //! The kinds: one file or folder each.
 
 pub mod account_fields;
+pub mod ansible;
 pub mod archive;
 mod check_command;
 pub mod cron;

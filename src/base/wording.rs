@@ -37,7 +37,8 @@ pub fn describe_planned(drift: &str) -> String {
 pub fn describe_fault(fault: &str) -> String {
     if fault.starts_with("cannot create ") && fault.contains(": its directory ") && fault.contains(" does not exist") {
         format!(
-            "{fault}. To create that directory, declare a file with `state: exists` and a path that ends in a slash"
+            "{fault}. To create that directory, declare a file with `state: exists` and a path that ends in a slash; \
+             a file can also have `parents: true`"
         )
     } else if fault.starts_with("schedule: ") {
         format!("{fault}. Schedules look like `daily`, `Mon *-*-* 02:30` or `30 2 * * 1`")

@@ -105,7 +105,7 @@ fn decode_contents(value: &Json) -> Option<ParamValue> {
 fn value_from_json(value: &Json, param_type: ParamType) -> Option<ParamValue> {
     let text = |value: &Json| value.as_str().map(str::to_owned);
     Some(match param_type {
-        ParamType::Text => ParamValue::Text(text(value)?),
+        ParamType::Text | ParamType::Nested => ParamValue::Text(text(value)?),
         // Exporters write absolute paths, because a relative one would have no base here.
         ParamType::Path => ParamValue::Text(text(value).filter(|path| path.is_empty() || path.starts_with('/'))?),
         ParamType::Choice(words) => ParamValue::Text(text(value).filter(|word| words.contains(&word.as_str()))?),

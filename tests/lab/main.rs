@@ -21,6 +21,7 @@ mod tools;
 
 mod accounts;
 mod agent_growth;
+mod ansible;
 mod bootstrap;
 mod busy_host;
 mod cron;
@@ -35,6 +36,7 @@ mod exchange_malicious_host;
 mod exchange_many_hosts;
 mod failing_commands;
 mod file_power_cuts;
+mod file_security;
 mod file_systems;
 mod fleet;
 mod full_disks;

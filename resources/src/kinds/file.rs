@@ -17,6 +17,7 @@ mod modes;
 mod other_resources;
 mod remove;
 mod repair;
+mod security;
 mod steps;
 
 mod check;
@@ -53,6 +54,7 @@ use crate::kinds::file::drift::FileRepair;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
+use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::tree::purge_limit::{PlannedPurge, visit_files};
 use crate::safety::removals::RemovalOwner;
@@ -103,6 +105,12 @@ A new copy of a `source` gets its permission bits, so a copy of a private file i
 it. An existing copy keeps its bits, and becomes executable with its source. If all users could then read the contents
 of a private source, the plan and the log warn: set `mode` to decide. Contents that others may not read are not shown
 in plans.
+
+`acl`, `default_acl`, `capabilities` and `selinux` apply to the path itself, also with `recurse`, and a new version has
+them before it appears. With `acl`, the group bits of `mode` are the rights of the owning group, and the mask lets each
+entry have its full effect. `ls -l` shows that mask: `mode: '0640'` with `user:anna:rw` appears as `-rw-rw----+`. The
+kernel clears capabilities at each write and change of owner, and mgmt sets them again. So let only root write such a
+file and its directory, or manage its contents.
 
 With `recurse`, the members of the directory `source` are copied: files, directories and symbolic links, at most 200
 levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to everything
@@ -324,16 +332,20 @@ impl FileResource {
             }
             Err(fault) => return editing::fail_or_unknown(context, fault),
         };
+        let security = match self.wanted_security().await {
+            Ok(security) => security,
+            Err(fault) => return editing::fail_or_unknown(context, fault),
+        };
         let warn = matches!(context.cause, Cause::First | Cause::Reload);
         if !self.desired.slow {
-            match self.file_check(ids, forecast, warn, false)?.run() {
+            match self.file_check(ids, security.clone(), forecast, warn, false)?.run() {
                 Ok(result) => return Ok(result),
                 Err(FileCheckError::Fault(fault)) => return Err(fault),
                 Err(FileCheckError::TooSlow) => {}
             }
         }
         let this = self.clone();
-        let result = run_blocking(move || this.file_check(ids, forecast, warn, true)?.run()).await?;
+        let result = run_blocking(move || this.file_check(ids, security, forecast, warn, true)?.run()).await?;
         result.map_err(|error| match error {
             FileCheckError::Fault(fault) => fault,
             FileCheckError::TooSlow => unreachable!("a check that may block is never too slow"),
@@ -377,16 +389,34 @@ impl FileResource {
     fn file_check(
         &self,
         ids: OwnerIds,
+        security: Option<Arc<WantedSecurity>>,
         forecast: PathForecast,
         warn: bool,
         may_block: bool,
     ) -> Result<FileCheck<'_>, Fault> {
         let parent_dir = match forecast {
             PathForecast::Present => ParentDir::open(&self.desired)?,
-            PathForecast::NewParent | PathForecast::NewAncestor => ParentDir::planned(&self.desired),
+            PathForecast::NewParent | PathForecast::NewAncestor(_) => ParentDir::planned(&self.desired),
         };
         let (desired, kept_directory_logged) = (&self.desired, &self.flags.0.kept_directory_logged);
-        Ok(FileCheck { desired, parent_dir, host: &self.host, ids, forecast, may_block, warn, kept_directory_logged })
+        Ok(FileCheck {
+            desired,
+            parent_dir,
+            host: &self.host,
+            ids,
+            security,
+            forecast,
+            may_block,
+            warn,
+            kept_directory_logged,
+        })
+    }
+
+    async fn wanted_security(&self) -> Result<Option<Arc<WantedSecurity>>, Fault> {
+        let is_absent = matches!(self.desired.entry_type, DesiredType::Absent { .. });
+        let Some(spec) = self.desired.options.security.clone().filter(|_| !is_absent) else { return Ok(None) };
+        let host = self.host.clone();
+        Ok(Some(Arc::new(run_blocking(move || spec.resolve(&host.accounts)).await??)))
     }
 
     /// The owner and group as numbers. Only a name that is missing in the account files takes a slow lookup.
@@ -434,7 +464,9 @@ impl FileResource {
                 Ok(PathForecast::NewParent)
             }
             Some((changed_path, PlannedEffect::Directory, _)) if changed_path != desired.path => {
-                Ok(PathForecast::NewAncestor)
+                Ok(PathForecast::NewAncestor(
+                    desired.parent().ancestors().take_while(|above| *above != changed_path).count(),
+                ))
             }
             Some((_, _, resource)) => unknown(resource),
         }

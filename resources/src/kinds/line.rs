@@ -4,14 +4,17 @@
 //! mean.
 
 mod encoding;
+mod replace;
 mod text;
 pub(super) mod text_file;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::check_command::FILE_CHECK;
 use crate::system::lines::pattern::LinePattern;
+use crate::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
+use replace::ReplaceEdit;
 use text::{InsertPosition, ManagedPart, PartEdit};
 use text_file::{CREATE_FILE, build_resource, parse_path};
 
@@ -37,6 +40,11 @@ comments: one of them is replaced if there is no other version, and all others s
 
 With `exact_match`, comments are versions like all other lines. The file is right if any line is equal to `line`.
 Otherwise each matching line is replaced by `line`, and none is removed.
+
+With `replace`, every match of `match` is replaced, and nothing is added: a file without a match is right. `^` and `$`
+match in each line, and a match may cover several lines. `below` and `above` limit it to the text between two lines. If
+a second pass would change the result again, as with `match: quiet` and `replace: quiet splash`, the resource fails and
+writes nothing. Expressions work on bytes, and have no look-ahead or look-behind.
 
 A `block` is written between two marker lines, and only the lines between them are managed. If one of the markers is
 missing, doubled or in the wrong order, the resource fails and names the lines. It writes nothing until the markers are
@@ -66,6 +74,10 @@ resources:
     match: '^#?PermitRootLogin '
     line: PermitRootLogin no
     above: 'Match '
+  - name: https-mirrors
+    path: /etc/apt/sources.list
+    match: '^(deb|deb-src) http:'
+    replace: '\\1 https:'
   - name: lab-hosts
     path: /etc/hosts
     block: |
@@ -97,6 +109,13 @@ static FIELDS: &[ParamInfo] = &[
         ParamType::Bool,
         "false",
         "With `match`: replace every matching line in place, also comments, unless a line is equal to `line` already.",
+    ),
+    field(
+        "replace",
+        ParamType::Text,
+        "",
+        "With `match`, instead of `line`: the text for every match. `\\1` and `\\g<NAME>` are groups, `\\n` is a line \
+         end, and `\\\\` a backslash. `''` removes the matches.",
     ),
     field("block", ParamType::Text, "", "The wanted lines between two marker lines. Give either `line` or `block`."),
     field("marker", ParamType::Text, "# {} mgmt NAME", "The marker lines of the block. {} stands for BEGIN or END."),
@@ -141,6 +160,11 @@ static FIELDS: &[ParamInfo] = &[
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
     let path = parse_path(params, &mut problems);
+    if let Some(replacement) = params.text("replace") {
+        let edit = parse_replacement(params, &replacement, &mut problems);
+        let (Some(path), Some(edit), true) = (path, edit, problems.is_empty()) else { return Err(problems) };
+        return build_resource(&path, edit, params, context);
+    }
     let absent = params.text("state").as_deref() == Some("absent");
     let part = parse_part(params, context.name, absent, &mut problems);
     let position = parse_position(params, &mut problems);
@@ -155,6 +179,23 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let mut built = build_resource(&path, edit, params, context)?;
     built.relations.edits = edits;
     Ok(built)
+}
+
+fn parse_replacement(params: &mut Params, replacement: &str, problems: &mut Vec<ParamProblem>) -> Option<ReplaceEdit> {
+    let (below, above) = (take_line(params, "below", problems), take_line(params, "above", problems));
+    let expression = params.non_empty_text("match");
+    for (field, _) in params.iter().filter(|(field, _)| *field != FILE_CHECK.name) {
+        problems.push(ParamProblem::new(field, "cannot be combined with replace, which takes match, below and above"));
+    }
+    problems.push(match expression.map(|expression| Substitution::new(&expression, replacement)) {
+        Some(Ok(substitution)) => return Some(ReplaceEdit { substitution, below, above }),
+        Some(Err(SubstitutionError::Expression(why))) => {
+            ParamProblem::new("match", format!("is not a regular expression: {why}"))
+        }
+        Some(Err(SubstitutionError::Replacement(why))) => ParamProblem::new("replace", why),
+        None => ParamProblem::new("replace", "needs match, which is not given"),
+    });
+    None
 }
 
 /// Why `append: false` makes no sense for a part that should exist.
@@ -196,7 +237,7 @@ fn parse_part(params: &mut Params, name: &str, absent: bool, problems: &mut Vec<
     if has_match && line.as_ref().is_some_and(has_reference) {
         problems.push(ParamProblem::new(
             "line",
-            "contains a reference such as \\1: write the whole text, groups of `match` are not filled in",
+            "contains a reference such as \\1: only `replace` fills in the groups of `match`",
         ));
     }
     let (block, marker) = (params.text("block"), take_line(params, "marker", problems));
@@ -313,6 +354,40 @@ mod tests {
             ),
         ] {
             assert_eq!(problems_of(pairs), message);
+        }
+    }
+
+    #[tokio::test]
+    async fn every_match_is_replaced_unless_that_would_never_settle() {
+        let bed = TestBed::new();
+        let section = &[("below", "[b]"), ("above", "[")][..];
+        for (expression, replacement, others, before, wanted) in [
+            (r"^(\w+) old$", r"\1 new", &[][..], "a old\n#b old\nc old", Ok("a new\n#b old\nc new")),
+            (r"(?P<k>k=)(x)?\d+", r"\g<k>\g<2>7", &[], "k=1 k=x22\n", Ok("k=7 k=x7\n")),
+            ("a", r"$1\\\.\t", &[], "a", Ok("$1\\\\.\t")),
+            (r"^a\nb.*$", r"c\nd", &[], "a\r\nb1\r\nz\r\n", Ok("c\r\nd\r\nz\r\n")),
+            (r"^x\n", "", &[], "\u{feff}x\ny\nx\n", Ok("\u{feff}y\n")),
+            ("k", "K", section, "[a]\nk\n[b]\nk\n[c]\nk\n", Ok("[a]\nk\n[b]\nK\n[c]\nk\n")),
+            ("none", "x", &[], "a\n", Ok("a\n")),
+            ("k", "K", section, "k\n", Err("does not have the line")),
+            ("quiet", "quiet splash", &[], "quiet\n", Err("never settle")),
+            ("^.", "", &[], "data\n", Err("never settle")),
+            (r"(\w) (\w)", r"\2 \1", &[], "a b\n", Err("never settle")),
+            ("a.", "b", &[], "aä", Err("split a character")),
+            ("(a)", r"\10", &[], "a", Err("names the group 10")),
+            ("a", r"\d", &[], "a", Err("unknown escape")),
+            ("a", "b", &[("line", "c")], "a", Err("line: cannot be combined with replace")),
+        ] {
+            std::fs::write(bed.path("f"), before).unwrap();
+            let pairs = [&[("path", "f"), ("match", expression), ("replace", replacement)], others].concat();
+            let second_check = async {
+                let resource = bed.build(&INFO, &build, &pairs)?.resource;
+                crate::bed::converge(&resource).await?;
+                crate::bed::check_text(&resource).await
+            };
+            let result = second_check.await.unwrap_or_else(|reason| reason);
+            assert!(result.contains(wanted.err().unwrap_or("right")), "{expression}: {result}");
+            assert_eq!(bed.read("f").unwrap(), wanted.unwrap_or(before), "{expression}");
         }
     }
 

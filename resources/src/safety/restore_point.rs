@@ -11,6 +11,7 @@ mod entry;
 mod leftovers;
 mod paths;
 mod restore;
+mod security;
 mod stamps;
 #[cfg(test)]
 mod tests;
@@ -183,6 +184,11 @@ impl RestorePoint {
             tracing::warn!("cannot write {}: {error}; going back will keep more files than needed", path.display());
         }
         list.left.extend(stamps.into_iter().map(|(stamp, path)| (path, stamp)));
+    }
+
+    /// Records the ACLs and the label of a path, in addition to [`PathChange::Attributes`].
+    pub(crate) fn keep_security(&self, path: &Path) -> Result<(), Fault> {
+        self.append(|list, _| security::record(&list.directory, path))
     }
 
     /// Records a state that is no file.

@@ -1,6 +1,7 @@
 //! Replaces files as a whole, and creates and removes what may exist or be missing.
 
 pub mod fsync;
+pub(crate) mod security;
 pub mod writers;
 
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@
 
 mod file_contexts;
 
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -20,6 +20,8 @@ use file_contexts::FileContexts;
 
 /// The label that the next files of this thread get.
 const CREATION_LABEL: &str = "/proc/thread-self/attr/fscreate";
+/// Answers a label with its canonical form, and changes nothing.
+const LABEL_CHECKER: &str = "/sys/fs/selinux/context";
 const LABEL_ATTRIBUTE: &str = "security.selinux";
 /// The most that the kernel accepts in [`CREATION_LABEL`].
 const LABEL_BYTES_MAX: usize = 4096;
@@ -57,6 +59,32 @@ fn rules(policy: &str) -> io::Result<Arc<FileContexts>> {
 
 fn label_fault(path: &Path, error: impl std::fmt::Display) -> Fault {
     Fault::path("set the SELinux label of", path, error)
+}
+
+/// The label that the policy has for a path; `None` if it has none, or SELinux is off.
+pub(crate) fn policy_label(path: &Path, file_type: FileType) -> Result<Option<String>, Fault> {
+    let Some(policy) = POLICY.as_ref() else { return Ok(None) };
+    let rules = rules(policy).map_err(|error| label_fault(path, error))?;
+    Ok(rules.label(&RealPaths::default().of_entry(path), file_type).map(str::to_owned))
+}
+
+/// A label for `path` as the kernel spells it, which resolves aliases of types and sorts categories.
+pub(crate) fn canonical_label(label: String, path: &Path) -> Result<String, Fault> {
+    if POLICY.is_none() {
+        return Ok(label);
+    }
+    let mut answer = String::new();
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(LABEL_CHECKER);
+    match file.and_then(|mut file| {
+        file.write_all(format!("{label}\0").as_bytes()).and_then(|()| file.read_to_string(&mut answer))
+    }) {
+        Ok(_) => Ok(answer.trim_end_matches('\0').to_owned()),
+        // A package may bring the type.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            Err(Fault::missing(label_fault(path, format!("the policy does not have {label}")).to_string()))
+        }
+        Err(error) => Err(label_fault(path, error)),
+    }
 }
 
 /// Calls `create`, which makes one entry that is or will be at `path`, and lets that entry begin with its label.

@@ -25,8 +25,8 @@ use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use crate::system::reaper::ensure_sweeper;
 
 /// The search path for these programs, and the `PATH` that they get.
-const TOOL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const PROXY_VARIABLES: [[&str; 2]; 5] = [
+pub(crate) const TOOL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const PROXY_VARIABLES: [[&str; 2]; 5] = [
     ["http_proxy", "HTTP_PROXY"],
     ["https_proxy", "HTTPS_PROXY"],
     ["ftp_proxy", "FTP_PROXY"],

@@ -115,6 +115,7 @@ fn parameter(param_type: ParamType) -> Value {
         ParamType::Choice(words) => or_expression(json!({"enum": words})),
         ParamType::Texts | ParamType::Paths => json!({"anyOf": [list_of(scalar.clone()), scalar]}),
         ParamType::TextMap => or_expression(json!({"type": "object", "additionalProperties": scalar})),
+        ParamType::Nested => or_expression(json!({"type": ["object", "null"]})),
         ParamType::Ignored => json!({}),
     }
 }

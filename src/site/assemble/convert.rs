@@ -1,5 +1,7 @@
 //! Converts YAML values to the types that the table of a kind asks for.
 
+mod nested;
+
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
@@ -84,6 +86,7 @@ pub(super) fn convert(
             ParamValue::Texts(paths.collect::<Result<_, _>>()?)
         }
         ParamType::TextMap => ParamValue::Map(map(node)?),
+        ParamType::Nested => ParamValue::Text(nested_map(node)?),
         ParamType::Ignored => return Ok(None),
     }))
 }
@@ -125,6 +128,16 @@ fn map(node: YamlNode<'_>) -> Result<BTreeMap<String, String>, ValueError> {
             Ok((pair.key.to_owned(), value.to_owned()))
         })
         .collect()
+}
+
+fn nested_map(node: YamlNode<'_>) -> Result<String, ValueError> {
+    if !matches!(node.value(), YamlValue::Map(_)) {
+        // The text is not quoted, because `password=…` may be in it.
+        let message = format!("expected a map, found {}", node.type_name());
+        return Err(ValueError::new(node.place(), message).hint("write one `key: value` in each line"));
+    }
+    nested::as_json(node)
+        .map_err(|place| ValueError::new(place, "this number is out of range").hint("for a text, put it in quotes"))
 }
 
 /// A boolean of YAML 1.1.

@@ -30,7 +30,8 @@ const KEYS: &[ForeignKeys] = &[
     keys("regexp regex pattern search search_string", &["match", "starts"], "this kind searches for nothing"),
     keys("insertafter insert_after below", &["below", "after"], "this kind has no places in a file"),
     keys("insertbefore insert_before above", &["above", "before"], "this kind has no places in a file"),
-    keys("backrefs firstmatch replace", &[], "describe the wanted result, not the replacement"),
+    keys("backrefs replace", &[], "a `line` replaces text with `match` and `replace`, also with groups"),
+    keys("firstmatch", &[], "describe the wanted result, not the replacement"),
     keys(
         "perm perms permission permissions chmod file_mode directory_mode dir_mode umask",
         &["mode"],
@@ -67,6 +68,22 @@ const KEYS: &[ForeignKeys] = &[
     keys("run_once once", &["once"], "only an exec can run once for all hosts"),
     keys("serial throttle", &[], "`sema` in `meta` limits how many run at the same time"),
 ];
+
+/// Keys of other tools without which a resource only does less, and the keys that replace them.
+const OPTIONAL_KEYS: &[(&str, &str)] = &[
+    ("setype seuser serole selevel seltype seluser selrole selrange secontext", "selinux"),
+    ("makedirs mkdirs create_parents create_dirs", "parents"),
+    ("facl setfacl entity etype", "acl"),
+    ("capability caps setcap", "capabilities"),
+    ("repl replacement", "replace"),
+];
+
+/// What to write instead of such a key, for an item with these keys.
+pub(super) fn optional_key_remedy(key: &str, known: &[&str]) -> Option<String> {
+    let key = normalized(key);
+    let (_, here) = OPTIONAL_KEYS.iter().find(|(words, here)| contains(words, &key) && known.contains(here))?;
+    Some(format!("write '{here}'"))
+}
 
 /// Keys that only tell something to readers or to another tool. They are ignored, whatever known key they resemble.
 const NOTES: &str = "comment comments description desc note notes title label labels tag tags id doc docs info author \
@@ -145,7 +162,7 @@ pub(super) fn value_remedy(kind: &str, parameter: &str, value: &str) -> Option<&
 /// Kinds of other tools, and the kind that replaces them.
 const KINDS: &[(&str, &str)] = &[
     ("package packages apt apt_get yum dnf zypper apk pacman snap", "pkg"),
-    ("copy template directory link symlink files tempfile", "file"),
+    ("copy template directory link symlink files tempfile acl posix_acl capabilities", "file"),
     ("lineinfile blockinfile replace file_line concat authorized_key ssh_authorized_key", "line"),
     ("ini_file ini_setting", "ini"),
     ("services systemd systemd_service systemd_unit daemon", "svc"),
@@ -202,6 +219,7 @@ mod tests {
         assert_eq!(key_remedy("Become-User", &["user"]).as_deref(), Some("write 'user'"));
         assert_eq!(key_remedy("when", &["path", "meta"]).as_deref(), Some(CONDITION));
         assert_eq!(key_remedy("when", &["from", "to"]).as_deref(), Some(""));
+        assert_eq!(optional_key_remedy("setype", &["selinux"]).as_deref(), Some("write 'selinux'"));
         assert_eq!(key_remedy("colour", &["path"]), None);
     }
 

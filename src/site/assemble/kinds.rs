@@ -87,6 +87,10 @@ impl KindTable<'_> {
             return GraphProblem::error(location, "", message)
                 .hint(format!("write '{here}'; `mgmt explain {here}` lists its parameters"));
         }
+        if kind.split('.').count() >= 3 {
+            return GraphProblem::error(location, "", format!("'{printable}' is a module of Ansible, not a kind"))
+                .hint(format!("write the kind 'ansible' with `module: {printable}` and `args`"));
+        }
         let names = || self.0.iter().map(|info| info.name);
         let mut hint = format!("known kinds: {}", names().collect::<Vec<_>>().join(", "));
         if let Some(suggestion) = closest_word(kind, names()) {

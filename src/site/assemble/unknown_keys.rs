@@ -88,7 +88,7 @@ impl KeyOwner<'_> {
         }
         match closest_word(key, self.known.iter().copied()) {
             Some(word) => (!self.notes.contains(&word), Some(format!("did you mean '{word}'?"))),
-            None => (false, None),
+            None => (false, foreign_words::optional_key_remedy(key, self.known)),
         }
     }
 }

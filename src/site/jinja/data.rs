@@ -234,6 +234,17 @@ impl Datum {
         self.text().map_or_else(|| self.clone(), |text| Self::new(text_or_word(&text), self.place).marked(self.marks))
     }
 
+    /// The same value with quotes around each text that is no word, so that a computed `'80'` stays a text.
+    #[must_use]
+    pub(crate) fn with_quoted_texts(&self) -> Self {
+        let quoted = |entry: &DataEntry| DataEntry { key: entry.key.clone(), datum: entry.datum.with_quoted_texts() };
+        match (self.items(), self.entries()) {
+            (Some(_), _) => self.map_items(Self::with_quoted_texts).marked(self.marks),
+            (_, Some(entries)) => Self::map(entries.iter().map(quoted).collect(), self.place).marked(self.marks),
+            _ => Self { is_quoted: self.data_type() == DataType::Text && !self.value.is_safe(), ..self.clone() },
+        }
+    }
+
     pub(crate) fn data_type(&self) -> DataType {
         DataType::of(&self.value)
     }

@@ -88,6 +88,8 @@ fn new_files_get_the_labels_of_the_selinux_policy() {
         ("wrong labels of new files", ""),
         ("wrong labels of repaired files", ""),
         ("types", "net_conf_t\nssh_home_t\nhttpd_sys_content_t\nbin_t\nbin_t\n"),
+        ("chosen types", "var_log_t\nlib_t\nhttpd_sys_content_t\nbin_t\netc_t\n"),
+        ("unknown type", "the policy does not have\n"),
         ("rescue", "started\n"),
         ("labels that differ from matchpathcon", ""),
     ] {

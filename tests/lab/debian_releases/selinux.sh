@@ -64,7 +64,30 @@ echo '== rescue'
 cat /run/rescue
 
 echo '== log'
+mkdir /srv/labels
+touch /srv/labels/old /etc/mislabelled
+chcon -t tmp_t /etc/mislabelled
 systemctl stop mgmt
+cat >labels.yaml <<END
+resources:
+  file:
+  - {path: /srv/labels/old, selinux: 'system_u:object_r:bin_t:s0:c2,c1'}
+  - {path: /srv/labels/new, content: a, selinux: httpd_sys_content_t}
+  - {path: /srv/labels/folder/, state: exists, selinux: var_log_t}
+  - {path: /srv/labels/link, source: old, symlink: true, selinux: lib_t}
+  - {path: /etc/mislabelled, selinux: policy}
+END
+mgmt apply labels.yaml
+mgmt plan --detailed-exitcode labels.yaml
+
+echo '== chosen types'
+stat -c %C /srv/labels/* /etc/mislabelled | cut -d: -f3
+
+echo '== unknown type'
+echo 'resources: {file: [{path: /srv/labels/old, selinux: no_such_t}]}' >labels.yaml
+mgmt plan labels.yaml 2>&1 | grep -o 'the policy does not have' || true
+
+echo '== log'
 # With this, the paths in the archive get the labels of the same paths below /.
 echo '/srv/mirror /' >>/etc/selinux/default/contexts/files/file_contexts.subs
 echo 'resources: {archive: [{path: /srv/mirror, source: /srv/lab/paths.tar}]}' >paths.yaml

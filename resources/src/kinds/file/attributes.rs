@@ -4,7 +4,7 @@
 //! Symbolic links are never followed. This module must not know about contents.
 
 use std::fs::File;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
@@ -18,6 +18,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 use mgmt_engine::resource::Fault;
 
 use crate::kinds::file::entry_ref::EntryRef;
+use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 
 /// The extended attribute that contains a file's access control list.
 const ACL: &[u8] = b"system.posix_acl_access";
@@ -150,8 +151,13 @@ pub(super) fn check_single_link(confined: bool, path: &Path, stat: &Stat) -> Res
 }
 
 /// Sets owner and mode of an existing directory. Anything else at this path is left alone.
-pub(super) fn repair_directory(entry: EntryRef<'_>, ids: OwnerIds, mode: u32) -> Result<(), Fault> {
-    set_attributes(entry, ids, |_| mode, OFlags::DIRECTORY).map(drop)
+pub(super) fn repair_directory(
+    entry: EntryRef<'_>,
+    ids: OwnerIds,
+    security: Option<&WantedSecurity>,
+    mode: u32,
+) -> Result<(), Fault> {
+    set_attributes(entry, ids, security, |_| mode, OFlags::DIRECTORY).map(drop)
 }
 
 /// Sets owner and mode of an existing file in place. Returns the file if it could be opened for reading, so that the
@@ -159,21 +165,20 @@ pub(super) fn repair_directory(entry: EntryRef<'_>, ids: OwnerIds, mode: u32) ->
 pub(super) fn repair(
     entry: EntryRef<'_>,
     ids: OwnerIds,
+    security: Option<&WantedSecurity>,
     desired_bits: impl Fn(&Stat) -> u32,
 ) -> Result<Option<File>, Fault> {
-    set_attributes(entry, ids, desired_bits, OFlags::empty())
+    set_attributes(entry, ids, security, desired_bits, OFlags::empty())
 }
 
 fn set_attributes(
     entry: EntryRef<'_>,
     ids: OwnerIds,
+    security: Option<&WantedSecurity>,
     desired_bits: impl Fn(&Stat) -> u32,
     extra_flags: OFlags,
 ) -> Result<Option<File>, Fault> {
-    // Opened with O_PATH, because opening a device can have any effect, from resetting a line to arming a watchdog.
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | extra_flags;
-    let path_fd = openat(entry.dir, entry.name, flags, Mode::empty());
-    let path_fd = path_fd.map_err(|error| Fault::path("open", entry.path, error))?;
+    let path_fd = entry.open_path(extra_flags)?;
     let stat = fstat(&path_fd).map_err(|error| Fault::path("look at", entry.path, error))?;
     check_single_link(entry.confined, entry.path, &stat)?;
     let readable_file = match file_type(&stat) {
@@ -188,18 +193,26 @@ fn set_attributes(
     };
     // A file that cannot be opened for reading is changed through the O_PATH descriptor.
     let (fd, readable) = readable_file.map_or((path_fd, false), |file| (file, true));
-    let wanted_bits = desired_bits(&stat);
+    let secured = SecuredEntry { fd: fd.as_fd(), path: entry.path, file_type: file_type(&stat) };
+    let wanted_bits = desired_bits(&security.map_or(Ok(stat), |security| security.plain_stat(secured, stat))?);
     let differing_ids = ids.differing_from(&stat);
     if !differing_ids.is_empty() {
         chownat(&fd, c"", differing_ids.uid(), differing_ids.gid(), AtFlags::EMPTY_PATH)
             .map_err(|error| Fault::path("set the owner of", entry.path, error))?;
     }
+    let set_mode = |bits| {
+        let result = match Mode::from_raw_mode(bits) {
+            _ if file_type(&stat) == FileType::Symlink => Ok(()),
+            mode if readable => fchmod(&fd, mode),
+            mode => chmod(format!("/proc/self/fd/{}", fd.as_raw_fd()), mode),
+        };
+        result.map_err(|error| Fault::path("set the mode of", entry.path, error))
+    };
     // Changing the owner clears the set-uid bit. The mode is therefore set afterwards, and always after such a change.
-    if file_type(&stat) != FileType::Symlink && (permission_bits(&stat) != wanted_bits || !differing_ids.is_empty()) {
-        let mode = Mode::from_raw_mode(wanted_bits);
-        let result =
-            if readable { fchmod(&fd, mode) } else { chmod(format!("/proc/self/fd/{}", fd.as_raw_fd()), mode) };
-        result.map_err(|error| Fault::path("set the mode of", entry.path, error))?;
+    if let Some(security) = security {
+        security.apply(secured, wanted_bits, set_mode)?;
+    } else if permission_bits(&stat) != wanted_bits || !differing_ids.is_empty() {
+        set_mode(wanted_bits)?;
     }
     Ok(readable.then(|| fd.into()))
 }

@@ -4,6 +4,7 @@
 //! a file that is as desired costs one open, one `fstat` and one read, and allocates nothing.
 
 use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +25,7 @@ use crate::kinds::file::other_resources::MembersOfOthers;
 use crate::kinds::file::parent_dir::{self, ParentDir};
 use crate::kinds::file::protected::{self, PathRelation, ProtectedPaths};
 use crate::kinds::file::remove::{self, contains_mount};
+use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 use crate::kinds::file::tree::{TreeAction, TreeComparison, TreeScope, TreeStep};
 
 /// Why a check did not finish.
@@ -48,8 +50,8 @@ pub(super) enum PathForecast {
     Present,
     /// An earlier repair will have created the parent directory, so it will be empty.
     NewParent,
-    /// An earlier repair will have created a directory further up, so not even the parent directory will exist.
-    NewAncestor,
+    /// An earlier repair will have created a directory further up, so this many directories will be missing.
+    NewAncestor(usize),
 }
 
 /// One check of a path.
@@ -58,6 +60,7 @@ pub(super) struct FileCheck<'a> {
     pub(super) parent_dir: ParentDir,
     pub(super) host: &'a HostServices,
     pub(super) ids: OwnerIds,
+    pub(super) security: Option<Arc<WantedSecurity>>,
     pub(super) forecast: PathForecast,
     /// Whether the check runs on a thread that may block.
     pub(super) may_block: bool,
@@ -93,7 +96,46 @@ impl FileCheck<'_> {
 
     fn drifted(&self, differences: Vec<FileDifference>, repair: FileRepair, present: Option<Stat>) -> FileCheckResult {
         self.check_unprotected()?;
-        Ok(CheckResult::Drifted(FileDrift::new(self.desired, self.ids, differences, repair, present)))
+        let missing_parents =
+            if present.is_none() && self.creates_parents() { self.count_missing_parents()? } else { 0 };
+        let drift = FileDrift::new(self.desired, self.ids, differences, repair, present);
+        let drift = FileDrift { security: self.security.clone(), missing_parents, ..drift };
+        self.check_security_possible(&drift)?;
+        Ok(CheckResult::Drifted(drift))
+    }
+
+    /// Fails if the entry could not get its ACLs or capabilities.
+    fn check_security_possible(&self, drift: &FileDrift) -> Result<(), Fault> {
+        let (Some(spec), Some(security)) = (&self.desired.options.security, &self.security) else { return Ok(()) };
+        if spec.grants_capabilities() && !attributes::has_capability(CapabilitySet::SETFCAP) {
+            return Err(Fault::path("set the capabilities of", self.path(), "only root may"));
+        }
+        if matches!(drift.repair, FileRepair::Attributes | FileRepair::Members) {
+            return Ok(());
+        }
+        if let Some(problem) = spec.type_problem(drift.wanted_type()) {
+            return Err(Fault::path("manage", self.path(), problem.message));
+        }
+        // A directory that is yet to be created cannot be asked.
+        let Ok(parent) = self.parent_dir.directory(self.desired) else { return Ok(()) };
+        security.check_supported(SecuredEntry { fd: parent.as_fd(), path: self.path(), file_type: FileType::Directory })
+    }
+
+    /// Adds what is wrong with the attributes. Returns `stat` with the bits that `mode` is compared with.
+    fn compare_attributes(&self, mut stat: Stat, differences: &mut Vec<FileDifference>) -> Result<Stat, Fault> {
+        let (accounts, mut changes) = (&self.host.accounts, Vec::new());
+        if let Some(security) = &self.security {
+            let fd = self.entry_ref()?.open_path(OFlags::empty())?;
+            let entry = SecuredEntry { fd: fd.as_fd(), path: self.path(), file_type: file_type(&stat) };
+            stat = security.plain_stat(entry, stat)?;
+            changes = security.changes(entry, drift::wanted_bits(self.desired, self.ids, &stat))?;
+        }
+        drift::attribute_differences(self.desired, self.ids, &stat, accounts, differences);
+        for change in changes {
+            let [actual, wanted] = change.describe(accounts);
+            differences.push(FileDifference::Security { attribute: change.attribute, actual, wanted });
+        }
+        Ok(stat)
     }
 
     fn check_length(&self, length: u64) -> Result<(), FileCheckError> {
@@ -167,10 +209,13 @@ impl FileCheck<'_> {
             }
         }
         let needs_new_file = managed && attributes::has_other_links(self.desired.confined_to.is_some(), &stat);
+        // Capabilities are for the contents that were compared. Another program could write between check and repair.
+        let needs_new_file = needs_new_file
+            || (managed && self.desired.options.security.as_ref().is_some_and(|spec| spec.grants_capabilities()));
         if differences.is_empty() && !needs_new_file {
             return self.check_attributes(stat, differences);
         }
-        drift::attribute_differences(self.desired, self.ids, &stat, &self.host.accounts, &mut differences);
+        let stat = self.compare_attributes(stat, &mut differences)?;
         if differences.is_empty() {
             return Ok(CheckResult::Converged);
         }
@@ -193,7 +238,7 @@ impl FileCheck<'_> {
             return Ok(CheckResult::Converged);
         }
         if self.forecast != PathForecast::Present || !self.parent_dir.is_writable_directory(self.desired) {
-            self.check_parent()?;
+            self.check_creatable()?;
         }
         let length = self.contents_length()?;
         attributes::check_chown(self.path(), self.ids, None)?;
@@ -202,7 +247,7 @@ impl FileCheck<'_> {
 
     /// Checks only the attributes of the present entry.
     fn check_attributes(&self, stat: Stat, mut differences: Vec<FileDifference>) -> FileCheckResult {
-        drift::attribute_differences(self.desired, self.ids, &stat, &self.host.accounts, &mut differences);
+        let stat = self.compare_attributes(stat, &mut differences)?;
         if differences.is_empty() {
             return Ok(CheckResult::Converged);
         }
@@ -215,7 +260,7 @@ impl FileCheck<'_> {
             if !self.desired.create {
                 return Ok(CheckResult::Converged);
             }
-            self.check_parent()?;
+            self.check_creatable()?;
             attributes::check_chown(self.path(), self.ids, None)?;
             return self.drifted(vec![FileDifference::Missing], FileRepair::Link { remove_first: false }, None);
         };
@@ -255,20 +300,15 @@ impl FileCheck<'_> {
         let check = match self.present_entry()? {
             None if !self.desired.create => return Ok(CheckResult::Converged),
             None => {
-                let missing_parents = self.count_missing_parents()?;
+                self.check_creatable()?;
                 attributes::check_chown(self.path(), self.ids, None)?;
-                self.drifted(
-                    vec![FileDifference::Missing],
-                    FileRepair::Directory { remove_first: false, missing_parents },
-                    None,
-                )?
+                self.drifted(vec![FileDifference::Missing], FileRepair::Directory { remove_first: false }, None)?
             }
             Some(stat) if file_type(&stat) == FileType::Directory => self.check_attributes(stat, Vec::new())?,
             Some(stat) if !self.desired.options.replace => return self.check_attributes(stat, Vec::new()),
-            Some(stat) => self.replace_wrong_type(&stat, "a directory", |_| FileRepair::Directory {
-                remove_first: true,
-                missing_parents: 0,
-            })?,
+            Some(stat) => {
+                self.replace_wrong_type(&stat, "a directory", |_| FileRepair::Directory { remove_first: true })?
+            }
         };
         if is_tree { self.check_members(check, source) } else { Ok(check) }
     }
@@ -431,7 +471,7 @@ impl FileCheck<'_> {
         match self.forecast {
             PathForecast::Present => {}
             PathForecast::NewParent => return Ok(None),
-            PathForecast::NewAncestor => return Err(self.missing_parent_fault()),
+            PathForecast::NewAncestor(_) => return Err(self.missing_parent_fault()),
         }
         match self.parent_dir.stat(self.desired) {
             Ok(stat) if file_type(&stat) == FileType::Directory => {
@@ -470,16 +510,23 @@ impl FileCheck<'_> {
         }
     }
 
+    fn creates_parents(&self) -> bool {
+        self.desired.options.parents
+            || (self.desired.recurse && matches!(self.desired.entry_type, DesiredType::Directory(_)))
+    }
+
+    /// Fails if a missing entry needs a parent directory in which it cannot be created.
+    fn check_creatable(&self) -> Result<(), Fault> {
+        if self.creates_parents() { Ok(()) } else { self.check_parent().map(drop) }
+    }
+
     /// The number of missing parent directories that the repair would create.
     fn count_missing_parents(&self) -> Result<usize, Fault> {
-        if !self.desired.recurse {
-            self.check_parent()?;
-            return Ok(0);
+        match self.forecast {
+            PathForecast::Present => parent_dir::count_missing_parents(self.desired),
+            PathForecast::NewParent => Ok(0),
+            PathForecast::NewAncestor(missing) => Ok(missing),
         }
-        if self.forecast != PathForecast::Present {
-            return Ok(0);
-        }
-        parent_dir::count_missing_parents(self.desired)
     }
 }
 

@@ -10,6 +10,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::fs::FileType;
+
 use crate::kind::{
     self, BuildContext, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations, StateDetails,
 };
@@ -177,9 +179,19 @@ fn contradicting_option(options: &FileOptions, entry_type: &DesiredType, force: 
             "keep_directories",
             "contradicts `state: absent` with force or with a slash at the end of path, which removes a directory",
         ),
-        _ => return None,
+        _ => return options.security.as_ref()?.type_problem(certain_type(options, entry_type)?),
     };
     Some(ParamProblem::new(field, why))
+}
+
+/// The type of the entry, if the parameters decide it.
+fn certain_type(options: &FileOptions, entry_type: &DesiredType) -> Option<FileType> {
+    match entry_type {
+        DesiredType::Directory(_) => Some(FileType::Directory),
+        DesiredType::Link(_) => Some(FileType::Symlink),
+        DesiredType::File(contents) if contents.is_managed() && !options.any_type => Some(FileType::RegularFile),
+        DesiredType::File(_) | DesiredType::Absent { .. } => None,
+    }
 }
 
 /// Warnings about options without an effect. A path that is removed gets none, so that changing `state` is enough.
@@ -197,11 +209,16 @@ fn useless_options(desired: &FileSpec, purge: bool) -> Vec<ParamProblem> {
         ("directory_mode", options.directory_mode.is_some() && !may_be_directory, "path is not a directory"),
         ("keep_directories", options.keep_directories && !purge, "it needs purge or `state: absent`"),
         ("ignore", !options.ignore.is_empty() && !recurses, no_members),
+        ("parents", options.parents && !desired.create, "nothing is created without `state: exists`"),
         ("depth", options.depth.is_some() && !recurses, no_members),
         ("source_modes", !options.source_modes && entry_type.sources().next().is_none(), "nothing is copied"),
     ];
     let useless = candidates.into_iter().filter(|(_, is_useless, _)| *is_useless);
-    useless.map(|(field, _, why)| ParamProblem::new(field, format!("ignored: {why}"))).collect()
+    let useless = useless.map(|(field, _, why)| ParamProblem::new(field, format!("ignored: {why}")));
+    // Without any other work for `recurse`, its author expects these to reach the members.
+    let is_misread = recurses && !desired.is_tree() && options.security.is_some();
+    let why = "ACLs and labels are set on the directory alone; for missing directories, write `parents`";
+    useless.chain(is_misread.then(|| ParamProblem::new("recurse", why))).collect()
 }
 
 fn parse_check(params: &mut Params, entry_type: &DesiredType) -> Result<Option<CheckCommand>, Vec<ParamProblem>> {
@@ -431,7 +448,8 @@ impl StateDetails for FileSpec {
             ("group", account(&self.group, false)),
             ("gid", account(&self.group, true)),
         ];
-        parts.into_iter().filter_map(|(part, value)| Some((part, value?))).collect()
+        let security = self.options.security.iter().flat_map(|security| security.decisions());
+        parts.into_iter().filter_map(|(part, value)| Some((part, value?))).chain(security).collect()
     }
 }
 
@@ -443,6 +461,7 @@ impl FileSpec {
         wants.extend(self.entry_type.sources().map(|source| DependencyKey::Path(source.to_path_buf())));
         wants.extend(self.owner.iter().cloned().map(DependencyKey::User));
         wants.extend(self.group.iter().cloned().map(DependencyKey::Group));
+        wants.extend(self.options.security.iter().flat_map(|security| security.accounts()));
         let link_target = match &self.entry_type {
             DesiredType::Link(target) => Some(target),
             _ => None,

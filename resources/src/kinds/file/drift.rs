@@ -18,8 +18,10 @@ use crate::kinds::file::attributes::{self, OwnerIds, executable_as, file_type, k
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::parent_dir::ParentDir;
+use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::system::accounts::Accounts;
+use crate::system::files::security::SecurityAttribute;
 
 /// The desired permission bits of an existing file, once it has the desired owners.
 pub(super) fn wanted_bits(desired: &FileSpec, ids: OwnerIds, stat: &Stat) -> u32 {
@@ -78,6 +80,9 @@ const MEMBERS_SHOWN_MAX: usize = 3;
 pub(crate) struct FileDrift {
     pub(super) desired: Arc<FileSpec>,
     pub(super) ids: OwnerIds,
+    pub(super) security: Option<Arc<WantedSecurity>>,
+    /// How many directories above the path the repair creates.
+    pub(super) missing_parents: usize,
     pub(super) differences: Vec<FileDifference>,
     pub(super) repair: FileRepair,
     /// The present entry; `None` if there is none.
@@ -100,6 +105,7 @@ pub(super) enum FileDifference {
     Mode { actual: u32, wanted: u32 },
     Owner { actual: String, wanted: String },
     Group { actual: String, wanted: String },
+    Security { attribute: SecurityAttribute, actual: String, wanted: String },
 }
 
 /// The kind of repair.
@@ -109,8 +115,8 @@ pub(super) enum FileRepair {
     Write { remove_first: bool, length: u64 },
     /// Create a symbolic link.
     Link { remove_first: bool },
-    /// Create a directory, and this many missing parent directories.
-    Directory { remove_first: bool, missing_parents: usize },
+    /// Create a directory.
+    Directory { remove_first: bool },
     /// Set the owner and mode of the present entry.
     Attributes,
     /// Repair only the members of the directory.
@@ -133,6 +139,10 @@ impl fmt::Display for FileDifference {
             Self::Mode { actual, wanted } => write!(f, "mode is {actual:04o}, wanted {wanted:04o}"),
             Self::Owner { actual, wanted } => write!(f, "owner is {actual}, wanted {wanted}"),
             Self::Group { actual, wanted } => write!(f, "group is {actual}, wanted {wanted}"),
+            Self::Security { attribute, actual, wanted } => {
+                let verb = if *attribute == SecurityAttribute::Capabilities { "are" } else { "is" };
+                write!(f, "{attribute} {verb} {actual}, wanted {wanted}")
+            }
         }
     }
 }
@@ -177,6 +187,8 @@ impl FileDrift {
         Self {
             desired: Arc::clone(desired),
             ids,
+            security: None,
+            missing_parents: 0,
             differences,
             repair,
             present,
@@ -262,7 +274,7 @@ impl FileDrift {
             && !attributes::has_capability(CapabilitySet::DAC_OVERRIDE)
     }
 
-    fn wanted_type(&self) -> FileType {
+    pub(super) fn wanted_type(&self) -> FileType {
         if let Some(stat) = self.present.as_ref().filter(|_| self.desired.options.keeps_type()) {
             return file_type(stat);
         }
@@ -332,14 +344,10 @@ impl mgmt_engine::resource::Drift for FileDrift {
             FileRepair::Directory { .. } => PlannedEffect::Directory,
             FileRepair::Remove => PlannedEffect::Absent,
         };
-        let missing_parents = match self.repair {
-            FileRepair::Directory { missing_parents, .. } => missing_parents,
-            _ => 0,
-        };
         let parents = path
             .ancestors()
             .skip(1)
-            .take(missing_parents)
+            .take(self.missing_parents)
             .map(|ancestor| (ancestor.to_path_buf(), PlannedEffect::Directory));
         std::iter::once((path.clone(), effect)).chain(parents).collect()
     }

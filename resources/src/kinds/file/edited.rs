@@ -6,6 +6,7 @@
 
 mod crowded;
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
 use std::fs::File as Open;
@@ -18,7 +19,7 @@ use std::sync::atomic::Ordering;
 use mgmt_engine::resource::BoxedFuture;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect,
@@ -43,7 +44,7 @@ use crate::system::paths::remote_mounts;
 use crowded::FileShare;
 
 /// The largest file to edit. Larger files are not edited by lines.
-const EDITED_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const EDITED_BYTES_MAX: u64 = 16 << 20;
 /// How often one repair starts again because another program has changed the file.
 pub(crate) const EDIT_ATTEMPTS_MAX: usize = 20;
 /// The number of locks. Two files that share a lock only wait for each other.
@@ -51,6 +52,25 @@ const EDIT_LOCKS_COUNT: usize = 64;
 
 /// Locks by the hash of a path. Held while a part of a file is changed, from reading to the new version.
 static EDIT_LOCKS: [Mutex<()>; EDIT_LOCKS_COUNT] = [const { Mutex::const_new(()) }; EDIT_LOCKS_COUNT];
+
+fn lock_number(path: &Path) -> usize {
+    let mut hasher = DefaultHasher::new();
+    // Two resources may reach the file by different symbolic links.
+    protected::resolve_parent(path).hash(&mut hasher);
+    usize::try_from(hasher.finish() % EDIT_LOCKS_COUNT as u64).unwrap_or_default()
+}
+
+/// Delays all edits of these files and of their targets, for a kind that lets another program edit them. Cancel safe.
+pub(crate) async fn lock_edits(paths: &[PathBuf]) -> Vec<MutexGuard<'static, ()>> {
+    let number_of = |path: &PathBuf| lock_number(path.canonicalize().as_ref().unwrap_or(path));
+    // In rising order, so that two callers cannot wait for each other.
+    let numbers: BTreeSet<usize> = paths.iter().map(number_of).collect();
+    let mut guards = Vec::new();
+    for number in numbers {
+        guards.push(EDIT_LOCKS[number].lock().await);
+    }
+    guards
+}
 
 /// The desired state of a part of a file.
 pub(crate) trait FileEdit: PartialEq + fmt::Debug + Send + Sync + 'static {
@@ -230,7 +250,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         let may_share = self.share.is_crowded() && desired.check.is_none() && !desired.sensitive;
         let mut queued =
             (may_share && drift.difference.is_some()).then(|| self.share.queue(Box::new(new_version.clone())));
-        let _lock = self.edit_lock().lock().await;
+        let _lock = EDIT_LOCKS[lock_number(&desired.path)].lock().await;
         if drift.difference.is_none() {
             return self.file.apply(drift.file_drift, context).await;
         }
@@ -304,19 +324,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         FileResource { desired: Arc::new(FileSpec { entry_type, ..(*self.file.desired).clone() }), ..self.file.clone() }
     }
 
-    fn edit_lock(&self) -> &'static Mutex<()> {
-        let mut hasher = DefaultHasher::new();
-        // Two resources may reach the file by different symbolic links.
-        protected::resolve_parent(&self.file.desired.path).hash(&mut hasher);
-        let number = hasher.finish() % EDIT_LOCKS_COUNT as u64;
-        &EDIT_LOCKS[usize::try_from(number).unwrap_or_default()]
-    }
-
     async fn read_present(&self, context: &CheckContext) -> Result<PresentText, Fault> {
         match self.file.path_forecast(&context.planned_effects) {
             Err(why) => Ok(PresentText::Unknown(why)),
             Ok(PathForecast::Present) => self.read_file().await.map(PresentText::Known),
-            Ok(PathForecast::NewParent | PathForecast::NewAncestor) => Ok(PresentText::Known(None)),
+            Ok(PathForecast::NewParent | PathForecast::NewAncestor(_)) => Ok(PresentText::Known(None)),
         }
     }
 

@@ -46,6 +46,13 @@ impl<'a> EntryRef<'a> {
         openat(self.dir, self.name, flags, Mode::empty())
     }
 
+    /// Opens the entry with `O_PATH`. Opening a device otherwise can have any effect, from resetting a line to arming a
+    /// watchdog.
+    pub(super) fn open_path(self, extra_flags: OFlags) -> Result<OwnedFd, Fault> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | extra_flags;
+        openat(self.dir, self.name, flags, Mode::empty()).map_err(|error| Fault::path("open", self.path, error))
+    }
+
     /// Opens the entry, which has to be a directory.
     pub(super) fn open_directory(self) -> Result<OwnedFd, Errno> {
         self.open(OFlags::DIRECTORY)

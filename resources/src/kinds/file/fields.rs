@@ -75,6 +75,40 @@ pub(super) static FIELDS: &[ParamInfo] = &[
     field("owner", ParamType::Text, "kept", "The owner: a user name or number. With `symlink`, of the link itself."),
     field("group", ParamType::Text, "kept", "The group: a group name or number. With `symlink`, of the link itself."),
     field(
+        "acl",
+        ParamType::Texts,
+        "kept",
+        "The rights of further users and groups, such as `user:anna:rw` and `group:web:rX`. Other entries are removed; \
+         `[]` removes all.",
+    ),
+    field(
+        "default_acl",
+        ParamType::Texts,
+        "kept",
+        "For a directory: the ACL that new members inherit, written like `acl`. It may also have `user::`, `group::` \
+         and `other::`, which otherwise are kept, or start with the rights of the directory.",
+    ),
+    field(
+        "capabilities",
+        ParamType::Texts,
+        "not managed",
+        "All capabilities of a program, such as `cap_net_bind_service=ep`. A name alone means `=ep`; `[]` removes all.",
+    ),
+    field(
+        "selinux",
+        ParamType::Text,
+        "that of the policy for a new entry; otherwise kept",
+        "The SELinux label: a type such as `httpd_sys_content_t`, `USER:ROLE:TYPE:LEVEL`, or `policy` for the type that \
+         `restorecon` gives. An entry without a label, as on a host without SELinux, is left alone.",
+    ),
+    field(
+        "parents",
+        ParamType::Bool,
+        "false",
+        "Create missing parent directories, with mode 0755 and the agent's user as owner. Existing ones and their \
+         members are not changed.",
+    ),
+    field(
         "recurse",
         ParamType::Bool,
         "false",

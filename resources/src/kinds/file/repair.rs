@@ -33,7 +33,7 @@ use crate::system::files::fsync::SyncDirectory;
 pub(super) fn may_block(drift: &FileDrift) -> bool {
     let (length, subtree) = match drift.repair {
         FileRepair::Write { remove_first, length } => (length, remove_first),
-        FileRepair::Link { remove_first } | FileRepair::Directory { remove_first, .. } => (0, remove_first),
+        FileRepair::Link { remove_first } | FileRepair::Directory { remove_first } => (0, remove_first),
         FileRepair::Remove => (0, drift.replaced_file().is_none()),
         FileRepair::Attributes | FileRepair::Members | FileRepair::Sync => (0, false),
     };
@@ -49,6 +49,9 @@ pub(super) async fn apply_repair(
 ) -> Result<Applied, Fault> {
     let restore_point = &host.safety.restore_point;
     let mut untouched = restore_point.is_open().then(|| restore_point.keep_paths(changed_paths(drift))).transpose()?;
+    if drift.security.is_some() && drift.repair == FileRepair::Attributes {
+        restore_point.keep_security(&attributes_path(&drift.desired))?;
+    }
     let store = host.safety.undo.as_ref();
     let mut may_make_room = true;
     loop {
@@ -80,16 +83,23 @@ fn written_bytes(drift: &FileDrift) -> u64 {
     }
 }
 
+/// The entry that gets the attributes: a managed directory may be behind a link.
+fn attributes_path(desired: &FileSpec) -> PathBuf {
+    let is_behind_link = desired.behind_link.is_some() && desired.path.is_symlink();
+    if is_behind_link { ParentDir::resolved_path(desired) } else { desired.path.clone() }
+}
+
 /// The paths that a repair changes, in that order.
 fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
     let path = &drift.desired.path;
-    let (missing_parents, change) = match drift.repair {
-        FileRepair::Directory { missing_parents, .. } => (missing_parents, Some(PathChange::Entry)),
-        FileRepair::Write { .. } | FileRepair::Link { .. } | FileRepair::Remove => (0, Some(PathChange::Entry)),
-        FileRepair::Attributes => (0, Some(PathChange::Attributes)),
-        FileRepair::Members | FileRepair::Sync => (0, None),
+    let (own, change) = match drift.repair {
+        FileRepair::Attributes => (attributes_path(&drift.desired), Some(PathChange::Attributes)),
+        FileRepair::Members | FileRepair::Sync => (path.clone(), None),
+        FileRepair::Directory { .. } | FileRepair::Write { .. } | FileRepair::Link { .. } | FileRepair::Remove => {
+            (path.clone(), Some(PathChange::Entry))
+        }
     };
-    let own = path.ancestors().take(missing_parents + 1).filter_map(|path| Some((path.to_owned(), change?)));
+    let own = own.ancestors().take(drift.missing_parents + 1).filter_map(|path| Some((path.to_owned(), change?)));
     let mut paths: Vec<_> = own.collect();
     paths.reverse();
     paths.extend(drift.steps.iter().map(|step| match step.action {
@@ -106,12 +116,17 @@ async fn try_repair(
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
-    let parent_dir = match drift.repair {
-        FileRepair::Directory { missing_parents, .. } if missing_parents > 0 => {
-            parent_dir::create_parents(desired, missing_parents, create_parent)?
-        }
-        _ => ParentDir::open(desired)?,
+    let parent_dir = match drift.missing_parents {
+        0 => ParentDir::open(desired)?,
+        missing => parent_dir::create_parents(desired, missing, create_parent)?,
     };
+    // A new directory is synced with its whole file system.
+    if desired.durable && !matches!(drift.repair, FileRepair::Directory { .. }) {
+        for above in desired.parent().ancestors().skip(1).take(drift.missing_parents) {
+            let sync = host.fsync.sync(None, SyncDirectory::Path(above.to_owned()));
+            sync.await.map_err(|error| Fault::path("sync", above, error))?;
+        }
+    }
     if !desired.slow {
         stale_temp::clean_directory(desired.parent(), || parent_dir.directory(desired));
     }
@@ -120,8 +135,8 @@ async fn try_repair(
             write_file(host, drift, parent_dir, remove_first, undo, context).await
         }
         FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, undo, context).await,
-        FileRepair::Directory { remove_first, missing_parents } => {
-            repair_directory(host, drift, parent_dir, (remove_first, missing_parents), undo, context).await
+        FileRepair::Directory { remove_first } => {
+            repair_directory(host, drift, parent_dir, remove_first, undo, context).await
         }
         FileRepair::Members => repair_members_only(host, drift, parent_dir, undo, context).await,
         FileRepair::Attributes => repair_attributes(host, drift, parent_dir, undo, context).await,
@@ -176,6 +191,10 @@ async fn write_file(
     // On another file system, the old version has to be durable before its replacement is.
     undo.finish_in_batch(&host.fsync).await;
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
+    let is_about_contents = |it: &FileDifference| matches!(it, FileDifference::Contents);
+    if drift.security.is_some() && replaces.is_some() && !drift.differences.iter().any(is_about_contents) {
+        return Ok(Applied::changed(attributes_change_text(drift)));
+    }
     let verb = if drift.present.is_none() { "created" } else { "content replaced" };
     Ok(Applied::changed(format!("{verb}, {length} bytes")))
 }
@@ -194,7 +213,13 @@ fn with_version<T>(drift: &FileDrift, write: impl FnOnce(&NewFileVersion<'_>) ->
     };
     let replaces = drift.replaced_file();
     let ids = replaces.map_or(drift.ids, |stat| drift.ids.or_present(stat));
-    write(&NewFileVersion { stream: stream.as_ref(), mode: drift.final_bits(), ids, replaces })
+    write(&NewFileVersion {
+        stream: stream.as_ref(),
+        mode: drift.final_bits(),
+        ids,
+        security: drift.security.as_deref(),
+        replaces,
+    })
 }
 
 fn warn_of_open_copy(drift: &FileDrift) {
@@ -226,6 +251,14 @@ async fn write_link(
         _ => drift.ids,
     };
     let mut temporary = TempFile::link(entry, target, ids)?;
+    if let Some(security) = &drift.security {
+        attributes::repair(
+            EntryRef { name: &temporary.name, ..entry },
+            ids,
+            Some(security),
+            attributes::permission_bits,
+        )?;
+    }
     if remove_first {
         remove_present(host, desired, &parent_dir, undo, &context.stop)?;
     }
@@ -242,7 +275,7 @@ async fn repair_directory(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
-    (remove_first, missing_parents): (bool, usize),
+    remove_first: bool,
     undo: &UndoChange<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
@@ -250,9 +283,9 @@ async fn repair_directory(
     if remove_first {
         remove_present(host, desired, &parent_dir, undo, &context.stop)?;
     }
-    create_directory(parent_dir.entry_or_fault(desired)?, drift.ids, drift.final_bits())?;
+    create_directory(parent_dir.entry_or_fault(desired)?, drift)?;
     let members = repair_members(host, drift, &parent_dir, undo, context)?;
-    match missing_parents > 0 || members > 0 {
+    match drift.missing_parents > 0 || members > 0 {
         true => sync_members(host, desired, parent_dir).await?,
         false => {
             let managed_dir = if desired.durable { Some(open_managed_dir(desired, &parent_dir)?) } else { None };
@@ -283,7 +316,7 @@ async fn repair_attributes(
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
-    let file = attributes::repair(parent_dir.entry_or_fault(desired)?, drift.ids, |stat| {
+    let file = attributes::repair(parent_dir.entry_or_fault(desired)?, drift.ids, drift.security.as_deref(), |stat| {
         wanted_bits(desired, drift.ids, stat)
     })?;
     if !drift.steps.is_empty() {
@@ -300,6 +333,7 @@ fn attributes_change_text(drift: &FileDrift) -> Cow<'static, str> {
         FileDifference::Mode { wanted, .. } => Some(format!("mode set to {wanted:04o}")),
         FileDifference::Owner { wanted, .. } => Some(format!("owner set to {wanted}")),
         FileDifference::Group { wanted, .. } => Some(format!("group set to {wanted}")),
+        FileDifference::Security { attribute, wanted, .. } => Some(format!("{attribute} set to {wanted}")),
         _ => None,
     });
     parts.collect::<Vec<_>>().join(", ").into()
@@ -365,21 +399,22 @@ fn remove_present(
 /// Creates a parent directory. If another program has just created it, it is left as it is.
 fn create_parent(entry: EntryRef<'_>) -> Result<(), Fault> {
     match entry.create_directory(Mode::from_raw_mode(DIRECTORY_MODE))? {
-        Ok(()) => attributes::repair_directory(entry, OwnerIds::default(), DIRECTORY_MODE),
+        Ok(()) => attributes::repair_directory(entry, OwnerIds::default(), None, DIRECTORY_MODE),
         Err(Errno::EXIST) => Ok(()),
         Err(error) => Err(Fault::path("create", entry.path, error)),
     }
 }
 
 /// Creates a directory regardless of the umask, or takes over one that another program has just created.
-fn create_directory(entry: EntryRef<'_>, ids: OwnerIds, mode: u32) -> Result<(), Fault> {
-    // Until the directory has its owner, no other user may enter it.
-    let initial_mode = if ids.is_empty() { mode } else { 0o700 };
+fn create_directory(entry: EntryRef<'_>, drift: &FileDrift) -> Result<(), Fault> {
+    let (ids, security, mode) = (drift.ids, drift.security.as_deref(), drift.final_bits());
+    // Until the directory has its owner and ACL, no other user may enter it.
+    let initial_mode = if ids.is_empty() && security.is_none() { mode } else { 0o700 };
     match entry.create_directory(Mode::from_raw_mode(initial_mode))? {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(Fault::path("create", entry.path, error)),
     }
-    attributes::repair_directory(entry, ids, mode)
+    attributes::repair_directory(entry, ids, security, mode)
 }
 
 fn repair_members(

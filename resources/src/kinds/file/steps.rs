@@ -93,21 +93,22 @@ fn apply_step(
             Err(error) => Err(Fault::path("remove", path, error)),
         },
         TreeAction::Remove => remove(directory, name, path, undo, stop),
-        TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, |_| *mode).map(drop),
+        TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, None, |_| *mode).map(drop),
         TreeAction::Directory(mode) => {
             remove_old()?;
             match entry.create_directory(Mode::RWXU)? {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(Fault::path("create", path, error)),
             }
-            attributes::repair_directory(entry, drift.ids, *mode)
+            attributes::repair_directory(entry, drift.ids, None, *mode)
         }
         TreeAction::Link(target) => put_in_place(TempFile::link(entry, target, drift.ids)?),
         TreeAction::Copy { mode, replaces } => {
             let source = open_source(drift, &step.path)?;
             let stream = ContentStream::Open(&source);
             let ids = replaces.as_ref().map_or(drift.ids, |stat: &Stat| drift.ids.or_present(stat));
-            let version = NewFileVersion { stream: Some(&stream), mode: *mode, ids, replaces: replaces.as_ref() };
+            let version =
+                NewFileVersion { stream: Some(&stream), mode: *mode, ids, security: None, replaces: replaces.as_ref() };
             put_in_place(write_copy(entry, &version, keep_good, stop)?)
         }
     }

@@ -7,7 +7,7 @@
 pub(super) mod unnamed;
 
 use std::fs::File;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
@@ -21,6 +21,7 @@ use mgmt_engine::resource::{Fault, StopSignal};
 use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::entry_ref::EntryRef;
+use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 use crate::kinds::file::stale_temp;
 use crate::safety::undo::change::UndoChange;
 use crate::system::selinux;
@@ -31,6 +32,7 @@ pub(super) struct NewFileVersion<'a> {
     /// Final permission bits.
     pub(super) mode: u32,
     pub(super) ids: OwnerIds,
+    pub(super) security: Option<&'a WantedSecurity>,
     /// The regular file that it replaces, whose ACL and extended attributes it keeps.
     pub(super) replaces: Option<&'a Stat>,
 }
@@ -51,7 +53,10 @@ impl NewFileVersion<'_> {
         if self.replaces.is_some() {
             attributes::copy_extended_attributes(entry, file)?;
         }
-        fchmod(file, Mode::from_raw_mode(self.mode)).map_err(|e| Fault::path("set the mode of", entry.path, e))?;
+        let set_mode =
+            |bits| fchmod(file, Mode::from_raw_mode(bits)).map_err(|e| Fault::path("set the mode of", entry.path, e));
+        let secured = SecuredEntry { fd: file.as_fd(), path: entry.path, file_type: FileType::RegularFile };
+        self.security.map_or_else(|| set_mode(self.mode), |security| security.apply(secured, self.mode, set_mode))?;
         Ok(length)
     }
 }

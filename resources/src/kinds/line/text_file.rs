@@ -22,7 +22,7 @@ pub(crate) const CREATE_FILE: ParamInfo =
     field("create", ParamType::Bool, "false", "Create the file if it is missing.");
 
 /// Packages bring most files with lines to edit. A file of one line in their place could do harm.
-const MISSING_FILE: &str = "the file does not exist";
+pub(super) const MISSING_FILE: &str = "the file does not exist";
 
 /// The difference that an edit has found and the change that it has made, for messages. `None`: the part is right.
 pub(crate) type PartChange = Option<(&'static str, &'static str)>;

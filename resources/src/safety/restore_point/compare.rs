@@ -52,7 +52,9 @@ pub(super) fn other_attributes(original: &Path, copy: &Path) -> io::Result<Vec<S
     }
     let (old, new) = (extended_attributes(original)?, extended_attributes(copy)?);
     // A new file gets a label and checksums from the kernel, also where the old one had none.
-    let added = new.keys().filter(|name| !old.contains_key(*name) && !name.starts_with(b"security."));
+    let added = new
+        .keys()
+        .filter(|name| !old.contains_key(*name) && (!name.starts_with(b"security.") || *name == CAPABILITIES));
     let changed = old.keys().filter(|name| old.get(*name) != new.get(*name));
     names.extend(changed.chain(added).map(|name| match &name[..] {
         CAPABILITIES => "capabilities".to_owned(),

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::compare::{has_same_contents, other_attributes};
 use super::entry::EarlierState;
 use super::stamps::{FileStamp, read_stamps};
-use super::{DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX};
+use super::{DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, security};
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
 use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
@@ -78,7 +78,9 @@ impl PathRestorer {
             EarlierState::Copy(path, number) => return self.put_back(path, &self.directory.join(number.to_string())),
             EarlierState::Absent(path) => ignore_missing(self.remove(path, 0))?,
             EarlierState::WithoutTree(path) => ignore_missing(self.remove(path, TREE_DEPTH_MAX))?,
-            EarlierState::Attributes(path, attributes) => ignore_missing(set_attributes(path, *attributes))?,
+            EarlierState::Attributes(path, attributes) => {
+                ignore_missing(set_attributes(&self.directory, path, *attributes))?
+            }
             _ => {}
         }
         Ok(Vec::new())
@@ -186,13 +188,14 @@ impl PathRestorer {
     }
 }
 
-fn set_attributes(path: &Path, [user, group, mode]: [u32; 3]) -> io::Result<()> {
+fn set_attributes(directory: &Path, path: &Path, [user, group, mode]: [u32; 3]) -> io::Result<()> {
     let (parent, name) = open_parent(path)?;
     let entry = match fs::openat(&parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
         Err(Errno::NOTDIR) => return Ok(()),
         result => result?,
     };
     fs::chownat(&entry, "", Some(Uid::from_raw(user)), Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+    security::restore(directory, path, entry.as_fd())?;
     if FileType::from_raw_mode(fs::fstat(&entry)?.st_mode) == FileType::Symlink {
         return Ok(());
     }

@@ -1,6 +1,8 @@
 //! Describes lines of a file by their text, their start or a regular expression, and tells whether the edits of two
 //! resources contradict each other. Must not know what a line means.
 
+pub(crate) mod substitution;
+
 use std::path::PathBuf;
 
 use regex::bytes::{Regex, RegexBuilder};
@@ -38,10 +40,7 @@ impl LinePattern {
     pub fn expression(text: &str) -> Result<Self, String> {
         // Files may have any encoding, so that an expression matches bytes.
         let expression = RegexBuilder::new(text).unicode(false).build();
-        expression.map(Self::Match).map_err(|error| {
-            let message = error.to_string();
-            message.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
-        })
+        expression.map(Self::Match).map_err(|error| error_line(&error))
     }
 
     /// The same pattern without the special rule for comments.
@@ -70,6 +69,10 @@ impl LinePattern {
         let is_comment = || matches!(line.trim_ascii_start(), [b'#' | b';', ..]);
         self.matches(line) && !(matches!(self, Self::Match(_)) && is_comment())
     }
+}
+
+fn error_line(error: &regex::Error) -> String {
+    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
 /// The lines of a file that a resource keeps there, and those that it removes or replaces.

@@ -63,6 +63,7 @@ pub fn type_text(param_type: ParamType) -> String {
         ParamType::Texts => "List of texts",
         ParamType::Paths => "List of paths",
         ParamType::TextMap => "Map of texts",
+        ParamType::Nested => "Map of any values",
         ParamType::Ignored => "Kept for old files",
         ParamType::Choice([words @ .., last]) if !words.is_empty() => return format!("{} or {last}", words.join(", ")),
         ParamType::Choice(words) => return words.concat(),
@@ -82,6 +83,7 @@ const fn type_name(param_type: ParamType) -> &'static str {
         ParamType::Texts => "texts",
         ParamType::Paths => "paths",
         ParamType::TextMap => "map",
+        ParamType::Nested => "nested",
         ParamType::Ignored => "ignored",
     }
 }

@@ -9,7 +9,7 @@ use mgmt_resources::traits::{Sharing, Subject};
 
 use crate::assemble::collect::{CollectItem, SETUID};
 
-/// File parameters that are always accepted.
+/// File parameters that are always accepted. ACLs, capabilities and labels give rights, as an owner does, and need `allow`.
 const ACCEPTED_PARAMETERS: [&str; 9] =
     ["path", "dirname", "basename", "content", "encoding", "state", "mode", "replace", "keep_directories"];
 /// File parameters that cannot be dropped without changing the meaning of the file. It is skipped if one is not

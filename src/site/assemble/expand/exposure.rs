@@ -12,7 +12,7 @@ use super::output::ExpandedItem;
 use crate::jinja::{Datum, Marks};
 
 /// The parameters that are written into the file of their resource.
-const CONTENT_FIELDS: [&str; 6] = ["content", "line", "block", "value", "key", "section"];
+const CONTENT_FIELDS: [&str; 7] = ["content", "line", "block", "replace", "value", "key", "section"];
 
 /// Whether a `mode` lets all users read; `None` if it does not say.
 fn is_public(mode: &Datum) -> Option<bool> {

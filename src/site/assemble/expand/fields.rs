@@ -205,6 +205,11 @@ impl Expander<'_> {
                 datum.with_text(&serde_json::to_string(&datum).expect("texts, numbers, lists and maps are JSON"))
             );
         }
+        if let ItemSection::Resources(info) = item.section
+            && info.fields.iter().any(|field| field.param_type == ParamType::Nested && field.name == key)
+        {
+            return Ok(datum.with_quoted_texts());
+        }
         if !is_path || item.module.directory.as_os_str() == self.input.options.directory.as_os_str() {
             return Ok(datum);
         }

@@ -92,6 +92,21 @@ fn an_export_that_contradicts_an_earlier_resource_is_skipped() {
 }
 
 #[test]
+fn an_export_brings_acls_capabilities_labels_and_parents_only_with_allow() {
+    let file = json!({"path": "/x/f", "content": "a", "state": "exists", "acl": ["u:a:rw"], "default_acl": [],
+        "capabilities": ["cap_setuid"], "selinux": "bin_t", "parents": true});
+    for (allow, dropped) in [
+        ("owner, setuid", "acl capabilities default_acl parents selinux"),
+        ("acl, parents", "capabilities default_acl selinux"),
+    ] {
+        let graph = format!("collect: [{{kind: file, pattern: /p/, hosts: [b], allow: [{allow}]}}]");
+        let assembled = assemble(&graph, &[export("b", "file", "f", &file)]);
+        let dropped = Vec::from_iter(dropped.split(' ').map(|field| format!("{field} is not allowed")));
+        assert_eq!(assembled.exchange.collected[0].dropped_parameters, dropped);
+    }
+}
+
+#[test]
 fn values_of_other_hosts_that_contradict_the_graph_wait() {
     let collect = "collect: [{key: x, as: x}]\n";
     for resource in [

@@ -120,7 +120,9 @@ fn take_params(params: &mut Params, info: &KindInfo) -> TakenParams {
         let name = field.name;
         let value = match field.param_type {
             _ if !params.has(name) => return None,
-            ParamType::Text | ParamType::Path | ParamType::Choice(_) => ParamValue::Text(params.text(name)?),
+            ParamType::Text | ParamType::Path | ParamType::Choice(_) | ParamType::Nested => {
+                ParamValue::Text(params.text(name)?)
+            }
             ParamType::Bool => ParamValue::Bool(params.bool(name)?),
             ParamType::Count => ParamValue::Count(params.count(name)?),
             ParamType::Seconds => ParamValue::Seconds(params.seconds(name)?),

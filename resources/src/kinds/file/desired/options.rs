@@ -1,10 +1,12 @@
-//! The parameters that narrow what a file resource changes: which entries it keeps, and how far recursion goes. Pure.
+//! The parameters that few file resources have: which entries they keep, how far they reach, and further attributes. Pure.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::kind::{ParamProblem, Params};
 use crate::kinds::file::desired::ignore::IgnoredMembers;
 use crate::kinds::file::modes::FileMode;
+use crate::kinds::file::security::SecuritySpec;
 
 /// The values of the parameters with the same names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +19,9 @@ pub(in crate::kinds::file) struct FileOptions {
     pub(in crate::kinds::file) directory_mode: Option<FileMode>,
     pub(in crate::kinds::file) depth: Option<u64>,
     pub(in crate::kinds::file) ignore: IgnoredMembers,
+    pub(in crate::kinds::file) parents: bool,
+    /// `acl`, `default_acl`, `capabilities` and `selinux`.
+    pub(in crate::kinds::file) security: Option<Arc<SecuritySpec>>,
 }
 
 impl Default for FileOptions {
@@ -30,6 +35,8 @@ impl Default for FileOptions {
             directory_mode: None,
             depth: None,
             ignore: IgnoredMembers::default(),
+            parents: false,
+            security: None,
         }
     }
 }
@@ -52,6 +59,8 @@ impl FileOptions {
             directory_mode: parse_mode(params, "directory_mode", problems),
             depth: params.count("depth"),
             ignore: IgnoredMembers::parse(&params.texts("ignore"), path, problems, warnings),
+            parents: params.bool("parents").unwrap_or(default.parents),
+            security: SecuritySpec::parse(params, problems),
         }
     }
 

@@ -1,0 +1,157 @@
+//! `ansible`: one call of a module of the Ansible that the user has installed. Nothing of Ansible is part of mgmt.
+
+mod installation;
+mod modules;
+mod paths;
+mod resident;
+mod task;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use crate::host::HostRef;
+use crate::kind::{
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+};
+use crate::system::polls::USUAL_POLL;
+use crate::traits::{Identity, KindTraits};
+
+use paths::CallPaths;
+use task::{AnsibleTask, SharedCallHistory, plugin_refusal};
+
+/// A year, which keeps every deadline within the range of the clock.
+const SECONDS_MAX: f64 = 365.0 * 86400.0;
+/// By these, the packages `ansible` and `ansible-core` are found before they are installed.
+const PACKAGE_PATHS: [&str; 2] = ["/usr/bin/ansible", "/usr/bin/ansible-core"];
+
+/// The kind's table entry.
+pub static INFO: KindInfo = KindInfo {
+    name: "ansible",
+    traits: KindTraits { identity: Identity::Label, private_fields: &["args", "env"], ..KindTraits::CAUTIOUS },
+    summary: "keeps the state that a module of the installed Ansible describes",
+    notes: "\
+For things that mgmt has no kind for. `module` and `args` are those of a task, and values mean what they mean in a
+playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt.
+
+The check is the module's check mode, also in `mgmt plan`. A module without one is refused. So is a module that needs an
+action plug-in, such as `copy` or `service`: the message names the kind to use. After a change, the module is asked
+again. If it reports a change every time, as `file` does with `state: touch`, the resource fails, and the module is not
+run again until the resource changes or the agent restarts. A change cannot be undone when a deploy goes back. A plan is
+only as true as the check mode, and a few modules create an empty file even in that mode.
+
+Ansible has to be on the host, from a package, pip or pipx. mgmt uses the Python of the program `ansible` in
+`~/.local/bin`, `/usr/local/bin` or `/usr/bin`, and waits for a `pkg` of the same graph. Modules find the libraries of
+that Python, and those of the host's packages. Collections and your own modules are found in Ansible's usual places, or
+by `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
+
+Calls run one at a time, as in a playbook, so two of them never edit a file at once. Their order is that of the edges,
+not of the graph file. One Python process forks for each call, and ends after ten seconds without work.
+
+Arguments reach the module through a pipe, and it does not log them. Its errors and warnings may quote them, except for
+passwords and for secrets of the graph; `sensitive: true` hides those messages.
+
+Watches the arguments `path` and `dest`, the files of common modules such as `pamd`, and `watchfiles`. It always polls
+too, because no module says what it reads. A refresh does nothing.",
+    example: "\
+resources:
+  pkg:
+  - name: ansible
+  ansible:
+  - name: open-files
+    module: community.general.pam_limits
+    args:
+      domain: www-data
+      limit_type: soft
+      limit_item: nofile
+      value: '8192'
+",
+    fields: &[
+        field("module", ParamType::Text, "", "Required. A full name such as `community.general.pamd`, or a short one."),
+        field("args", ParamType::Nested, "", "The arguments of the module. A relative path in them starts at `/`."),
+        field("user", ParamType::Text, "the agent's user", "Run the module as this user, like `become_user`."),
+        field("env", ParamType::TextMap, "", "Environment variables for the module and its commands."),
+        field(
+            "watchfiles",
+            ParamType::Paths,
+            "",
+            "Further files whose change leads to a check. A slash at the end includes the members of a directory.",
+        ),
+        field("poll", ParamType::Seconds, "300", "The time between two checks without an event."),
+        field("timeout", ParamType::Seconds, "60 for a check, 600 for a change", "A call that takes longer is killed."),
+        field(
+            "python",
+            ParamType::Path,
+            "that of the program `ansible`",
+            "The Python in which Ansible is installed, such as `/opt/ansible/bin/python`.",
+        ),
+    ],
+    build,
+};
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let module = params.text("module").unwrap_or_default();
+    let mut problems = Vec::from_iter(module_problem(&module).map(|why| ParamProblem::new("module", why)));
+    let args = params.text("args").unwrap_or_else(|| "{}".to_owned());
+    let arguments: Map<String, Value> =
+        serde_json::from_str(&args).map_err(|error| vec![ParamProblem::new("args", error.to_string())])?;
+    if arguments.keys().any(|key| key.starts_with("_ansible_")) {
+        problems.push(ParamProblem::new("args", "a key that starts with _ansible_ is set by mgmt: remove it"));
+    }
+    let env = params.map("env");
+    if env.iter().any(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')) {
+        problems.push(ParamProblem::new("env", "a name is empty or contains =, or a text contains a zero byte"));
+    }
+    let task = AnsibleTask {
+        paths: Arc::new(CallPaths::new(&module, &arguments, params.texts("watchfiles"))),
+        module,
+        args,
+        env,
+        user: params.non_empty_text("user"),
+        python: params.non_empty_text("python").map(PathBuf::from),
+        poll: parse_time(params, "poll", &mut problems).unwrap_or(USUAL_POLL),
+        timeout: parse_time(params, "timeout", &mut problems),
+        sensitive: context.sensitive,
+        host: HostRef(Arc::clone(context.host)),
+        history: SharedCallHistory::default(),
+    };
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    Ok(BuiltResource { relations: relations(&task, &arguments), resource: Arc::new(task), warnings: Vec::new() })
+}
+
+fn module_problem(module: &str) -> Option<String> {
+    let is_word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    match module.split('.').count() {
+        _ if module.is_empty() => Some("is required: a name such as community.general.pamd".to_owned()),
+        1 | 3.. if module.split('.').all(is_word) => modules::replacing_kind(module).map(|_| plugin_refusal(module)),
+        _ => Some("expected a name such as community.general.pamd; its arguments belong into `args`".to_owned()),
+    }
+}
+
+fn parse_time(params: &mut Params, field: &'static str, problems: &mut Vec<ParamProblem>) -> Option<Duration> {
+    let seconds = params.seconds(field)?;
+    if seconds < 1.0 {
+        problems.push(ParamProblem::new(field, "has to be at least 1 second"));
+    }
+    Some(Duration::from_secs_f64(seconds.min(SECONDS_MAX)))
+}
+
+fn relations(task: &AnsibleTask, arguments: &Map<String, Value>) -> ResourceRelations {
+    let text = |key: &str| Some(arguments.get(key)?.as_str()?.to_owned());
+    let mut wants = Vec::from(PACKAGE_PATHS.map(|path| DependencyKey::PackageOf(path.into())));
+    for path in task.paths.read().iter().chain(&task.python) {
+        wants.extend([DependencyKey::Path(path.clone()), DependencyKey::NearestParent(path.clone())]);
+    }
+    wants.extend([task.user.clone(), text("owner"), text("user")].into_iter().flatten().map(DependencyKey::User));
+    wants.extend(text("group").map(DependencyKey::Group));
+    ResourceRelations {
+        wants,
+        also_writes: task.paths.written.clone(),
+        only_polled: !task.paths.has_watches(),
+        ..ResourceRelations::default()
+    }
+}

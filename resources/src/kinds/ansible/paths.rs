@@ -1,0 +1,95 @@
+//! The paths of one call: which are watched, what a plan can know about them, and whether they have changed.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use mgmt_engine::resource::{Fault, PlannedEffect, PlannedEffects, Signal};
+use serde_json::{Map, Value};
+
+use super::modules::{PathCoverage, paths_of};
+use crate::system::files::paths_in;
+use crate::system::paths::normalize_path;
+use crate::system::watches::{FileWatchGuard, FileWatches};
+
+/// The inode, size and change time of each watched entry, and of its target.
+pub(super) type PathVersions = Vec<Option<(u64, u64, i64, i64)>>;
+
+#[derive(Debug, PartialEq)]
+pub(super) struct CallPaths {
+    /// The paths that the module works on.
+    pub(super) written: Vec<PathBuf>,
+    /// These and `watchfiles`. A slash at the end includes the members.
+    watched: Vec<String>,
+    /// These, and other arguments that are absolute paths, such as `src`.
+    read: Vec<PathBuf>,
+    coverage: PathCoverage,
+    sets_mode: bool,
+}
+
+impl CallPaths {
+    pub(super) fn new(module: &str, args: &Map<String, Value>, watchfiles: Vec<String>) -> Self {
+        let (mut watched, coverage) = paths_of(module, args);
+        let written = watched.iter().map(|path| normalize_path(Path::new(path))).collect();
+        watched.extend(watchfiles);
+        let inputs = args.iter().filter(|(key, _)| *key == "src" || key.ends_with("_path"));
+        let inputs = inputs.filter_map(|(_, value)| value.as_str()).filter(|text| text.starts_with('/'));
+        let read = watched.iter().map(String::as_str).chain(inputs).map(|path| normalize_path(Path::new(path)));
+        Self { written, read: read.collect(), watched, coverage, sets_mode: args.contains_key("mode") }
+    }
+
+    pub(super) fn read(&self) -> &[PathBuf] {
+        &self.read
+    }
+
+    pub(super) fn has_watches(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    pub(super) fn watch(&self, watches: &FileWatches, signal: &Signal) -> Result<Vec<FileWatchGuard>, Fault> {
+        let watch = |path: &String| match path.ends_with('/') {
+            true => watches.watch_parts(Path::new(path), signal),
+            false => watches.watch_target(Path::new(path), signal),
+        };
+        self.watched.iter().map(watch).collect()
+    }
+
+    /// May block.
+    pub(super) fn versions(&self) -> PathVersions {
+        let directories = self.watched.iter().filter(|path| path.ends_with('/'));
+        let members = directories.flat_map(|path| paths_in(Path::new(path)).unwrap_or_default());
+        let paths = self.watched.iter().map(PathBuf::from).chain(members);
+        let entries = paths.flat_map(|path| [path.symlink_metadata().ok(), path.metadata().ok()]);
+        entries.map(|entry| entry.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
+    }
+
+    /// The resource of a plan after which the module may answer differently.
+    pub(super) fn changed_by<'p>(&self, planned: &'p PlannedEffects) -> Option<&'p str> {
+        match self.coverage {
+            PathCoverage::Complete => self.read.iter().find_map(|path| planned_change(planned, path)),
+            PathCoverage::Partial => planned_change(planned, Path::new("/")),
+        }
+    }
+
+    /// May block.
+    pub(super) fn effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        // Modules create missing directories, and follow links.
+        let reach = |path: &PathBuf| {
+            let first_missing = path.ancestors().take_while(|above| !above.exists()).last();
+            [Some(first_missing.unwrap_or(path).to_owned()), path.canonicalize().ok()]
+        };
+        let anywhere = (self.coverage == PathCoverage::Partial).then(|| PathBuf::from("/"));
+        let paths = self.written.iter().flat_map(reach).flatten().chain(anywhere);
+        paths.map(|path| (path, PlannedEffect::Anything)).collect()
+    }
+
+    /// Whether the module's diff is that of files which all users may read, also afterwards. May block.
+    pub(super) fn are_public(&self) -> bool {
+        let is_public = |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o004 != 0);
+        self.coverage == PathCoverage::Complete && !self.sets_mode && self.written.iter().all(is_public)
+    }
+}
+
+/// The resource of a plan that would change this path, or something below it.
+pub(super) fn planned_change<'p>(planned: &'p PlannedEffects, path: &Path) -> Option<&'p str> {
+    planned.effect_on(path).or_else(|| planned.effect_below(path)).map(|(_, _, resource)| resource)
+}

@@ -1,0 +1,89 @@
+//! `match` with `replace`: replaces every match in a file, or between two of its lines. Pure.
+//!
+//! A result counts only if a second pass leaves it alone. Each write is an event, so the agent would otherwise repeat
+//! the replacement until the file is huge, or empty.
+
+use std::ops::Range;
+
+use mgmt_engine::resource::Fault;
+
+use crate::kinds::file::edited::{EDITED_BYTES_MAX, EditedVersion, FileEdit};
+use crate::kinds::line::encoding::TextEncoding;
+use crate::kinds::line::text_file::MISSING_FILE;
+use crate::system::lines::TextLines;
+use crate::system::lines::pattern::substitution::Substitution;
+
+#[derive(Debug, PartialEq)]
+pub(super) struct ReplaceEdit {
+    pub(super) substitution: Substitution,
+    pub(super) below: Option<String>,
+    pub(super) above: Option<String>,
+}
+
+impl FileEdit for ReplaceEdit {
+    fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
+        let before = before.ok_or_else(|| Fault::missing(MISSING_FILE))?;
+        let encoding = TextEncoding::detect(before);
+        let text = encoding.decode(before)?;
+        let after = self.replace(&text)?;
+        if after == *text {
+            return Ok(None);
+        }
+        if self.replace(&after).as_ref() != Ok(&after) {
+            return Err(Fault::new(
+                "the replacement would never settle, because it changes its own result again; nothing was written. \
+                 Let `match` cover the whole value, such as '^Port .*$'",
+            ));
+        }
+        if str::from_utf8(&text).is_ok() && str::from_utf8(&after).is_err() {
+            return Err(Fault::new("the replacement would split a character: a dot in `match` is one byte"));
+        }
+        Ok(Some(EditedVersion { after: encoding.encode(after), difference: "text differs", change: "text replaced" }))
+    }
+}
+
+impl ReplaceEdit {
+    fn replace(&self, text: &[u8]) -> Result<Vec<u8>, Fault> {
+        let Range { start, end } = self.region(text)?;
+        let region = &text[start..end];
+        let room = usize::try_from(EDITED_BYTES_MAX).unwrap_or(usize::MAX).saturating_sub(text.len() - region.len());
+        let has_crlf = text.contains(&b'\n') && lines_of(text).all(|it| it.ends_with(b"\r\n") || !it.ends_with(b"\n"));
+        let replaced = if has_crlf {
+            let replaced = self.substitution.apply(&with_line_ends(region, b"\n"), room);
+            replaced.map(|text| with_line_ends(&text, b"\r\n"))
+        } else {
+            self.substitution.apply(region, room)
+        };
+        let too_large = || Fault::new(format!("the result would be larger than {} MiB", EDITED_BYTES_MAX >> 20));
+        Ok([&text[..start], &replaced.ok_or_else(too_large)?, &text[end..]].concat())
+    }
+
+    /// The bytes between the line `below` and the next line `above`.
+    fn region(&self, text: &[u8]) -> Result<Range<usize>, Fault> {
+        let missing = || Fault::new("the file does not have the line that `below` names");
+        let below = self.below.as_ref().map(|line| find_line(text, line).ok_or_else(missing)).transpose()?;
+        let start = below.map_or(0, |line| line.end);
+        let above = self.above.as_ref().and_then(|line| find_line(&text[start..], line));
+        Ok(start..above.map_or(text.len(), |line| start + line.start))
+    }
+}
+
+fn lines_of(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split_inclusive(|byte| *byte == b'\n')
+}
+
+/// The bytes of the first line that is equal to `wanted`, or else starts with it.
+fn find_line(text: &[u8], wanted: &str) -> Option<Range<usize>> {
+    let (lines, wanted) = (TextLines::parse(text), wanted.as_bytes());
+    let number = lines.find(|line| line == wanted).or_else(|| lines.find(|line| line.starts_with(wanted)))?;
+    let offset = |count| lines_of(text).take(count).map(<[u8]>::len).sum();
+    Some(offset(number)..offset(number + 1))
+}
+
+fn with_line_ends(text: &[u8], ending: &[u8]) -> Vec<u8> {
+    let parts = lines_of(text).flat_map(|line| match line {
+        [body @ .., b'\r', b'\n'] | [body @ .., b'\n'] => [body, ending],
+        _ => [line, &[]],
+    });
+    parts.flatten().copied().collect()
+}

@@ -5,7 +5,6 @@
 //! except for the paths that a purge has to leave alone.
 
 mod attributes;
-mod confined;
 pub(crate) mod contents;
 mod desired;
 mod drift;

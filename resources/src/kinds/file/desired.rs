@@ -1,6 +1,7 @@
 //! The desired state of a path, built from the parameters and checked for contradictions. Pure, except that it looks up
 //! which file systems are remote. This module must not know what is at the path now.
 
+mod confined;
 mod encoding;
 mod ignore;
 pub(super) mod options;
@@ -16,7 +17,6 @@ use crate::kind::{
     self, BuildContext, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations, StateDetails,
 };
 use crate::kinds::check_command::CheckCommand;
-use crate::kinds::file::confined;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;

@@ -130,6 +130,12 @@ impl ParentDir {
     }
 }
 
+/// The entry that gets the attributes: a managed directory may be behind a link.
+pub(super) fn attributes_path(desired: &FileSpec) -> PathBuf {
+    let directory = desired.behind_link.as_ref().and_then(|_| directory_behind_link(&desired.path));
+    directory.unwrap_or_else(|| desired.path.clone())
+}
+
 /// The real path of the directory that a symbolic link at `path` leads to. `None` if there is another entry, or none.
 fn directory_behind_link(path: &Path) -> Option<PathBuf> {
     let leads_to_directory = path.is_symlink() && path.is_dir();

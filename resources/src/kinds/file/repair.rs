@@ -20,7 +20,7 @@ use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_
 use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FileSpec};
 use crate::kinds::file::drift::{FileDifference, FileDrift, FileRepair, wanted_bits};
 use crate::kinds::file::entry_ref::EntryRef;
-use crate::kinds::file::parent_dir::{self, ParentDir};
+use crate::kinds::file::parent_dir::{self, ParentDir, attributes_path};
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
@@ -81,12 +81,6 @@ fn written_bytes(drift: &FileDrift) -> u64 {
         }
         _ => 0,
     }
-}
-
-/// The entry that gets the attributes: a managed directory may be behind a link.
-fn attributes_path(desired: &FileSpec) -> PathBuf {
-    let is_behind_link = desired.behind_link.is_some() && desired.path.is_symlink();
-    if is_behind_link { ParentDir::resolved_path(desired) } else { desired.path.clone() }
 }
 
 /// The paths that a repair changes, in that order.

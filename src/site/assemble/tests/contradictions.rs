@@ -45,7 +45,8 @@ pub(super) fn export(host: &str, kind: &str, name: &str, params: &Value) -> (Str
 }
 
 pub(super) fn collecting_everything() -> String {
-    let items: String = KINDS.iter().map(|info| format!("- {{kind: {}, hosts: ['*']}}\n", info.name)).collect();
+    let shared = KINDS.iter().filter(|info| info.traits.sharing != mgmt_resources::traits::Sharing::Never);
+    let items: String = shared.map(|info| format!("- {{kind: {}, hosts: ['*']}}\n", info.name)).collect();
     format!("{LOCAL}collect:\n{items}")
 }
 

@@ -158,6 +158,8 @@ pub enum DependencyKey {
     /// The package that ships this path, or else the nearest directory above it. Only wanted, never provided. Wanting
     /// [`DependencyKey::NearestParent`] of a path implies it.
     PackageOf(PathBuf),
+    /// A step of the work on packages.
+    PackageStep(PackageStep),
     /// A systemd unit, with its suffix. Provided by the resource that creates it or the package that ships it.
     Unit(String),
     /// The user with this name.
@@ -166,6 +168,35 @@ pub enum DependencyKey {
     Group(String),
     /// The removal of a user from the group with this name. Wanted by the resource that deletes the group.
     MemberRemoval(String),
+}
+
+/// The steps of the work on packages, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PackageStep {
+    /// The sources that can be read without TLS.
+    PlainSources,
+    /// The packages that TLS needs.
+    TlsSupport,
+    /// The other sources.
+    TlsSources,
+    /// The refresh of the lists. It only sets an order: a mirror that is down must not block all repairs.
+    Lists,
+    /// The packages that resources name.
+    Packages,
+}
+
+impl PackageStep {
+    /// What a resource of this step wants.
+    pub(crate) fn earlier(self) -> Vec<DependencyKey> {
+        let steps: &[Self] = match self {
+            Self::PlainSources => &[],
+            Self::TlsSupport => &[Self::PlainSources],
+            Self::TlsSources => &[Self::TlsSupport],
+            Self::Lists => &[Self::PlainSources, Self::TlsSupport, Self::TlsSources],
+            Self::Packages => &[Self::PlainSources, Self::TlsSources, Self::Lists],
+        };
+        steps.iter().copied().map(DependencyKey::PackageStep).collect()
+    }
 }
 
 /// A package and the files that it is known to ship.

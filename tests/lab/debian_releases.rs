@@ -13,7 +13,7 @@ pub(crate) const RELEASE_NEEDS: &[Requirement] =
 
 /// Arguments of `make-root`. Tests share them, because each root takes a minute or two to make.
 const DEBIAN_11: &[&str] = &["bullseye", "cron"];
-const DEBIAN_13: &[&str] = &["trixie", "cron"];
+pub(crate) const DEBIAN_13: &[&str] = &["trixie", "cron"];
 pub(crate) const SID: &[&str] = &["sid", "cron", "dnf5", "rpm", "createrepo-c"];
 
 const SERVE_SCRIPT: &str = include_str!("debian_releases/serve.sh");

@@ -53,6 +53,7 @@ mod masters;
 mod mesh_addresses;
 mod mesh_forming;
 mod other_programs;
+mod package_stories;
 mod packages;
 mod page;
 mod partitions;

@@ -148,7 +148,7 @@ fn packagekit_installs_updates_and_removes() {
 }
 
 /// A host with dnf, from the packages of Debian.
-fn with_dnf() -> SystemdHost {
+pub(crate) fn with_dnf() -> SystemdHost {
     let (host, repository) = (SystemdHost::boot(), tempfile::tempdir().unwrap());
     let at = repository.path().to_str().unwrap();
     script("packagekit-repo", &["debian", at, "dnf", "rpm", "createrepo-c"]);

@@ -103,7 +103,15 @@ const DOORS: &[(&str, &[&str])] = &[
     ("rcgen", &["consensus/src/pki", "resources/src/kinds/download/tests"]),
     ("x509_parser", &["consensus/src/pki"]),
     ("pem", &["consensus/src/pki"]),
-    ("ring", &["consensus/src/pki", "consensus/src/quic", "src/site/jinja/filters/encodings"]),
+    (
+        "ring",
+        &[
+            "resources/src/kinds/pkg_source/openpgp",
+            "consensus/src/pki",
+            "consensus/src/quic",
+            "src/site/jinja/filters/encodings",
+        ],
+    ),
     ("quinn", &["consensus/src/quic"]),
     ("rustls", &["consensus/src/pki/tests", "consensus/src/quic", "resources/src/kinds/download"]),
 ];

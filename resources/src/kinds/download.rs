@@ -5,6 +5,7 @@
 
 mod client;
 pub(crate) mod probe;
+pub(crate) mod remote_file;
 #[cfg(test)]
 mod tests;
 mod url;

@@ -3,24 +3,31 @@
 //! This file knows what is wanted of one package. How packages are checked and changed, and which ones are changed
 //! together, is decided in [`packages`](crate::system::packages).
 
+mod package_file;
+mod settings;
+
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffects, Purpose, Resource, ResourceWatch,
-    Signal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
 
 use crate::host::{HostRef, HostServices};
 use crate::kind::{
-    BuildContext, BuiltResource, KindInfo, PackageFiles, ParamProblem, ParamType, Params, ResourceRelations, field,
+    BuildContext, BuiltResource, DependencyKey, KindInfo, PackageFiles, PackageStep, ParamProblem, ParamType, Params,
+    ResourceRelations, field,
 };
+use crate::kinds::package_work::{drifted, until_stopped};
+use crate::kinds::pkg::package_file::PackageFile;
+use crate::kinds::pkg::settings::PackageSettings;
 use crate::safety::removals::{HeldRemoval, RemovalOwner};
 use crate::system::machine::SystemInfo;
-use crate::system::packages::change::RemovalAllowance;
+use crate::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
 use crate::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
 use crate::system::packages::wanted::WantedPackage;
+use crate::system::packages::{SOURCE_DIRECTORIES, debconf};
 use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.
@@ -30,6 +37,7 @@ pub static INFO: KindInfo = KindInfo {
         subject: Subject::Package,
         paths: MadePaths::Nowhere,
         is_merged: true,
+        private_fields: &["url", "debconf"],
         sharing: Sharing::NamedHosts,
         ..KindTraits::CAUTIOUS
     },
@@ -38,9 +46,9 @@ pub static INFO: KindInfo = KindInfo {
 The name of the resource is the name of the package. For another architecture
 than that of the machine, add it after a colon, as in `libc6:i386`.
 
-With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. mgmt
-does not refresh these lists regularly: `apt-get update` does, by hand or by a timer of the distribution. mgmt
-refreshes them at most once an hour if they lack a package or version.
+With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. A
+`pkg_lists` resource keeps these lists fresh. Without one, mgmt refreshes them only if they lack a package or version, at
+most once an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a source.
 
 With apt, a new or edited package source or key is read before a version is chosen; dnf does that by itself. While a
 source that has changed within the last day cannot be read, `newest` and the installation of a missing package fail,
@@ -57,8 +65,21 @@ package does not wait. With an edge, as in `after: [\"pkg[sudo]\"]`, a resource 
 mgmt uses the package tool of the distribution, apt-get or dnf. On other machines, or with `provider: packagekit`, it
 uses PackageKit over the system bus. apt-get and dnf get the variables `http_proxy`, `https_proxy`, `ftp_proxy`,
 `all_proxy` and `no_proxy` of mgmt, in lower or upper case. No questions are asked, and changed configuration files
-are kept. Recommended packages are installed if the distribution says so. A removed package may leave configuration
-files behind.
+are kept. A removed package may leave configuration files behind. `state: purged` deletes them too, and some packages then
+delete their data. Only the named package is purged, not those that are removed with it.
+
+With `source` or `url`, the package is kept in the version of that file, and its dependencies come from the package
+sources. The file has to contain the package that the resource names. A download is not kept, and is repeated only for a
+repair. If `state` gives the version, the file is not needed while that version is installed.
+
+`hold: true` keeps other programs from upgrading the package. mgmt itself still follows a new version in `state`. Without
+`hold`, a hold that was set by hand is respected.
+
+The answers in `debconf` are stored before the package is installed or upgraded. They do not affect an installed package,
+unless `reconfigure` is set. Passwords are never compared, because packages erase them, and never shown.
+
+`purged`, `hold` and `debconf` need apt. `source`, `url` and `recommends` need apt or dnf. A collected package cannot
+have `source`, `url` or `debconf`.
 
 Packages that depend on a removed one, or that an installed one excludes or makes obsolete, are removed too, with apt
 and with dnf. The log, the events and `mgmt plan` name them. If the graph wants such a package installed, nothing is
@@ -92,13 +113,17 @@ resources:
     state: newest
   - name: telnetd
     state: uninstalled
+  - name: postfix
+    recommends: false
+    debconf:
+      postfix/main_mailer_type: select Local only
 ",
     fields: &[
         field(
             "state",
             ParamType::Text,
             "installed",
-            "`installed` (any version), `uninstalled`, `newest`, or an exact version, also an older one.",
+            "`installed` (any version), `uninstalled`, `purged`, `newest`, or an exact version, also an older one.",
         ),
         field(
             "provider",
@@ -106,6 +131,15 @@ resources:
             "auto",
             "The package tool. `auto` is that of the distribution, or PackageKit if that tool is not supported.",
         ),
+        field("hold", ParamType::Bool, "not managed", "Whether the package is on hold, as with `apt-mark hold`."),
+        field("recommends", ParamType::Bool, "as the host is configured", "Whether the packages that it recommends are installed with it."),
+        field("source", ParamType::Path, "", "A .deb or .rpm file to install."),
+        field("url", ParamType::Text, "", "The address of such a file: http or https."),
+        field("sha256", ParamType::Text, "", "The checksum of that file. Required with `url`."),
+        field("debconf", ParamType::TextMap, "", "Answers by the name of their question, each as `TYPE VALUE`. The types are string, boolean, select, \
+             multiselect, note and password."),
+        field("reconfigure", ParamType::Bool, "false", "Run `dpkg-reconfigure` when the installed package has other answers than `debconf`. That may restart its \
+             service, and replace its configuration."),
     ],
     build,
 };
@@ -113,14 +147,18 @@ resources:
 /// Limits for a name and a version. Longer ones are mistakes.
 const NAME_BYTES_MAX: usize = 200;
 const VERSION_BYTES_MAX: usize = 200;
+/// The packages that sources with https need.
+const TLS_PACKAGES: [&str; 2] = ["ca-certificates", "apt-transport-https"];
 
 #[derive(Debug, PartialEq)]
 struct Pkg {
-    package: String,
-    wanted: DesiredPackageState,
+    package: PackageChange,
+    file: Option<PackageFile>,
+    settings: PackageSettings,
     provider: Provider,
     /// Why PackageKit is used without being asked for: the reason, for error messages.
     unknown_tool: Option<String>,
+    unsupported: Option<ParamProblem>,
     grouped: bool,
     removal_owner: RemovalOwner,
     host: HostRef,
@@ -130,16 +168,11 @@ struct Pkg {
 
 /// What is wrong with the package. It keeps the default planned effects: installing a package may change any path.
 #[derive(Debug, PartialEq, Eq)]
-struct PkgDrift {
-    difference: PackageDrift,
-    /// In a plan: what else the change would do, or what it depends on.
-    remark: Option<String>,
-}
+struct PkgDrift(Vec<String>);
 
 impl fmt::Display for PkgDrift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.difference.fmt(f)?;
-        self.remark.iter().try_for_each(|remark| write!(f, "; {remark}"))
+        f.write_str(&self.0.join("; "))
     }
 }
 
@@ -149,20 +182,30 @@ impl Resource for Pkg {
     type Drift = PkgDrift;
 
     fn installs_package(&self) -> bool {
-        self.wanted != DesiredPackageState::Uninstalled
+        self.package.wanted != DesiredPackageState::Uninstalled
     }
 
     fn runs_last(&self) -> bool {
-        is_own_package(&self.package)
+        is_own_package(&self.package.name)
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let HostServices { packages, watches, .. } = &*self.host;
-        Ok(ResourceWatch::Guard(packages.watch(watches, self.provider, &self.package, &self.wanted, signal)?))
+        let package = packages.watch(watches, self.provider, &self.package.name, &self.package.wanted, signal)?;
+        let answers = self.settings.reconfigures().then_some(Path::new(debconf::DATABASE));
+        let files = self.local_file().into_iter().chain(answers).map(|path| watches.watch_target(path, signal));
+        Ok(ResourceWatch::Guard(Box::new((package, files.collect::<Result<Vec<_>, _>>()?))))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<PkgDrift>, Fault> {
-        let difference = self.host.packages.difference(self.provider, &self.package, &self.wanted).await;
+        if let Some(ParamProblem { field, message, .. }) = &self.unsupported {
+            return Err(Fault::new(format!("its `{field}` {message}")));
+        }
+        let change = match &self.file {
+            Some(file) => file.known_change(&self.package, &self.host, &context.planned_effects).await?,
+            None => self.package.clone(),
+        };
+        let difference = self.host.packages.difference(self.provider, &change.name, &change.wanted).await;
         let difference = difference.map_err(|fault| match &self.unknown_tool {
             Some(tool) => Fault::new(format!("{tool}, and {fault}")),
             None => fault,
@@ -171,7 +214,7 @@ impl Resource for Pkg {
             if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| !self.host.noop) {
                 guard.release(&self.removal_owner.resource);
             }
-            return Ok(CheckResult::Converged);
+            return self.check_settings(&change, context).await;
         };
         if context.purpose == Purpose::Converge {
             if let Some(event) = self.host.safety.commands_wait_for() {
@@ -181,37 +224,86 @@ impl Resource for Pkg {
             if let Some(wait) = self.host.packages.work().await {
                 return Ok(CheckResult::NotReady(wait));
             }
-            return Ok(CheckResult::Drifted(PkgDrift { difference, remark: None }));
+            return Ok(CheckResult::Drifted(PkgDrift(vec![difference.to_string()])));
         }
-        self.forecast(difference, context).await
+        Box::pin(self.forecast(&change, difference, context)).await
     }
 
     async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let summary = tokio::select! {
-            biased;
-            summary = self.change() => summary?,
-            () = context.stop.wait_for(Urgency::Cancel) => {
-                return Err(Fault::new("stopped waiting for the package; a running transaction continues to its end"));
-            }
+        let repair = async {
+            let mut done = Vec::from_iter(match &self.file {
+                Some(file) => self.install_file(file, context).await?,
+                None => self.change(self.package.clone()).await?,
+            });
+            let tool = self.host.packages.maintenance(self.provider);
+            done.extend(self.settings.repair(&self.package, &tool).await?);
+            Ok(if done.is_empty() { Applied::Unchanged } else { Applied::changed(done.join("; ")) })
         };
-        Ok(summary.map_or(Applied::Unchanged, Applied::changed))
+        until_stopped(context, Box::pin(repair)).await
     }
 }
 
+/// Whether the wanted version is that of a file which has not been read.
+fn lacks_version(change: &PackageChange) -> bool {
+    change.origin == PackageOrigin::UnreadFile && change.wanted == DesiredPackageState::Installed
+}
+
 impl Pkg {
+    fn local_file(&self) -> Option<&Path> {
+        self.file.as_ref()?.path()
+    }
+
+    /// The rest of the check, for a package that needs no transaction as far as is known.
+    async fn check_settings(
+        &self,
+        change: &PackageChange,
+        context: &CheckContext,
+    ) -> Result<CheckResult<PkgDrift>, Fault> {
+        let (packages, is_plan) = (&self.host.packages, context.purpose != Purpose::Converge);
+        let mut differences = self.settings.describe(change, &packages.maintenance(self.provider)).await?;
+        if lacks_version(change) {
+            let words = "the version in its file is not known yet".to_owned();
+            if is_plan && differences.is_empty() {
+                return Ok(CheckResult::Unknown(words));
+            }
+            differences.push(words);
+        }
+        if !differences.is_empty() {
+            return drifted(PkgDrift(differences), &self.host, context).await;
+        }
+        if is_plan
+            && change.wanted == DesiredPackageState::Newest
+            && packages.expects_other_versions(&context.planned_effects)
+        {
+            return Ok(CheckResult::Unknown("the package lists would change first".to_owned()));
+        }
+        Ok(CheckResult::Converged)
+    }
+
+    async fn install_file(&self, file: &PackageFile, context: &ApplyContext) -> Result<Option<String>, Fault> {
+        let known = file.known_change(&self.package, &self.host, &Default::default()).await?;
+        if !lacks_version(&known)
+            && self.host.packages.difference(self.provider, &known.name, &known.wanted).await?.is_none()
+        {
+            return Ok(None);
+        }
+        let (change, mut directory) = file.fetch(&self.package, &self.host, &context.stop).await?;
+        // If this future is dropped, the transaction continues and still needs the file.
+        directory.disable_cleanup(true);
+        let result = self.change(change).await;
+        directory.disable_cleanup(false);
+        result
+    }
+
     /// Changes the package, unless that would remove too many others. Returns the summary.
-    async fn change(&self) -> Result<Option<String>, Fault> {
+    async fn change(&self, change: PackageChange) -> Result<Option<String>, Fault> {
         let (guard, owner) = (self.host.safety.removals.as_ref(), &self.removal_owner);
         let mut allowance = RemovalAllowance::default();
         if let Some(guard) = guard {
             (allowance.limit, allowance.accepted) = (guard.limit_for(owner), guard.accepted(&owner.resource));
         }
         let allowance = Arc::new(allowance);
-        let result = self
-            .host
-            .packages
-            .change(self.provider, &self.package, &self.wanted, !self.grouped, Arc::clone(&allowance))
-            .await;
+        let result = self.host.packages.change(self.provider, change, !self.grouped, Arc::clone(&allowance)).await;
         match (guard, &result, allowance.held.get()) {
             (Some(guard), Err(fault), Some(items)) => {
                 return Err(guard.hold(&HeldRemoval {
@@ -227,7 +319,12 @@ impl Pkg {
     }
 
     /// Whether the change would succeed, for a plan.
-    async fn forecast(&self, difference: PackageDrift, context: &CheckContext) -> Result<CheckResult<PkgDrift>, Fault> {
+    async fn forecast(
+        &self,
+        change: &PackageChange,
+        difference: PackageDrift,
+        context: &CheckContext,
+    ) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
         if self.provider != Provider::PackageKit && !rustix::process::geteuid().is_root() {
             return Err(Fault::new(format!("it {difference}, and changing packages needs root")));
@@ -235,81 +332,109 @@ impl Pkg {
         if difference == PackageDrift::SourcesChanged {
             return Ok(CheckResult::Unknown(format!("it {difference}; a run refreshes them first")));
         }
-        let remark = match self.host.packages.forecast(self.provider, &self.package, &self.wanted).await {
-            Ok(removed) => (!removed.is_empty()).then(|| format!("would also remove {}", list_packages(&removed))),
-            Err(error)
-                if error.lists_missing || (error.depends_on_sources && changes_sources(&context.planned_effects)) =>
-            {
-                Some("it has to be in the package lists, which a run refreshes first".to_owned())
+        let (packages, planned) = (&self.host.packages, &context.planned_effects);
+        let mut parts = vec![difference.to_string()];
+        parts.extend(self.settings.purges().then(|| "would be purged".to_owned()));
+        if change.origin == PackageOrigin::UnreadFile {
+            parts.push("its file and its dependencies are checked in the run".to_owned());
+            return Ok(CheckResult::Drifted(PkgDrift(parts)));
+        }
+        let gets_new_lists = packages.expects_other_versions(planned)
+            || packages.maintenance(self.provider).lacks_lists()
+            || SOURCE_DIRECTORIES.iter().any(|path| planned.effect_on(Path::new(path)).is_some());
+        match packages.forecast(self.provider, change).await {
+            Ok(removed) if removed.is_empty() => {}
+            Ok(removed) => parts.push(format!("would also remove {}", list_packages(&removed))),
+            Err(error) if gets_new_lists && (error.depends_on_sources || self.file.is_some()) => {
+                parts.push("that needs new package lists, which a run fetches first".to_owned());
             }
             Err(error) => return Err(error.fault),
-        };
-        Ok(CheckResult::Drifted(PkgDrift { difference, remark }))
+        }
+        Ok(CheckResult::Drifted(PkgDrift(parts)))
     }
-}
 
-/// Directories and files that describe package sources.
-const SOURCES: [&str; 4] = ["/etc/apt", "/etc/yum.repos.d", "/etc/dnf", "/usr/share/keyrings"];
-
-/// Whether another resource of the plan would change the package sources first.
-fn changes_sources(planned: &PlannedEffects) -> bool {
-    SOURCES.iter().map(Path::new).any(|path| planned.effect_on(path).is_some() || planned.effect_below(path).is_some())
+    fn relations(&self) -> ResourceRelations {
+        let name = &self.package.name;
+        let step = if TLS_PACKAGES.contains(&name.as_str()) { PackageStep::TlsSupport } else { PackageStep::Packages };
+        let mut relations = ResourceRelations {
+            exclusive_name: Some(format!("the package {name}")),
+            provides: vec![DependencyKey::PackageStep(step)],
+            ..ResourceRelations::default()
+        };
+        if self.installs_package() {
+            let paths = self.host.packages.files(self.provider, name).into();
+            relations.package = Some(PackageFiles { name: name.clone(), paths });
+            relations.wants = step.earlier();
+            relations.wants.extend(self.file.as_ref().and_then(PackageFile::dependency));
+        }
+        relations
+    }
 }
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut problems = Vec::new();
-    let package = context.original_name.to_owned();
-    problems.extend(package_name_problem(&package).map(|why| ParamProblem::new("name", format!("'{package}' {why}"))));
-    let wanted = parse_state(&params.non_empty_text("state").unwrap_or_else(|| "installed".to_owned()));
-    let provider = params.non_empty_text("provider");
-    let auto = provider.as_deref().is_none_or(|provider| provider == "auto");
-    let provider = match provider.as_deref() {
-        Some("apt") => Provider::Apt,
-        Some("dnf") => Provider::Dnf,
-        Some("packagekit") => Provider::PackageKit,
-        _ => Provider::of(&context.host.system_info),
-    };
-    let wanted = match wanted {
+    let name = context.original_name;
+    problems.extend(package_name_problem(name).map(|why| ParamProblem::new("name", format!("'{name}' {why}"))));
+    let state = params.non_empty_text("state").unwrap_or_else(|| "installed".to_owned());
+    let chosen = params.non_empty_text("provider").filter(|provider| provider != "auto");
+    let provider = Provider::chosen(chosen.as_deref(), &context.host.system_info);
+    let wanted = match parse_state(&state) {
         Ok(DesiredPackageState::Version(version)) if provider == Provider::Dnf && !version.contains('-') => {
-            Ok(DesiredPackageState::AnyRelease(version))
+            DesiredPackageState::AnyRelease(version)
         }
-        wanted => wanted,
-    };
-    let wanted = match wanted {
-        Ok(wanted) if problems.is_empty() => wanted,
-        Ok(_) => return Err(problems),
+        Ok(wanted) => wanted,
         Err(problem) => {
             problems.push(problem);
             return Err(problems);
         }
     };
-    if context.host.is_service && is_own_package(&package) && wanted == DesiredPackageState::Uninstalled {
+    if context.host.is_service && is_own_package(name) && wanted == DesiredPackageState::Uninstalled {
         return Err(vec![ParamProblem::new("state", "the agent cannot uninstall itself: remove the package by hand")]);
     }
-    let unknown_tool = auto.then(|| unknown_tool(&context.host.system_info)).flatten();
-    let package_files = (wanted != DesiredPackageState::Uninstalled).then(|| {
-        let (name, paths) = (package.clone(), context.host.packages.files(provider, &package).into());
-        PackageFiles { name, paths }
-    });
-    let exclusive_name = Some(format!("the package {package}"));
-    let host = HostRef(Arc::clone(context.host));
-    let registration = context.host.packages.register(provider, &package, &wanted);
-    let grouped = context.autogroup && !is_own_package(&package);
-    let resource = Arc::new(Pkg {
+    if context.name != name {
+        let fields = ["source", "url", "debconf"].into_iter().filter(|field| params.has(field));
+        problems.extend(fields.map(|field| {
+            ParamProblem::new(field, "would let another host run code here: put it into the graph of this host")
+        }));
+    }
+    let unsupported = unsupported(params, &state, provider);
+    // With `auto`, this may be the laptop that validates the graph of other hosts.
+    problems.extend(unsupported.clone().filter(|_| chosen.is_some()));
+    let mut package = PackageChange { recommends: params.bool("recommends"), ..PackageChange::new(name, wanted) };
+    let file =
+        PackageFile::parse(params, &mut package, provider).map_err(|problem| problems.push(problem)).ok().flatten();
+    let settings = PackageSettings::parse(params, &state, &mut package, &mut problems);
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let pkg = Pkg {
+        _registration: context.host.packages.register(provider, &package),
         package,
-        wanted,
+        file,
+        settings,
         provider,
-        unknown_tool,
-        grouped,
+        unsupported,
+        unknown_tool: unknown_tool(&context.host.system_info).filter(|_| chosen.is_none()),
+        grouped: context.autogroup && !is_own_package(name),
         removal_owner: context.removal_owner("pkg"),
-        host,
-        _registration: registration,
-    });
-    Ok(BuiltResource {
-        resource,
-        relations: ResourceRelations { package: package_files, exclusive_name, ..ResourceRelations::default() },
-        warnings: Vec::new(),
-    })
+        host: HostRef(Arc::clone(context.host)),
+    };
+    Ok(BuiltResource { relations: pkg.relations(), resource: Arc::new(pkg), warnings: Vec::new() })
+}
+
+/// The first parameter that the provider has no notion of.
+fn unsupported(params: &Params, state: &str, provider: Provider) -> Option<ParamProblem> {
+    let (field, remedy) = match provider {
+        Provider::Apt => return None,
+        _ if state == "purged" => ("state", "write `uninstalled` instead of `purged`"),
+        _ if params.has("hold") => ("hold", "give a version in `state`, which pkg_upgrade respects"),
+        _ if params.has("debconf") => ("debconf", "manage the configuration files instead"),
+        Provider::Dnf => return None,
+        Provider::PackageKit => {
+            (["source", "url", "recommends"].into_iter().find(|field| params.has(field))?, "use apt or dnf")
+        }
+    };
+    Some(ParamProblem::new(field, format!("is not supported with {provider}: {remedy}")))
 }
 
 fn is_own_package(name: &str) -> bool {
@@ -347,14 +472,14 @@ fn package_name_problem(name: &str) -> Option<&'static str> {
 fn parse_state(state: &str) -> Result<DesiredPackageState, ParamProblem> {
     Ok(match state {
         "installed" => DesiredPackageState::Installed,
-        "uninstalled" => DesiredPackageState::Uninstalled,
+        "uninstalled" | "purged" => DesiredPackageState::Uninstalled,
         "newest" => DesiredPackageState::Newest,
         version if is_version(version) => DesiredPackageState::Version(version.to_owned()),
         other => {
-            let valid_states = "installed, uninstalled, newest, or a version (with a digit, without spaces)";
+            let valid_states = "installed, uninstalled, purged, newest, or a version (with a digit, without spaces)";
             let hint = match other {
                 "latest" | "upgraded" | "updated" => " (did you mean newest?)",
-                "absent" | "removed" | "purged" | "deinstalled" => " (did you mean uninstalled?)",
+                "absent" | "removed" | "deinstalled" => " (did you mean uninstalled?)",
                 "present" | "exists" => " (did you mean installed?)",
                 _ => "",
             };

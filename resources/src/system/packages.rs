@@ -9,11 +9,13 @@ mod apt;
 mod backend;
 pub mod change;
 mod command;
+pub(crate) mod debconf;
 mod dnf;
 mod dpkg;
 mod error;
 mod file_cache;
 mod forecast;
+pub(crate) mod maintenance;
 pub mod model;
 pub mod notifier;
 mod packagekit;
@@ -26,11 +28,13 @@ pub mod wanted;
 mod watchers;
 mod work;
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::resource::Wait;
-use mgmt_engine::resource::{Fault, Signal};
+use mgmt_engine::resource::{Fault, PlannedEffects, Signal};
 
 use crate::system::bus::{Bus, BusAddress};
 use crate::system::packages::model::{DesiredPackageState, ForecastError, PackageDrift, PackageResult, Provider};
@@ -38,10 +42,26 @@ use crate::system::packages::watchers::ActiveProvider;
 use crate::system::watches::FileWatches;
 
 use backend::PackageBackend;
+use change::{PackageChange, PackageOrigin};
 use forecast::PackageForecasts;
+use maintenance::PackageMaintenance;
 use queue::TransactionQueue;
 use wanted::{WantedPackage, WantedPackages};
 use watchers::{PackageWatchers, VersionInterest};
+
+/// The directories with the files that describe package sources.
+pub(crate) const SOURCE_DIRECTORIES: [&str; 4] = ["/etc/apt", "/etc/yum.repos.d", "/etc/dnf", "/usr/share/keyrings"];
+
+/// A directory for files that a package tool has to read. It is removed when dropped. /tmp may be too small.
+pub(crate) fn scratch_directory(mode: u32) -> Result<tempfile::TempDir, Fault> {
+    let fault = |error| Fault::path("create a directory in", Path::new("/var/tmp"), error);
+    let mut builder = tempfile::Builder::new();
+    let directory =
+        builder.prefix("mgmt-pkg-").permissions(Permissions::from_mode(mode)).tempdir_in("/var/tmp").map_err(fault)?;
+    // The umask may have cleared bits.
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(mode)).map_err(fault)?;
+    Ok(directory)
+}
 
 /// The package database and the tool that changes it.
 #[derive(Debug)]
@@ -53,6 +73,8 @@ pub struct Packages {
     wanted: Arc<WantedPackages>,
     forecasts: [tokio::sync::Mutex<PackageForecasts>; 3],
     work: work::PackageWork,
+    /// Shared with each resource that has found the lists too old.
+    due_refresh: Arc<()>,
 }
 
 impl Packages {
@@ -65,6 +87,7 @@ impl Packages {
             queue: Arc::default(),
             wanted: Arc::default(),
             forecasts: Default::default(),
+            due_refresh: Arc::default(),
             work: work::PackageWork::new(),
         }
     }
@@ -83,11 +106,11 @@ impl Packages {
 
     /// Registers that a resource wants this state of a package, until the returned value is dropped. Transactions do not
     /// remove packages that are wanted.
-    pub fn register(&self, provider: Provider, name: &str, wanted: &DesiredPackageState) -> WantedPackage {
+    pub(crate) fn register(&self, provider: Provider, change: &PackageChange) -> WantedPackage {
         if let PackageBackend::Apt(apt) = &*self.active_provider(provider).backend {
-            apt.announce(name);
+            apt.announce(&change.name);
         }
-        self.wanted.register(provider, name, wanted)
+        self.wanted.register(provider, change)
     }
 
     /// For a plan: the other packages that the change of this one would remove. All registered packages are examined
@@ -95,22 +118,21 @@ impl Packages {
     ///
     /// # Errors
     /// The change would fail.
-    pub async fn forecast(
+    pub(crate) async fn forecast(
         &self,
         provider: Provider,
-        name: &str,
-        wanted: &DesiredPackageState,
+        member: &PackageChange,
     ) -> Result<Vec<String>, ForecastError> {
         let backend = &self.active_provider(provider).backend;
-        let member = change::PackageChange { name: name.to_owned(), wanted: wanted.clone() };
         let mut forecasts = self.forecasts[provider as usize].lock().await;
-        if forecasts.of(&member).is_none() {
+        if forecasts.of(member).is_none() {
             // The running graph may want another state of the package than the planned one.
             let mut changes = self.wanted.of_provider(provider);
-            changes.retain(|other| other.name != member.name || *other == member);
+            changes.retain(|other| other.name != member.name && other.origin == PackageOrigin::Sources);
+            changes.push(member.clone());
             *forecasts = forecast::examine(backend, changes, &self.wanted).await;
         }
-        forecasts.of(&member).unwrap_or(Ok(Vec::new()))
+        forecasts.of(member).unwrap_or(Ok(Vec::new()))
     }
 
     /// How a package differs from its wanted state; `None` if it does not. Cancel safe.
@@ -141,15 +163,13 @@ impl Packages {
     ///
     /// # Errors
     /// The change of this package failed. The results of the other packages do not matter.
-    pub async fn change(
+    pub(crate) async fn change(
         &self,
         provider: Provider,
-        name: &str,
-        wanted: &DesiredPackageState,
+        member: PackageChange,
         alone: bool,
         allowance: Arc<change::RemovalAllowance>,
     ) -> Result<Option<PackageResult>, Fault> {
-        let member = change::PackageChange { name: name.to_owned(), wanted: wanted.clone() };
         self.queue.request(self.active_provider(provider), provider, member, alone, allowance).await
     }
 
@@ -179,6 +199,22 @@ impl Packages {
         let sources =
             sources.map(|path| watches.watch_parts(Path::new(path), signal)).collect::<Result<Vec<_>, _>>()?;
         Ok(Box::new((watchers.watch(watches, name, interest, signal)?, sources)))
+    }
+
+    /// The work of a provider besides installing and removing named packages.
+    pub(crate) fn maintenance(&self, provider: Provider) -> PackageMaintenance<'_> {
+        PackageMaintenance::new(provider, self.active_provider(provider), &self.queue.tool)
+    }
+
+    /// Announces to plans that the lists are about to be refreshed, until the returned value is dropped.
+    pub(crate) fn announce_refresh(&self) -> Arc<()> {
+        Arc::clone(&self.due_refresh)
+    }
+
+    /// Whether other resources of a plan would first refresh the lists, or write a source, key or pin.
+    pub(crate) fn expects_other_versions(&self, planned: &PlannedEffects) -> bool {
+        Arc::strong_count(&self.due_refresh) > 1
+            || SOURCE_DIRECTORIES.iter().any(|path| planned.effect_below(Path::new(path)).is_some())
     }
 
     /// The wait for a program that is changing packages, if there is one. Cancel safe.

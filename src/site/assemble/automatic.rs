@@ -9,7 +9,7 @@ use std::path::Path;
 use foldhash::{HashMap, HashMapExt as _};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::{Edge, Graph};
-use mgmt_resources::kind::{DependencyKey, ResourceRelations};
+use mgmt_resources::kind::{DependencyKey, PackageStep, ResourceRelations};
 
 use crate::assemble::automatic::shipped::{ancestors, parent};
 use crate::assemble::model::VertexTable;
@@ -20,6 +20,7 @@ use shipped::ShippingPackages;
 #[derive(PartialEq, Eq, Hash)]
 enum ProvidedKey<'a> {
     Path(&'a [u8]),
+    PackageStep(PackageStep),
     Unit(&'a str),
     User(&'a str),
     Group(&'a str),
@@ -35,6 +36,7 @@ impl<'a> ProvidedKey<'a> {
     fn of_dependency(dependency: &'a DependencyKey) -> Option<Self> {
         Some(match dependency {
             DependencyKey::Path(path) => Self::path(path),
+            DependencyKey::PackageStep(step) => Self::PackageStep(*step),
             DependencyKey::Unit(name) => Self::Unit(name),
             DependencyKey::User(name) => Self::User(name),
             DependencyKey::Group(name) => Self::Group(name),
@@ -62,6 +64,8 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     let providers_inside = providers_by_directory(&participants);
     let shipping_packages = ShippingPackages::index(&participants);
     let mut edges = Vec::new();
+    // These come last, so that they are left out of a cycle: a source may need something of one package.
+    let mut between_steps = Vec::new();
     let mut packages = Vec::new();
     for (number, relations) in &participants {
         for dependency in &relations.wants {
@@ -76,9 +80,18 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
             packages.clear();
             shipping_packages.add_packages_for(dependency, &mut packages);
             let found = found.into_iter().flatten().chain(&packages).filter(|provider| *provider != number);
-            edges.extend(found.map(|from| Edge { automatic: true, ..Edge::dependency(*from, *number, false) }));
+            let order_only = *dependency == DependencyKey::PackageStep(PackageStep::Lists);
+            let list =
+                if matches!(dependency, DependencyKey::PackageStep(_)) { &mut between_steps } else { &mut edges };
+            list.extend(found.map(|from| Edge {
+                automatic: true,
+                order_only,
+                ..Edge::dependency(*from, *number, false)
+            }));
         }
     }
+    between_steps.sort_by_key(|edge| edge.order_only);
+    edges.append(&mut between_steps);
     edges
 }
 
@@ -140,8 +153,14 @@ pub(super) fn report_left_out(
     problems: &mut GraphProblems,
 ) {
     let left_out = if is_first_format { left_out } else { without_overruled(graph, left_out) };
+    // A package that a source needs comes before the refresh of the lists, and makes its own if it has to.
+    let is_from_lists = |edge: &Edge| {
+        edge.automatic
+            && vertices.relations[edge.from].provides.contains(&DependencyKey::PackageStep(PackageStep::Lists))
+    };
     // One resource may need another one for two reasons.
-    let left_out: std::collections::BTreeSet<_> = left_out.iter().map(|edge| (edge.from, edge.to)).collect();
+    let left_out: std::collections::BTreeSet<_> =
+        left_out.iter().filter(|edge| !is_from_lists(edge)).map(|edge| (edge.from, edge.to)).collect();
     for (from, to) in left_out {
         let id = |number: usize| &graph.vertices()[number].id;
         let message = format!("does not wait for {}: that would close a cycle", id(from));

@@ -16,7 +16,10 @@ use tokio::time::{Instant, sleep};
 use mgmt_engine::resource::Fault;
 
 use self::sources::LISTS_DIR;
-use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
+use crate::system::packages::change::{
+    PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
+    common_recommends,
+};
 use crate::system::packages::command::{self, run_to_end};
 use crate::system::packages::dpkg::{CONFFILE_OPTIONS, Dpkg, ENVIRONMENT, split_architecture};
 use crate::system::packages::error::TransactionError;
@@ -59,7 +62,7 @@ pub(super) struct AptBackend {
     dpkg: Dpkg,
     units: PackageUnits,
     version_cache: VersionCache,
-    refresh_limit: ListRefreshLimit,
+    pub(super) refresh_limit: ListRefreshLimit,
 }
 
 impl AptBackend {
@@ -191,18 +194,12 @@ impl AptBackend {
         self.refresh_limit.record(sources, error)
     }
 
-    /// Runs one transaction. Repairs problems that mgmt can solve, each kind once, and tries again.
+    /// Runs one transaction. Members whose hold the graph decides are released for it; a failure restores their hold.
     pub(super) async fn run_transaction(
         &self,
         action: PackageAction,
         members: &[PackageChange],
     ) -> Result<(), TransactionError> {
-        if let [Some(holder), _] = self.dpkg.lock_holders() {
-            tracing::warn!("waiting for {holder}, which holds the lock of the package database");
-        }
-        let mut repaired = Vec::new();
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        let mut lock_reported = false;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let mut arguments = transaction_arguments(action, members);
         // The other members are missing or have another version, so this reinstalls only packages that lost a unit.
@@ -212,8 +209,39 @@ impl AptBackend {
         {
             arguments.insert(0, "--reinstall".to_owned());
         }
+        let general = |fault: Fault| TransactionError::general(fault.to_string());
+        let database = self.dpkg.read().await.map_err(general)?;
+        let is_released = |member: &&PackageChange| member.hold.is_some() && database.get(&member.name).held;
+        let released: Vec<_> = members.iter().filter(is_released).map(|member| member.name.as_str()).collect();
+        Self::mark("unhold", &released).await.map_err(general)?;
+        let mut result = self.run_apt_get(&arguments).await;
+        if let Err(error) = &mut result
+            && let Err(fault) = Self::mark("hold", &released).await
+        {
+            error.add(general(fault));
+        }
+        result
+    }
+
+    /// Runs `apt-mark`.
+    pub(super) async fn mark(mark: &str, names: &[&str]) -> Result<(), Fault> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let command = Self::command("apt-mark", &[mark, "--"]).args(names);
+        command::when_unlocked("apt-mark", || run_to_end(command.clone())).await
+    }
+
+    /// Runs `apt-get`. Repairs problems that mgmt can solve, each kind once, and tries again.
+    pub(super) async fn run_apt_get(&self, arguments: &[String]) -> Result<(), TransactionError> {
+        if let [Some(holder), _] = self.dpkg.lock_holders() {
+            tracing::warn!("waiting for {holder}, which holds the lock of the package database");
+        }
+        let mut repaired = Vec::new();
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut lock_reported = false;
         loop {
-            let output = run_to_end(Self::command("apt-get", &[]).args(&arguments))
+            let output = run_to_end(Self::command("apt-get", &[]).args(&common_options()).args(arguments))
                 .await
                 .map_err(|fault| TransactionError::general(fault.to_string()))?;
             if output.status.success() {
@@ -254,23 +282,63 @@ pub(super) async fn simulate(
     action: PackageAction,
     members: &[PackageChange],
 ) -> Result<TransactionPreview, TransactionError> {
-    let tool = Tool::new("apt-get").args(["--simulate"]).args(transaction_arguments(action, members));
+    let mut arguments = transaction_arguments(action, members);
+    if members.iter().any(|member| member.hold.is_some()) {
+        arguments.insert(0, "--allow-change-held-packages".to_owned());
+    }
+    Ok(output::parse_simulation(&run_simulation(&arguments).await?))
+}
+
+/// What a step would do that leaves packages as they are: each in its version, or not installed.
+pub(super) async fn simulate_upgrade(
+    step: UpgradeStep,
+    kept: &StatesByPackage,
+) -> Result<UpgradePreview, TransactionError> {
+    let words: &[&str] = match step {
+        UpgradeStep::Safe => &["--with-new-pkgs", "upgrade", "--"],
+        UpgradeStep::Full => &["dist-upgrade", "--"],
+        UpgradeStep::Autoremove => &["--autoremove", "install", "--"],
+    };
+    let mut arguments: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
+    arguments.extend(kept.iter().map(|(name, state)| match &state.version {
+        Some(version) => format!("{name}={version}"),
+        None => format!("{name}-"),
+    }));
+    if step != UpgradeStep::Autoremove {
+        // With a pin above 1000, apt takes an older version for the newest.
+        arguments.insert(0, "--allow-downgrades".to_owned());
+    }
+    let text = run_simulation(&arguments).await?;
+    // Unlike `Inst`, these lines also name the packages that an earlier upgrade has left unfinished.
+    let upgraded = text.lines().filter_map(|line| line.strip_prefix("Conf ")?.split(' ').next()).map(str::to_owned);
+    Ok(UpgradePreview { upgraded: upgraded.collect(), removed: output::parse_simulation(&text).removed, arguments })
+}
+
+async fn run_simulation(arguments: &[String]) -> Result<String, TransactionError> {
+    let tool = Tool::new("apt-get").args(["--simulate"]).args(common_options()).args(arguments);
     let tool = ENVIRONMENT.iter().fold(tool, |tool, (name, value)| tool.env(name, value));
     let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
     let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
     if !output.status.success() {
         return Err(output::explain_failure(&output, &format_status(output.status)).1);
     }
-    Ok(output::parse_simulation(&output.stdout))
+    Ok(output.stdout)
 }
 
-/// The arguments of `apt-get` for a transaction.
-fn transaction_arguments(action: PackageAction, members: &[PackageChange]) -> Vec<String> {
+/// The options of `apt-get` for every transaction.
+fn common_options() -> Vec<String> {
     let mut arguments: Vec<String> = ["-y", "-q", "-o", "Dpkg::Use-Pty=0", "-o"].map(str::to_owned).into();
     arguments.push(format!("DPkg::Lock::Timeout={LOCK_TIMEOUT_SECONDS}"));
     for option in CONFFILE_OPTIONS {
         arguments.extend(["-o".to_owned(), format!("Dpkg::Options::={option}")]);
     }
+    arguments
+}
+
+/// The further arguments for these members.
+fn transaction_arguments(action: PackageAction, members: &[PackageChange]) -> Vec<String> {
+    let mut arguments =
+        Vec::from_iter(common_recommends(members).map(|is_on| format!("-oAPT::Install-Recommends={is_on}")));
     // With a pin above 1000, apt takes an older version for the newest.
     if members
         .iter()
@@ -278,8 +346,9 @@ fn transaction_arguments(action: PackageAction, members: &[PackageChange]) -> Ve
     {
         arguments.push("--allow-downgrades".to_owned());
     }
-    let argument = |member: &PackageChange| match &member.wanted {
-        DesiredPackageState::Version(version) => format!("{}={version}", member.name),
+    let argument = |member: &PackageChange| match (&member.origin, &member.wanted) {
+        (PackageOrigin::File(path), _) => path.clone(),
+        (_, DesiredPackageState::Version(version)) => format!("{}={version}", member.name),
         _ => member.name.clone(),
     };
     arguments.extend([action.to_string(), "--".to_owned()]);

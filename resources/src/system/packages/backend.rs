@@ -10,6 +10,7 @@ use mgmt_engine::resource::{BoxedFuture, Fault};
 use crate::system::bus::Bus;
 use crate::system::packages::apt::{self, AptBackend};
 use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
+use crate::system::packages::debconf;
 use crate::system::packages::dnf::DnfBackend;
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{
@@ -17,6 +18,7 @@ use crate::system::packages::model::{
 };
 use crate::system::packages::notifier::PackageChangeNotifier;
 use crate::system::packages::packagekit::PackageKitBackend;
+use crate::system::packages::wanted::WantedPackages;
 
 /// A package tool or daemon.
 #[derive(Debug)]
@@ -68,6 +70,31 @@ impl PackageBackend {
             #[cfg(test)]
             Self::Scripted(scripted) => scripted.refresh_lists(),
         }
+    }
+
+    /// Stores the debconf answers of the members, and of the missing packages that may come with them.
+    pub(super) async fn store_answers(
+        &self,
+        action: PackageAction,
+        members: &[PackageChange],
+        wanted: &WantedPackages,
+    ) -> Result<(), Fault> {
+        if action == PackageAction::Remove || !matches!(self, Self::Apt(_)) {
+            return Ok(());
+        }
+        let mut others = wanted.of_provider(Provider::Apt);
+        others.retain(|other| !other.answers.is_empty() && members.iter().all(|member| member.name != other.name));
+        for other in others {
+            if self.current_states(&[&other.name]).await?.values().all(|state| state.version.is_none()) {
+                debconf::store(&other.name, &other.answers).await?;
+            }
+        }
+        for member in members {
+            if !member.answers.is_empty() {
+                debconf::store(&member.name, &member.answers).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs one transaction to its end.

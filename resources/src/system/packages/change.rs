@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use crate::system::packages::debconf::DebconfAnswer;
 use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, PackageDrift, VersionsByPackage};
 
 /// The last known state of a package.
@@ -16,10 +17,31 @@ pub(super) struct KnownPackageState {
 }
 
 /// One package of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PackageChange {
-    pub(super) name: String,
-    pub(super) wanted: DesiredPackageState,
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PackageChange {
+    pub(crate) name: String,
+    pub(crate) wanted: DesiredPackageState,
+    pub(crate) origin: PackageOrigin,
+    /// Whether recommended packages are installed with it. `None`: the host decides.
+    pub(crate) recommends: Option<bool>,
+    /// Whether it has to be on hold. If the graph decides that, a hold does not prevent the change.
+    pub(crate) hold: Option<bool>,
+    pub(crate) answers: Vec<DebconfAnswer>,
+}
+
+/// Where a package comes from.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PackageOrigin {
+    Sources,
+    /// A file that has not been read yet.
+    UnreadFile,
+    /// An absolute path with the ending that the tool expects.
+    File(String),
+}
+
+/// The setting for recommended packages, if all members agree on it.
+pub(super) fn common_recommends(members: &[PackageChange]) -> Option<bool> {
+    members.first()?.recommends.filter(|first| members.iter().all(|member| member.recommends == Some(*first)))
 }
 
 /// What a transaction would do to packages that are not its members.
@@ -27,6 +49,33 @@ pub(super) struct PackageChange {
 pub(super) struct TransactionPreview {
     /// All packages that it removes, its members included.
     pub(super) removed: Vec<String>,
+}
+
+/// A transaction for all packages of the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UpgradeStep {
+    /// Upgrades packages, where no other one has to be removed for that.
+    Safe,
+    /// Also removes packages that are in the way.
+    Full,
+    /// Removes packages that were installed only for others, and that none needs now.
+    Autoremove,
+}
+
+/// What an [`UpgradeStep`] would do.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct UpgradePreview {
+    /// The packages that get a new version, or are new.
+    pub(crate) upgraded: Vec<String>,
+    pub(crate) removed: Vec<String>,
+    /// The arguments of the tool.
+    pub(super) arguments: Vec<String>,
+}
+
+impl UpgradePreview {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.upgraded.is_empty() && self.removed.is_empty()
+    }
 }
 
 /// The action of a transaction. The tools support only one at a time.
@@ -39,6 +88,24 @@ pub(super) enum PackageAction {
 }
 
 impl PackageChange {
+    pub(crate) fn new(name: &str, wanted: DesiredPackageState) -> Self {
+        Self {
+            name: name.to_owned(),
+            wanted,
+            origin: PackageOrigin::Sources,
+            recommends: None,
+            hold: None,
+            answers: Vec::new(),
+        }
+    }
+
+    /// Whether the graph decides the version, so that an upgrade has to leave it alone.
+    pub(super) fn has_fixed_version(&self) -> bool {
+        self.origin != PackageOrigin::Sources
+            || self.hold == Some(true)
+            || !matches!(self.wanted, DesiredPackageState::Installed | DesiredPackageState::Newest)
+    }
+
     pub(super) fn action(&self) -> PackageAction {
         if self.wanted == DesiredPackageState::Uninstalled { PackageAction::Remove } else { PackageAction::Install }
     }
@@ -73,7 +140,7 @@ pub struct RemovalAllowance {
 }
 
 impl RemovalAllowance {
-    pub(super) fn covers(&self, removed: &BTreeSet<String>) -> bool {
+    pub(crate) fn covers(&self, removed: &BTreeSet<String>) -> bool {
         self.limit.is_none_or(|limit| removed.len() <= limit as usize) || removed.is_subset(&self.accepted)
     }
 }

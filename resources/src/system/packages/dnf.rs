@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep};
 
 use mgmt_engine::resource::Fault;
 
-use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
+use crate::system::packages::change::{
+    PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
+};
 use crate::system::packages::command::{self, UninterruptibleCommand, run_to_end};
 use crate::system::packages::dpkg::split_architecture;
 use crate::system::packages::error::{self, TransactionError, join_lines};
@@ -78,7 +80,7 @@ pub(super) struct DnfBackend {
     database_dir: OnceCell<PathBuf>,
     installed: FileCache<InstalledPackages>,
     version_cache: VersionCache,
-    refresh_limit: ListRefreshLimit,
+    pub(super) refresh_limit: ListRefreshLimit,
 }
 
 #[derive(Debug)]
@@ -234,15 +236,7 @@ impl DnfBackend {
         let mut removed = BTreeSet::new();
         for (subcommand, members) in self.subcommands(PackageAction::Install, members).await? {
             let specs: BTreeMap<_, _> = members.iter().map(|member| (spec(member), member.name.as_str())).collect();
-            let tool = Tool::new("dnf").args(["--assumeno", "--setopt=color=never", subcommand]).args(specs.keys());
-            // dnf 5 cuts names that do not fit into its table.
-            let tool = tool.env("LC_ALL", "C.UTF-8").env("FORCE_COLUMNS", "1000").with_proxies();
-            let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
-            let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
-            if !output.status.success() && !output.stdout.contains("Transaction Summary") {
-                return Err(explain_failure(&output, &format_status(output.status), &specs));
-            }
-            removed.extend(parse_removed(&output.stdout));
+            removed.extend(simulate(vec![subcommand.to_owned()], &specs).await?.removed);
         }
         Ok(TransactionPreview { removed: removed.into_iter().collect() })
     }
@@ -287,8 +281,22 @@ impl DnfBackend {
             // Keeps the dependencies of the removed packages.
             command = command.args(&["--setopt=clean_requirements_on_remove=False"]);
         }
+        if let Some(is_on) = members.first().and_then(|member| member.recommends) {
+            command = command.args(&[format!("--setopt=install_weak_deps={is_on}")]);
+        }
         // No `--` before the names: dnf 5 refuses it, and no name of a package starts with a dash.
         let command = command.args(&specs.keys().collect::<Vec<_>>());
+        Self::run_command(command, &specs).await
+    }
+
+    pub(super) async fn run_upgrade(preview: &UpgradePreview) -> Result<(), TransactionError> {
+        Self::run_command(Self::command(&[]).args(&preview.arguments), &BTreeMap::new()).await
+    }
+
+    async fn run_command(
+        command: UninterruptibleCommand,
+        specs: &BTreeMap<String, &str>,
+    ) -> Result<(), TransactionError> {
         let (mut may_retry, deadline) = (true, Instant::now() + LOCK_TIMEOUT);
         loop {
             let output =
@@ -305,7 +313,7 @@ impl DnfBackend {
                 tracing::warn!("dnf was killed ({status}); trying once more");
                 continue;
             }
-            return Err(explain_failure(&output, &status, &specs));
+            return Err(explain_failure(&output, &status, specs));
         }
     }
 
@@ -317,6 +325,32 @@ impl DnfBackend {
     }
 }
 
+/// What a step would do that leaves these packages as they are.
+pub(super) async fn simulate_upgrade(
+    step: UpgradeStep,
+    kept: &StatesByPackage,
+) -> Result<UpgradePreview, TransactionError> {
+    let words: &[&str] = match step {
+        UpgradeStep::Safe => &["upgrade"],
+        UpgradeStep::Full => &["upgrade", "--allowerasing"],
+        UpgradeStep::Autoremove => &["autoremove"],
+    };
+    let excluded = kept.keys().map(|name| format!("--exclude={}", split_architecture(name).0));
+    simulate(excluded.chain(words.iter().map(|word| (*word).to_owned())).collect(), &BTreeMap::new()).await
+}
+
+async fn simulate(arguments: Vec<String>, specs: &BTreeMap<String, &str>) -> Result<UpgradePreview, TransactionError> {
+    let tool = Tool::new("dnf").args(["--assumeno", "--setopt=color=never"]).args(&arguments).args(specs.keys());
+    // dnf 5 cuts names that do not fit into its table.
+    let tool = tool.env("LC_ALL", "C.UTF-8").env("FORCE_COLUMNS", "1000").with_proxies();
+    let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
+    let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
+    if !output.status.success() && !output.stdout.contains("Transaction Summary") {
+        return Err(explain_failure(&output, &format_status(output.status), specs));
+    }
+    Ok(UpgradePreview { arguments, ..parse_table(&output.stdout) })
+}
+
 /// Runs `dnf repoquery`.
 async fn repoquery(arguments: &[&str]) -> Result<ToolOutput, Fault> {
     let tool = Tool::new("dnf").args(["-q", "repoquery"]).args(arguments).env("LC_ALL", "C.UTF-8");
@@ -324,7 +358,7 @@ async fn repoquery(arguments: &[&str]) -> Result<ToolOutput, Fault> {
 }
 
 /// The files that determine the available versions. dnf 5 has a directory for each source, with the lists below.
-fn list_files() -> Vec<PathBuf> {
+pub(super) fn list_files() -> Vec<PathBuf> {
     let entries = |path: &Path| -> Vec<PathBuf> {
         std::fs::read_dir(path).map(|entries| entries.flatten().map(|entry| entry.path()).collect()).unwrap_or_default()
     };
@@ -340,6 +374,9 @@ fn list_files() -> Vec<PathBuf> {
 
 /// The package as dnf expects it: `NAME-VERSION.ARCHITECTURE`.
 fn spec(member: &PackageChange) -> String {
+    if let PackageOrigin::File(path) = &member.origin {
+        return path.clone();
+    }
     let (name, architecture) = split_architecture(&member.name);
     let version = match &member.wanted {
         DesiredPackageState::Version(version) | DesiredPackageState::AnyRelease(version) => format!("-{version}"),
@@ -372,23 +409,27 @@ fn parse_provides(text: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The packages that the table of a transaction removes, or replaces by a package of another name.
-fn parse_removed(table: &str) -> BTreeSet<String> {
-    let (mut removed, mut added, mut is_removal) = (BTreeSet::new(), BTreeSet::new(), false);
+/// Reads the table of a transaction. A package that is replaced by one of another name counts as removed.
+fn parse_table(table: &str) -> UpgradePreview {
+    let (mut removed, mut added, mut heading) = (BTreeSet::new(), BTreeSet::new(), "");
     for line in table.lines().take_while(|line| !line.starts_with("Transaction Summary")) {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            _ if !line.starts_with(' ') => is_removal = line.starts_with("Removing"),
+            _ if !line.starts_with(' ') => heading = line,
+            _ if !["Removing", "Installing", "Upgrading", "Downgrading", "Reinstalling"]
+                .iter()
+                .any(|start| heading.starts_with(start)) => {}
             // dnf 4 joins name and architecture, and has only the version besides.
             ["replacing", name, _] => drop(removed.insert(name.rsplit_once('.').map_or(name, |(name, _)| name))),
             ["replacing", name, ..] => drop(removed.insert(name)),
             // dnf 4 continues the row of a long name in the next line.
             [name, ..] if !line.starts_with("  ") => {
-                if is_removal { &mut removed } else { &mut added }.insert(name);
+                if heading.starts_with("Removing") { &mut removed } else { &mut added }.insert(name);
             }
             _ => {}
         }
     }
-    removed.difference(&added).map(|name| (*name).to_owned()).collect()
+    let removed = removed.difference(&added).map(|name| (*name).to_owned()).collect();
+    UpgradePreview { removed, upgraded: added.into_iter().map(str::to_owned).collect(), arguments: Vec::new() }
 }
 
 /// The version of a package in the architecture of this machine, or in the one that its name asks for. If several
@@ -467,10 +508,10 @@ mod tests {
     fn a_table_names_what_is_replaced_by_another_package() {
         let dnf4 = "Installing:\n new  noarch 1-1 lab 6 k\n     replacing  old.1.noarch 1-1\nRemoving dependent packages:\n \
                     a-long-name\n      noarch 1-1 @lab 0\n\nTransaction Summary\n";
-        assert_eq!(Vec::from_iter(parse_removed(dnf4)), ["a-long-name", "old.1"]);
+        assert_eq!(parse_table(dnf4).removed, ["a-long-name", "old.1"]);
         let dnf5 = "Upgrading:\n same noarch 0:2-1 lab 0 B\n   replacing same noarch 0:1-1 lab 0 B\nInstalling:\n \
                     new noarch 0:1-1 lab 0 B\n   replacing old noarch 0:1-1 lab 0 B\n\nTransaction Summary:\n Replacing: 2\n";
-        assert_eq!(Vec::from_iter(parse_removed(dnf5)), ["old"]);
+        assert_eq!(parse_table(dnf5).removed, ["old"]);
     }
 
     #[test]
@@ -488,7 +529,7 @@ mod tests {
 
     #[test]
     fn packages_are_named_as_dnf_expects() {
-        let spec = |name: &str, wanted| spec(&PackageChange { name: name.to_owned(), wanted });
+        let spec = |name: &str, wanted| spec(&PackageChange::new(name, wanted));
         assert_eq!(spec("a", DesiredPackageState::Newest), "a");
         assert_eq!(spec("a:i686", DesiredPackageState::Version("1.0-1".into())), "a-1.0-1.i686");
         assert_eq!(spec("a", DesiredPackageState::AnyRelease("1.0".into())), "a-1.0");

@@ -296,7 +296,13 @@ fn parse_status(status: &str, version: &str) -> CurrentPackageState {
     let (selection, flag, state) = (words.next().unwrap_or(""), words.next().unwrap_or(""), words.next().unwrap_or(""));
     let held = selection == "hold";
     let broken = match state {
-        "config-files" | "not-installed" | "" => return CurrentPackageState { held, ..CurrentPackageState::default() },
+        "config-files" | "not-installed" | "" => {
+            return CurrentPackageState {
+                held,
+                has_leftovers: state == "config-files",
+                ..CurrentPackageState::default()
+            };
+        }
         // Pending triggers come from other packages, whose installation has not finished. This package is fine.
         "installed" | "triggers-awaited" | "triggers-pending" => (flag == "reinstreq").then(|| "half-installed".into()),
         other => Some(other.into()),

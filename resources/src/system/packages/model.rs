@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use mgmt_engine::resource::Fault;
 
 use crate::system::machine::SystemInfo;
+use crate::system::tools::is_installed;
 
 /// The tool that installs and removes packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +48,8 @@ pub struct CurrentPackageState {
     pub provided_by: Option<String>,
     /// The administrator has put the package on hold.
     pub held: bool,
+    /// It was removed, and has left its configuration files.
+    pub has_leftovers: bool,
 }
 
 /// How a package differs from its wanted state.
@@ -132,8 +135,6 @@ pub struct ForecastError {
     pub fault: Fault,
     /// A new package source may prevent it.
     pub depends_on_sources: bool,
-    /// The package lists of this machine are missing, so the reason may be wrong.
-    pub lists_missing: bool,
 }
 
 impl DesiredPackageState {
@@ -184,6 +185,26 @@ fn without_release(version: &str) -> &str {
 }
 
 impl Provider {
+    /// The provider with this name, or else that of the machine.
+    pub(crate) fn chosen(name: Option<&str>, machine: &SystemInfo) -> Self {
+        match name {
+            Some("apt") => Self::Apt,
+            Some("dnf") => Self::Dnf,
+            Some("packagekit") => Self::PackageKit,
+            _ => Self::of(machine),
+        }
+    }
+
+    /// Fails unless it is apt or dnf, and this machine has it.
+    pub(crate) fn require_native(self) -> Result<(), Fault> {
+        match self {
+            Self::Apt if is_installed("apt-get") => Ok(()),
+            Self::Dnf if is_installed("dnf") => Ok(()),
+            Self::Apt | Self::Dnf => Err(Fault::new(format!("this machine has no {self}: choose another provider"))),
+            Self::PackageKit => Err(Fault::new("this needs apt or dnf, and this machine has neither")),
+        }
+    }
+
     /// The provider for this machine: the distribution's own tool, or PackageKit if that tool is not supported.
     pub fn of(machine: &SystemInfo) -> Self {
         match machine.package_manager {

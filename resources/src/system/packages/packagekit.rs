@@ -404,7 +404,7 @@ mod tests {
         exact: &[&PackageKitPackage],
     ) -> Result<String, String> {
         let mut plan = PackageIdPlan::default();
-        plan.add(&PackageChange { name: "a".to_owned(), wanted }, packages, update, exact)?;
+        plan.add(&PackageChange::new("a", wanted), packages, update, exact)?;
         Ok(format!("+{} ^{} -{}", plan.install.join(" "), plan.update.join(" "), plan.remove.join(" ")))
     }
 

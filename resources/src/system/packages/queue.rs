@@ -33,6 +33,8 @@ const LONG_WARNING_INTERVAL: Duration = Duration::from_secs(300);
 pub(super) struct TransactionQueue {
     state: Mutex<QueueState>,
     request_added: Notify,
+    /// Locked during each transaction, and during other work that needs the locks of the tool.
+    pub(super) tool: tokio::sync::Mutex<()>,
     /// The number of the transaction that runs.
     running: latest::Sender<Option<u64>>,
 }
@@ -59,7 +61,12 @@ type ChangeReply = Result<Option<PackageResult>, Fault>;
 
 impl Default for TransactionQueue {
     fn default() -> Self {
-        Self { state: Mutex::default(), request_added: Notify::new(), running: latest::Sender::new(None) }
+        Self {
+            state: Mutex::default(),
+            request_added: Notify::new(),
+            tool: tokio::sync::Mutex::default(),
+            running: latest::Sender::new(None),
+        }
     }
 }
 
@@ -151,8 +158,9 @@ impl TransactionQueue {
             let mut remaining = VecDeque::new();
             for request in std::mem::take(&mut state.requests) {
                 let first = &batch[0];
-                let same_action =
-                    request.provider == first.provider && request.member.action() == first.member.action();
+                let same_action = request.provider == first.provider
+                    && request.member.action() == first.member.action()
+                    && request.member.recommends == first.member.recommends;
                 let is_duplicate =
                     || batch.iter().any(|other: &ChangeRequest| other.member.name == request.member.name);
                 if same_action && !request.alone && batch.len() < MEMBERS_MAX && !is_duplicate() {
@@ -173,6 +181,7 @@ async fn run_worker(mut guard: WorkerGuard) {
     let queue = Arc::clone(&guard.queue);
     loop {
         queue.gather().await;
+        let _tool = queue.tool.lock().await;
         let Some(batch) = queue.next_batch() else { break };
         let active_provider = batch[0].active_provider.clone();
         let allowances =

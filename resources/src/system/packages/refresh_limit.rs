@@ -59,6 +59,11 @@ impl ListRefreshLimit {
         !is_recent
     }
 
+    /// Allows a new refresh, however recent the last one is.
+    pub(super) fn lift(&self) {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
     /// The sources at this moment, for [`record`](Self::record).
     pub(super) fn sources_version(&self) -> FileSetVersion {
         let files = |path: &&str| {

@@ -14,7 +14,8 @@ use mgmt_engine::resource::Fault;
 
 use crate::system::packages::backend::PackageBackend;
 use crate::system::packages::change::{
-    KnownPackageState, PackageAction, PackageChange, RemovalAllowances, StatesByPackage, TransactionPreview,
+    KnownPackageState, PackageAction, PackageChange, PackageOrigin, RemovalAllowances, StatesByPackage,
+    TransactionPreview,
 };
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{
@@ -108,7 +109,7 @@ impl<'t> PackageTransaction<'t> {
             transaction.available = backend.available_versions(&names).await?;
             let lacks_lists =
                 members.iter().any(|member| transaction.exclusion(member, None).is_some_and(|why| why.temporary));
-            let is_outdated = || backend.has_changed_sources() || backend.unread_source().is_some();
+            let is_outdated = || backend.lacks_lists() || backend.unread_source().is_some();
             if refresh == ListRefresh::Allowed && (lacks_lists || is_outdated()) {
                 refresh_error = backend.refresh_lists().await;
                 transaction.available = backend.available_versions(&names).await?;
@@ -155,13 +156,17 @@ impl<'t> PackageTransaction<'t> {
         let default = CurrentPackageState::default();
         let current = self.before.get(&member.name).unwrap_or(&default);
         let drift = member.difference(&self.before, &self.available)?;
-        if let (true, Some(version)) =
-            (current.held && !matches!(drift, PackageDrift::Broken(_) | PackageDrift::UnitMissing(_)), &current.version)
-        {
+        if let (true, Some(version)) = (
+            current.held
+                && member.hold.is_none()
+                && !matches!(drift, PackageDrift::Broken(_) | PackageDrift::UnitMissing(_)),
+            &current.version,
+        ) {
             let hint = self.backend.unhold_command(&member.name);
             return Some(Exclusion::permanent(format!("it {drift}, but is held at {version} ({hint})")));
         }
         if self.action == PackageAction::Remove
+            || member.origin != PackageOrigin::Sources
             || matches!(drift, PackageDrift::Broken(_) | PackageDrift::UnitMissing(_))
         {
             return None;
@@ -258,7 +263,10 @@ impl<'t> PackageTransaction<'t> {
                     continue;
                 }
             };
-            let error = self.backend.run_transaction(self.action, &group).await.err();
+            let error = match self.backend.store_answers(self.action, &group, self.wanted).await {
+                Ok(()) => self.backend.run_transaction(self.action, &group).await.err(),
+                Err(fault) => Some(TransactionError { message: fault.to_string(), ..TransactionError::default() }),
+            };
             let names: Vec<&str> = group.iter().map(|member| member.name.as_str()).collect();
             let states = match self.backend.current_states(&names).await {
                 Ok(states) => states,
@@ -423,9 +431,8 @@ pub(super) async fn forecast_transaction(
     let mut forecasts = transaction.preview_all(possible).await;
     let forecast = |member: &PackageChange| {
         if let Some(exclusion) = transaction.exclusion(member, None) {
-            let lists_missing = exclusion.temporary && backend.lacks_lists();
             let fault = Fault::new(exclusion.message);
-            return Err(ForecastError { fault, depends_on_sources: exclusion.temporary, lists_missing });
+            return Err(ForecastError { fault, depends_on_sources: exclusion.temporary });
         }
         forecasts.remove(&member.name).unwrap_or(Ok(Vec::new()))
     };
@@ -433,7 +440,7 @@ pub(super) async fn forecast_transaction(
 }
 
 fn permanent(fault: Fault) -> ForecastError {
-    ForecastError { fault, depends_on_sources: false, lists_missing: false }
+    ForecastError { fault, depends_on_sources: false }
 }
 
 /// Forecasts the result of a transaction without running it.

@@ -9,13 +9,13 @@ use crate::system::packages::model::{DesiredPackageState, Provider};
 
 /// All wanted states, each with the number of resources that want it.
 #[derive(Debug, Default)]
-pub(super) struct WantedPackages(Mutex<BTreeMap<(Provider, String, DesiredPackageState), usize>>);
+pub(super) struct WantedPackages(Mutex<BTreeMap<(Provider, PackageChange), usize>>);
 
 /// Registers a wanted state. It counts until this is dropped.
 #[derive(Debug)]
 pub struct WantedPackage {
     registry: Arc<WantedPackages>,
-    key: (Provider, String, DesiredPackageState),
+    key: (Provider, PackageChange),
 }
 
 /// Two registrations never differ: the resources that hold them are compared by their other fields.
@@ -38,17 +38,12 @@ impl Drop for WantedPackage {
 }
 
 impl WantedPackages {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Provider, String, DesiredPackageState), usize>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(Provider, PackageChange), usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn register(
-        self: &Arc<Self>,
-        provider: Provider,
-        name: &str,
-        wanted: &DesiredPackageState,
-    ) -> WantedPackage {
-        let key = (provider, name.to_owned(), wanted.clone());
+    pub(super) fn register(self: &Arc<Self>, provider: Provider, change: &PackageChange) -> WantedPackage {
+        let key = (provider, change.clone());
         *self.lock().entry(key.clone()).or_default() += 1;
         WantedPackage { registry: Arc::clone(self), key }
     }
@@ -59,19 +54,19 @@ impl WantedPackages {
         let is_same = |wanted: &str| {
             wanted == name || (!wanted.contains(':') || !name.contains(':')) && plain(wanted) == plain(name)
         };
-        self.lock().keys().any(|(_, wanted, state)| *state != DesiredPackageState::Uninstalled && is_same(wanted))
+        self.lock().keys().any(|(_, change)| change.wanted != DesiredPackageState::Uninstalled && is_same(&change.name))
     }
 
     /// Whether a resource names this package, whatever the architecture.
     pub(super) fn is_named(&self, name: &str) -> bool {
-        self.lock().keys().any(|(_, wanted, _)| wanted.split(':').next() == name.split(':').next())
+        self.lock().keys().any(|(_, change)| change.name.split(':').next() == name.split(':').next())
     }
 
     /// All changes that resources want of one provider.
     pub(super) fn of_provider(&self, provider: Provider) -> Vec<PackageChange> {
         let wanted = self.lock();
         let of_provider = wanted.keys().filter(|(other, ..)| *other == provider);
-        of_provider.map(|(_, name, wanted)| PackageChange { name: name.clone(), wanted: wanted.clone() }).collect()
+        of_provider.map(|(_, change)| change.clone()).collect()
     }
 }
 
@@ -82,7 +77,7 @@ mod tests {
     #[test]
     fn a_package_is_wanted_as_long_as_a_resource_wants_it() {
         let registry = Arc::<WantedPackages>::default();
-        let register = |name: &str, wanted| registry.register(Provider::Apt, name, &wanted);
+        let register = |name: &str, wanted| registry.register(Provider::Apt, &PackageChange::new(name, wanted));
         let first = register("a", DesiredPackageState::Installed);
         let second = register("a", DesiredPackageState::Installed);
         let _other = register("b:i386", DesiredPackageState::Newest);

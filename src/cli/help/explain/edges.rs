@@ -6,7 +6,7 @@ use crate::cli::help::explain::topics::{KeyDoc, key_doc, paragraph, table};
 use crate::cli::print::FORMAT_VERSION;
 
 /// What resources of each kind wait for.
-pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 10] = [
+pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 11] = [
     key_doc(
         "file",
         "",
@@ -20,6 +20,12 @@ pub const AUTOMATIC_EDGE_DOCS: [KeyDoc; 10] = [
         "The files that are its programs, and the packages that ship them; its user, group and working directory.",
     ),
     key_doc("svc", "", "Its unit file and drop-in files, and the package that ships the unit."),
+    key_doc(
+        "pkg",
+        "",
+        "Its file, each `pkg_source`, and `pkg_lists`. A source with https waits for the package ca-certificates instead. \
+         `pkg_upgrade` comes after all of these.",
+    ),
     key_doc("user", "", "Its groups."),
     key_doc("group", "", "With `state: absent`: the users that leave it."),
     key_doc("archive", "", "The file that it unpacks."),

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
 
-pub(super) const LISTS_DIR: &str = "/var/lib/apt/lists";
+pub(in crate::system::packages) const LISTS_DIR: &str = "/var/lib/apt/lists";
 use crate::system::files::paths_in;
 
 /// The package sources, and then their keys.

@@ -116,14 +116,10 @@ fn offer(versions: &[&str]) -> AvailableVersions {
 
 /// The result of each package, and the runs of the tool.
 async fn run(wanted: &[(&str, DesiredPackageState)], script: Script) -> (Vec<String>, Vec<String>) {
-    let members: Vec<_> = wanted
-        .iter()
-        .map(|(name, wanted)| PackageChange { name: (*name).to_owned(), wanted: wanted.clone() })
-        .collect();
+    let members: Vec<_> = wanted.iter().map(|(name, wanted)| PackageChange::new(name, wanted.clone())).collect();
     let backend = PackageBackend::Scripted(Scripted(Mutex::new(script)));
     let wanted = Arc::<WantedPackages>::default();
-    let _registered: Vec<_> =
-        members.iter().map(|member| wanted.register(Provider::Apt, &member.name, &member.wanted)).collect();
+    let _registered: Vec<_> = members.iter().map(|member| wanted.register(Provider::Apt, member)).collect();
     let (results, _) = run_transaction(&backend, &members, &wanted, &BTreeMap::new()).await;
     let PackageBackend::Scripted(scripted) = backend else { unreachable!() };
     let shown = results.iter().map(|result| match result {
@@ -263,7 +259,7 @@ async fn a_forecast_tells_what_would_fail_and_what_would_be_removed() {
     };
     let backend = PackageBackend::Scripted(Scripted(Mutex::new(script)));
     let names = ["held", "new", "other", "late"];
-    let members = names.map(|name| PackageChange { name: name.to_owned(), wanted: DesiredPackageState::Newest });
+    let members = names.map(|name| PackageChange::new(name, DesiredPackageState::Newest));
     let results = forecast_transaction(&backend, &members, &WantedPackages::default()).await;
     let shown = results.iter().map(|result| match result {
         Ok(removed) => removed.join(" "),

@@ -1,0 +1,47 @@
+//! What the kinds share that run apt or dnf.
+
+use mgmt_engine::resource::{ApplyContext, CheckContext, CheckResult, Fault, Purpose, Urgency};
+
+use crate::host::HostServices;
+use crate::kind::{ParamInfo, ParamType, field};
+
+pub(super) const NATIVE_PROVIDER: ParamInfo = field(
+    "provider",
+    ParamType::Choice(&["auto", "apt", "dnf"]),
+    "auto",
+    "The package tool. `auto` is that of the distribution.",
+);
+
+/// Reports a drift, unless its repair cannot run or has to wait for another package tool.
+pub(super) async fn drifted<D: std::fmt::Display>(
+    drift: D,
+    host: &HostServices,
+    context: &CheckContext,
+) -> Result<CheckResult<D>, Fault> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Fault::new(format!("{drift}, and changing that needs root")));
+    }
+    if context.purpose == Purpose::Converge {
+        if let Some(event) = host.safety.commands_wait_for() {
+            return Ok(CheckResult::NotReady(event.into()));
+        }
+        if let Some(wait) = host.packages.work().await {
+            return Ok(CheckResult::NotReady(wait));
+        }
+    }
+    Ok(CheckResult::Drifted(drift))
+}
+
+/// Waits for work that may be dropped, until the repair has to end.
+pub(super) async fn until_stopped<T>(
+    context: &ApplyContext,
+    work: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    tokio::select! {
+        biased;
+        result = work => result,
+        () = context.stop.wait_for(Urgency::Cancel) => {
+            Err(Fault::new("stopped waiting for the package tool; a running transaction continues to its end"))
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! What dpkg keeps about a package besides its version: the hold, the answers, and the files that a removal has left.
+
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use mgmt_engine::resource::Fault;
+
+use crate::kind::{ParamProblem, Params};
+use crate::system::packages::change::PackageChange;
+use crate::system::packages::debconf::{self, DebconfAnswer};
+use crate::system::packages::maintenance::PackageMaintenance;
+use crate::system::packages::model::DesiredPackageState;
+
+#[derive(Debug)]
+pub(super) struct PackageSettings {
+    purge: bool,
+    reconfigure: bool,
+    /// The answers that the package has set back. Each further try would restart its service, and cause the next event.
+    rejected: Mutex<Vec<String>>,
+}
+
+impl PartialEq for PackageSettings {
+    fn eq(&self, other: &Self) -> bool {
+        (self.purge, self.reconfigure) == (other.purge, other.reconfigure)
+    }
+}
+
+enum SettingDifference {
+    Leftovers,
+    Hold { wanted: bool },
+    Answers(Vec<String>),
+}
+
+impl fmt::Display for SettingDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leftovers => f.write_str("has left configuration files, wanted purged"),
+            Self::Hold { wanted: true } => f.write_str("is not on hold"),
+            Self::Hold { wanted: false } => f.write_str("is on hold"),
+            Self::Answers(questions) => write!(f, "has another answer to {}", questions.join(", ")),
+        }
+    }
+}
+
+impl PackageSettings {
+    /// Takes the parameters, and adds those to `package` that a transaction needs.
+    pub(super) fn parse(
+        params: &mut Params,
+        state: &str,
+        package: &mut PackageChange,
+        problems: &mut Vec<ParamProblem>,
+    ) -> Self {
+        let is_removed = package.wanted == DesiredPackageState::Uninstalled;
+        package.hold = params.bool("hold");
+        if package.hold == Some(true) && (is_removed || package.wanted == DesiredPackageState::Newest) {
+            problems.push(ParamProblem::new(
+                "hold",
+                format!("contradicts `state: {state}`: write `installed` or a version"),
+            ));
+        }
+        let (answers, reconfigure) = (params.map("debconf"), params.bool("reconfigure").unwrap_or(false));
+        if reconfigure && answers.is_empty() {
+            problems.push(ParamProblem::new("reconfigure", "has nothing to compare: give the answers in `debconf`"));
+        }
+        if is_removed && !answers.is_empty() {
+            problems
+                .push(ParamProblem::new("debconf", format!("is only for installing: remove it with `state: {state}`")));
+        }
+        for (question, text) in answers {
+            match DebconfAnswer::parse(&question, &text) {
+                Ok(answer) => package.answers.push(answer),
+                Err(why) => problems.push(ParamProblem::new("debconf", why)),
+            }
+        }
+        Self { purge: state == "purged", reconfigure, rejected: Mutex::default() }
+    }
+
+    pub(super) fn purges(&self) -> bool {
+        self.purge
+    }
+
+    pub(super) fn reconfigures(&self) -> bool {
+        self.reconfigure
+    }
+
+    fn rejected(&self) -> MutexGuard<'_, Vec<String>> {
+        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn differences(
+        &self,
+        package: &PackageChange,
+        tool: &PackageMaintenance<'_>,
+    ) -> Result<Vec<SettingDifference>, Fault> {
+        let mut found = Vec::new();
+        if self.purge || package.hold.is_some() {
+            let state = tool.state(&package.name).await?;
+            found.extend(
+                package.hold.filter(|wanted| *wanted != state.held).map(|wanted| SettingDifference::Hold { wanted }),
+            );
+            found.extend((self.purge && state.has_leftovers).then_some(SettingDifference::Leftovers));
+        }
+        if self.reconfigure {
+            let questions = debconf::differing(&package.name, &package.answers).await?;
+            if questions.is_empty() {
+                self.rejected().clear();
+            } else if *self.rejected() == questions {
+                return Err(Fault::new(format!(
+                    "the package sets its answer to {} back: correct the answer, or manage the configuration file from \
+                     which the package takes it",
+                    questions.join(", ")
+                )));
+            } else {
+                found.push(SettingDifference::Answers(questions));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The differences in words.
+    pub(super) async fn describe(
+        &self,
+        package: &PackageChange,
+        tool: &PackageMaintenance<'_>,
+    ) -> Result<Vec<String>, Fault> {
+        Ok(self.differences(package, tool).await?.iter().map(ToString::to_string).collect())
+    }
+
+    /// Repairs the differences, and returns what was done.
+    pub(super) async fn repair(
+        &self,
+        package: &PackageChange,
+        tool: &PackageMaintenance<'_>,
+    ) -> Result<Vec<String>, Fault> {
+        let mut done = Vec::new();
+        for difference in self.differences(package, tool).await? {
+            let (result, summary) = match difference {
+                SettingDifference::Leftovers => (tool.purge(&package.name).await, "purged"),
+                SettingDifference::Hold { wanted } => {
+                    (tool.set_hold(&package.name, wanted).await, if wanted { "put on hold" } else { "hold released" })
+                }
+                SettingDifference::Answers(_) => {
+                    let result = tool.reconfigure(package).await;
+                    let remaining = debconf::differing(&package.name, &package.answers).await?;
+                    *self.rejected() = remaining;
+                    (result, "reconfigured")
+                }
+            };
+            result?;
+            done.push(summary.to_owned());
+        }
+        match self.differences(package, tool).await?.first() {
+            Some(difference) => Err(Fault::new(format!("it {difference}, although the package tool succeeded"))),
+            None => Ok(done),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The `pkg_upgrade` kind: all packages in their newest version, and none that has lost its purpose.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
+};
+
+use crate::host::HostRef;
+use crate::kind::{
+    BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
+    ResourceRelations, field,
+};
+use crate::kinds::package_work::{NATIVE_PROVIDER, drifted, until_stopped};
+use crate::safety::removals::{HeldRemoval, RemovalOwner};
+use crate::system::packages::change::{RemovalAllowance, UpgradePreview, UpgradeStep};
+use crate::system::packages::model::{Provider, list_packages};
+use crate::traits::{Identity, KindTraits, MadePaths, Subject};
+
+/// The kind's table entry.
+pub static INFO: KindInfo = KindInfo {
+    name: "pkg_upgrade",
+    traits: KindTraits {
+        identity: Identity::Label,
+        subject: Subject::Package,
+        paths: MadePaths::Nowhere,
+        ..KindTraits::CAUTIOUS
+    },
+    summary: "upgrades all packages, and removes those that no other one needs",
+    notes: "\
+Upgrades every installed package of which the package lists have a newer version. `pkg_lists` keeps these lists fresh.
+Packages restart their services when they are upgraded, so consider a `window` in `meta`.
+
+It comes after all `pkg` resources, and never works against them. A package keeps its version if the graph gives a
+version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and one that it
+wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
+
+The plan and the log name the packages. The limit on removals applies, and nothing is purged.
+
+Watches the package lists. A refresh does nothing.",
+    example: "\
+resources:
+  pkg_lists:
+  - name: daily
+  pkg_upgrade:
+  - name: all
+    autoremove: true
+",
+    fields: &[
+        field(
+            "upgrade",
+            ParamType::Choice(&["safe", "full", "none"]),
+            "safe",
+            "`safe` is `apt upgrade` or `dnf upgrade`. `full` also removes packages that are in the way of an upgrade.",
+        ),
+        field(
+            "autoremove",
+            ParamType::Bool,
+            "false",
+            "Remove packages that were installed only for others, and that none needs now.",
+        ),
+        NATIVE_PROVIDER,
+    ],
+    build,
+};
+
+#[derive(Debug)]
+struct PkgUpgrade {
+    provider: Provider,
+    steps: Vec<UpgradeStep>,
+    removal_owner: RemovalOwner,
+    host: HostRef,
+    /// That of the watch.
+    signal: Mutex<Option<Signal>>,
+}
+
+impl PartialEq for PkgUpgrade {
+    fn eq(&self, other: &Self) -> bool {
+        self.provider == other.provider && self.steps == other.steps
+    }
+}
+
+/// It keeps the default planned effects: an upgrade may change any path.
+#[derive(Debug)]
+struct UpgradeDrift(String);
+
+impl fmt::Display for UpgradeDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Drift for UpgradeDrift {}
+
+/// Names the packages after the verbs for upgrading and removing.
+fn describe(preview: &UpgradePreview, verbs: [&str; 2]) -> Vec<String> {
+    let lists = verbs.into_iter().zip([&preview.upgraded, &preview.removed]).filter(|(_, names)| !names.is_empty());
+    lists.map(|(verb, names)| format!("{verb} {}", list_packages(names))).collect()
+}
+
+impl Resource for PkgUpgrade {
+    type Drift = UpgradeDrift;
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        *self.signal.lock().unwrap_or_else(PoisonError::into_inner) = Some(signal.clone());
+        let guards = self.host.packages.maintenance(self.provider).watch_lists(&self.host.watches, signal)?;
+        Ok(ResourceWatch::Guard(Box::new(guards)))
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<UpgradeDrift>, Fault> {
+        self.provider.require_native()?;
+        let (packages, planned) = (&self.host.packages, &context.planned_effects);
+        let (tool, is_plan) = (packages.maintenance(self.provider), context.purpose != Purpose::Converge);
+        if let Some(wait) = packages.work().await {
+            return Ok(CheckResult::NotReady(wait));
+        }
+        if !is_plan && tool.lacks_lists() {
+            return drifted(UpgradeDrift("the package lists are outdated".to_owned()), &self.host, context).await;
+        }
+        if let Some((_, _, resource)) = planned.effect_on(Path::new("/")) {
+            return Ok(CheckResult::Unknown(format!("{resource} would change first")));
+        }
+        let mut parts = Vec::new();
+        for step in &self.steps {
+            parts.extend(describe(&tool.preview(*step).await?, ["to upgrade:", "to remove:"]));
+        }
+        if is_plan && (tool.lacks_lists() || packages.expects_other_versions(planned)) {
+            if parts.is_empty() {
+                return Ok(CheckResult::Unknown("the package lists would be refreshed first".to_owned()));
+            }
+            parts.push("refreshed lists may have other versions".to_owned());
+        }
+        if !parts.is_empty() {
+            return drifted(UpgradeDrift(parts.join("; ")), &self.host, context).await;
+        }
+        if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| !is_plan && !self.host.noop) {
+            guard.release(&self.removal_owner.resource);
+        }
+        Ok(CheckResult::Converged)
+    }
+
+    async fn apply(&self, _: UpgradeDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let tool = self.host.packages.maintenance(self.provider);
+        if tool.lacks_lists() {
+            until_stopped(context, tool.refresh_lists()).await?;
+        }
+        let mut parts = Vec::new();
+        for step in &self.steps {
+            match until_stopped(context, Box::pin(tool.upgrade(*step, |items| self.allow_removal(items)))).await {
+                Ok(done) => parts.extend(describe(&done, ["upgraded", "removed"])),
+                Err(fault) if parts.is_empty() => return Err(fault),
+                // The upgrade has to reach its notify edges. The next check finds the removal again, which then fails alone.
+                Err(fault) => match self.signal.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+                    Some(signal) => signal.raise(),
+                    None => return Err(fault.clone().with_message(format!("{}, but: {fault}", parts.join("; ")))),
+                },
+            }
+        }
+        Ok(if parts.is_empty() { Applied::Unchanged } else { Applied::changed(parts.join("; ")) })
+    }
+}
+
+impl PkgUpgrade {
+    fn allow_removal(&self, items: BTreeSet<String>) -> Result<(), Fault> {
+        let (Some(guard), owner) = (&self.host.safety.removals, &self.removal_owner) else { return Ok(()) };
+        let (limit, accepted) = (guard.limit_for(owner), guard.accepted(&owner.resource));
+        if (RemovalAllowance { limit, accepted, ..RemovalAllowance::default() }).covers(&items) {
+            return Ok(());
+        }
+        let reason = format!("would remove {} packages that no resource names, which cannot be undone", items.len());
+        Err(guard.hold(&HeldRemoval { resource: owner.resource.clone(), reason, items }))
+    }
+}
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let provider = Provider::chosen(params.text("provider").as_deref(), &context.host.system_info);
+    let mut steps = match params.text("upgrade").as_deref() {
+        Some("none") => Vec::new(),
+        Some("full") => vec![UpgradeStep::Full],
+        _ => vec![UpgradeStep::Safe],
+    };
+    steps.extend((params.bool("autoremove") == Some(true)).then_some(UpgradeStep::Autoremove));
+    if steps.is_empty() {
+        return Err(vec![ParamProblem::new(
+            "upgrade",
+            "is none, so the resource does nothing: add `autoremove: true`",
+        )]);
+    }
+    let mut wants = PackageStep::Packages.earlier();
+    wants.extend([PackageStep::TlsSupport, PackageStep::Packages].map(DependencyKey::PackageStep));
+    let exclusive_name = Some(format!("the upgrades of {provider}"));
+    let (removal_owner, host) = (context.removal_owner(INFO.name), HostRef(Arc::clone(context.host)));
+    Ok(BuiltResource {
+        resource: Arc::new(PkgUpgrade { provider, steps, removal_owner, host, signal: Mutex::default() }),
+        relations: ResourceRelations { wants, exclusive_name, ..ResourceRelations::default() },
+        warnings: Vec::new(),
+    })
+}

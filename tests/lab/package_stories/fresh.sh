@@ -1,0 +1,35 @@
+# The example on a fresh host, and its repairs.
+dpkg --purge --force-depends ca-certificates &>/tmp/out
+rm -rf /etc/apt/keyrings
+apt-get update -qq
+example
+before=$(settings)
+plan 'plan: 5 would change, 0 ok' 'source is missing; key is missing; pin is missing'
+is "$(settings)" "$before"
+(umask 077 && apply '5 changed')
+is "$(version webd)" 2.0
+cmp /etc/apt/keyrings/mgmt-maker.gpg $WWW/maker.gpg
+apt_is_content
+
+start_service
+right=$(settings) process=$(systemctl show -p MainPID webd)
+repaired() {
+  eval "$1"
+  eventually '[[ $(settings) == "$right" ]] && converged'
+}
+cd /etc/apt
+repaired 'rm keyrings/mgmt-maker.gpg'
+repaired "cat $WWW/other.gpg >>keyrings/mgmt-maker.gpg"
+repaired 'chown daemon keyrings/mgmt-maker.gpg'
+repaired 'rm preferences.d/*'
+repaired 'sed -i s/stable/beta/ sources.list.d/*'
+systemctl stop www.socket
+repaired 'rm sources.list.d/*'
+systemctl start www.socket
+echo "deb $SERVER/debian stable main" >sources.list.d/again.list
+eventually 'grep -q "^# deb" sources.list.d/again.list && converged'
+is "$(version webd) $(systemctl show -p MainPID webd)" "2.0 $process"
+
+sed -i 's/version 2\.\*/version 3.*/' /etc/mgmt/graph.d/site.yaml
+eventually '[[ $(version webd) == 3.0 ]] && converged'
+apt_is_content

@@ -1,0 +1,21 @@
+# Fresh lists, and upgrades that respect the graph.
+apt-get update -qq
+apt-get install -qy fixed=1.0 free=1.0 library manual webd &>/tmp/out
+rm -f /var/lib/apt/extended_states
+apt-mark auto library manual >/tmp/out
+packages='pkg: [{name: fixed, state: "1.0"}, {name: manual}]'
+graph "$packages" 'pkg_upgrade: [{name: all, autoremove: true, meta: {removals: 0}}]'
+plan 'to upgrade: free; to remove: library'
+fails 'upgraded free' 'would remove 1 packages that no resource names'
+graph "$packages" 'pkg_upgrade: [{name: all, upgrade: full, autoremove: true}]' 'pkg_lists: [{name: daily}]'
+apply 'lists refreshed' 'removed library'
+is "$(version fixed free library manual)" '1.0 2.0 1.0'
+plan '4 ok'
+
+# A source that is down is a failure, which blocks no package.
+echo "deb [signed-by=$WWW/maker.asc] $SERVER/debian stable main" >/etc/apt/sources.list.d/maker.list
+systemctl stop www.socket
+graph 'pkg_lists: [{name: daily}]' 'pkg: [{name: library, state: "1.0"}]'
+fails 'cannot refresh all package lists'
+is "$(version library)" 1.0
+fails 'cannot refresh all package lists'

@@ -2,13 +2,15 @@
 
 use mgmt_testkit::process::ProgramOutput;
 
+use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::Requirement;
+use crate::tools::site_hosts::{SITE_NEEDS, SiteHosts};
 use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost};
 
 const GIT_NEEDS: &[Requirement] = &[Requirement::Program("git", "git"), Requirement::Program("python3", "python3")];
 /// `/srv/source` has the tags v1 and v2, and a third commit on main. v2 adds paths that v1 ignores or lacks.
-const SOURCE: &str = "rm -rf /etc/gitconfig ~/.gitconfig /var/lib/mgmt; useradd -m app
+const SOURCE: &str = "rm -rf /usr/local/bin/git* /etc/gitconfig ~/.gitconfig /var/lib/mgmt; useradd -m app
     git config --system user.name lab; git config --system user.email lab@localhost
     git init -qb main /srv/source; cd /srv/source
     echo 1 >version; echo '*.db' >.gitignore; git add .; git commit -qm 1; git tag -am 1 v1
@@ -27,8 +29,8 @@ fn graph(parameters: &str) -> String {
 }
 
 fn mgmt(host: &SystemdHost, verb: &str, parameters: &str) -> ProgramOutput {
-    host.write("/root/graph.yaml", &graph(parameters));
-    host.run_any(&["env", "no_proxy=*", "mgmt", verb, "/root/graph.yaml"])
+    host.write("/srv/graph.yaml", &graph(parameters));
+    host.run_any(&["env", "no_proxy=*", "mgmt", verb, "/srv/graph.yaml"])
 }
 
 /// The first run changes the clone, and the second does not.
@@ -128,6 +130,8 @@ fn existing_directories_are_adopted_or_refused() {
     assert_right(&host, "ref: v1, owner: app");
     assert_changes(&host, "ref: v2", "2");
     assert_eq!(host.read("/tmp/ran").unwrap(), "app\n");
+    host.sh("umount /srv/app; rmdir /srv/app; mkdir -p /srv/source/inner/.git; ln -s source/inner /srv/app");
+    assert_refused(&host, "ref: v1, force: true", "its .git is damaged");
 }
 
 #[test]
@@ -135,8 +139,8 @@ fn an_interrupted_clone_is_not_in_the_way() {
     needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
     let host = host_with_source();
     host.sh("git config --system uploadpack.packObjectsHook 'touch /tmp/packing; tail -f /dev/null;'");
-    host.write("/root/graph.yaml", &graph("ref: v1"));
-    host.sh("systemd-run mgmt apply /root/graph.yaml");
+    host.write("/srv/graph.yaml", &graph("ref: v1"));
+    host.sh("systemd-run mgmt apply /srv/graph.yaml");
     host.wait_for("ls /tmp", "packing");
     host.reset();
     assert!(host.sh("ls -A /srv/app").starts_with(".mgmt-clone-"));
@@ -198,10 +202,26 @@ fn a_plan_counts_on_a_planned_git_and_owner() {
     let mut host = host_with_source();
     host.package("lab-git", "1", &["--script", "postinst=mv /srv/git /usr/bin/git"]);
     host.attach();
-    host.sh("mv /usr/bin/git /srv/git; rm -f /usr/local/bin/git");
+    host.sh("mv /usr/bin/git /srv/git");
     mgmt(&host, "plan", "ref: v1").expect_text("1 would fail").expect_text("'git' is not installed");
     let others = "  pkg: [{name: lab-git, state: installed}]\n  user: [{name: shop, state: exists}]\n";
-    host.write("/root/graph.yaml", &(graph("owner: shop") + others));
-    host.run_any(&["mgmt", "plan", "/root/graph.yaml"]).expect_text("3 would change");
-    host.run_any(&["mgmt", "apply", "/root/graph.yaml"]).expect_code(0).expect_text("3 changed");
+    host.write("/srv/graph.yaml", &(graph("owner: shop") + others));
+    host.run_any(&["mgmt", "plan", "/srv/graph.yaml"]).expect_text("3 would change");
+    host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).expect_code(0).expect_text("3 changed");
+}
+
+#[test]
+fn ssh_uses_the_given_key_and_refuses_an_unknown_server() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
+    let site = SiteHosts::boot("healing", &["web1"], "openssh-server");
+    let host = &site["web1"];
+    host.sh(SOURCE);
+    host.sh("cd /srv; apt-get install -qy openssh-server; ssh-keygen -A; systemctl restart ssh; touch 'the hosts'
+        ssh-keygen -qt ed25519 -N '' -f 'the key'; chown app 'the key'; install -Dm600 *.pub ~/.ssh/authorized_keys");
+    let plain = "url: 'root@localhost:/srv/source', owner: app";
+    let known = format!("{plain}, known_hosts: /srv/the hosts");
+    [plain, &known].iter().for_each(|parameters| assert_refused(host, parameters, "Host key verification failed"));
+    host.sh("ssh-keyscan localhost >'/srv/the hosts'");
+    assert_refused(host, &known, "Permission denied");
+    assert_changes(host, &format!("{known}, ssh_key: /srv/the key"), "3");
 }

@@ -53,7 +53,7 @@ impl Fleet {
                 let settings = format!("mesh: {{new_cluster: true, listen: '{}'}}\n", network.address(1));
                 host.write("/etc/mgmt/agent.yaml", &settings);
                 host.sh("mgmt setup");
-                host.wait_for("mgmt members", "leader");
+                host.wait_for("mgmt members", "leads");
             }
             hosts.push((host.sh("hostname").trim().to_owned(), host));
         }
@@ -145,8 +145,8 @@ fn a_host_without_a_mesh_reboots_only_when_it_may_and_never_in_a_loop() {
     let host = SystemdHost::with_service("touch /srv/done", "resources: {noop: [{name: own}]}\n");
     let boot = host.read(BOOT_ID).unwrap();
     let mgmt = |words: &[&str], parameters: &str| {
-        host.write("/root/graph.yaml", &graph(parameters));
-        host.run_any(&[&["mgmt"], words, &["/root/graph.yaml"]].concat())
+        host.write("/srv/graph.yaml", &graph(parameters));
+        host.run_any(&[&["mgmt"], words, &["/srv/graph.yaml"]].concat())
     };
     mgmt(&["apply"], "meta: {window: '02:00-03:00'}").expect_text("write `window` and `sema` beside `name`");
     mgmt(&["plan"], "").expect_text("needs a reboot: a resource has notified it");
@@ -173,7 +173,7 @@ fn a_host_without_a_mesh_reboots_only_when_it_may_and_never_in_a_loop() {
     host.wait_for("mgmt status", "refused as a loop");
     host.sh("systemctl restart mgmt");
     host.wait_for("mgmt status", "refused as a loop");
-    assert_eq!(host.sh("mgmt history").matches("the host reboots").count(), 1);
+    assert_eq!(host.sh("mgmt events --since 1h").matches("the host reboots").count(), 1);
 }
 
 #[test]

@@ -27,7 +27,7 @@ const MAKE_READY: &str = "install -o daemon /dev/null /srv/private";
 pub(crate) fn deploying_host() -> SystemdHost {
     let settings = "mkdir /etc/mgmt; echo 'mesh: {new_cluster: true, listen: 127.0.0.1}' >/etc/mgmt/agent.yaml";
     let host = SystemdHost::with_service(settings, "resources: {noop: [{name: own}]}\n");
-    host.wait_for("mgmt members", "leader");
+    host.wait_for("mgmt members", "leads");
     host.sh("mkdir /srv/anna; export HOME=/srv/anna; ssh-keygen -qt ed25519 -N '' -C anna -f ~/key
         mgmt obey $(mgmt deploy keys init prod --key ~/key.pub)");
     host
@@ -35,7 +35,7 @@ pub(crate) fn deploying_host() -> SystemdHost {
 
 pub(crate) fn deploy(host: &SystemdHost, resources: &str) -> ProgramOutput {
     host.write("/srv/anna/site/graph.yaml", &format!("deploy: {{site: prod, soak: 1}}\nresources:\n{resources}"));
-    host.run_any(&["env", "HOME=/srv/anna", "mgmt", "deploy", "--key", "/srv/anna/key.pub", "/srv/anna/site"])
+    host.run_any(&["env", "HOME=/srv/anna", "mgmt", "deploy", "-i", "/srv/anna/key", "/srv/anna/site"])
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn later_resources_wait_and_an_agent_keeps_testing() {
     host.write("/srv/web-server", include_str!("scripts/web-server"));
     host.sh("rm -rf /var/lib/mgmt; openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -keyout - >/srv/pem");
     let mgmt = |words: &[&str], graph: &str| {
-        host.write("/root/graph.yaml", graph);
-        host.run_any(&[&["mgmt"], words, &["/root/graph.yaml"]].concat())
+        host.write("/srv/graph.yaml", graph);
+        host.run_any(&[&["mgmt"], words, &["/srv/graph.yaml"]].concat())
     };
     let (brief, patient) = (CONDITIONS.replace("TIME", "0.2"), CONDITIONS.replace("TIME", "3600"));
     mgmt(&["plan"], &patient).expect_text("5 unknown").expect_text("1 would change");

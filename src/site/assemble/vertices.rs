@@ -80,7 +80,6 @@ impl VertexBuilder<'_> {
             vertices.claims = None;
         }
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
-        declarations.iter().for_each(|(declared, built)| windowed::check_meta_applies(declared, built, problems));
         graph.reserve(declarations.built.len());
         let add_vertex = |(built, declared): (BuiltResource, DeclaredResource<'_>)| {
             let DeclaredResource { id, info, location, mut meta, note, times, .. } = declared;
@@ -132,6 +131,7 @@ impl VertexBuilder<'_> {
                 vertices.missing.insert(declared.id.clone(), MissingVertex::Invalid);
                 continue;
             };
+            windowed::check_meta_applies(declared, &built, problems);
             if !declared.applies_here {
                 vertices.for_other_hosts += 1;
                 vertices.edges_elsewhere.append(&mut declared.edges);

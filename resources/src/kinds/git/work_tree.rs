@@ -65,12 +65,13 @@ fn require_owner(git: &GitProgram<'_>, git_directory: &Path) -> Result<(), Fault
 impl<'a> WorkTree<'a> {
     /// Reads the state, and changes nothing.
     pub(super) async fn open(git: GitProgram<'a>) -> Result<Self, Fault> {
-        let mut git_directory = git.directory.join(".git");
+        require_owner(&git, &git.directory.join(".git"))?;
+        let places = git.run(&["rev-parse", "--show-prefix", "--absolute-git-dir"]).await?;
+        // With a prefix, git has found a repository above this directory.
+        let Some(git_directory) = places.strip_prefix('\n').map(PathBuf::from) else {
+            return Err(Fault::path("use", &git.directory, "its .git is damaged. Move the directory away"));
+        };
         require_owner(&git, &git_directory)?;
-        if !git_directory.is_dir() {
-            git_directory = git.run(&["rev-parse", "--absolute-git-dir"]).await?.into();
-            require_owner(&git, &git_directory)?;
-        }
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
             return Ok(Self { git, git_directory, head: None, edits: None });

@@ -86,8 +86,8 @@ fn local_work_is_lost_only_with_force() {
     for (work, reason) in [
         ("echo mine >version", "local changes in version"),
         ("echo mine >added; git add added", "local changes in added"),
-        ("echo mine >new", "would be overwritten"),
-        ("echo mine >seed.db", "would be overwritten"),
+        ("echo mine >new", "the untracked file new in the way"),
+        ("echo mine >seed.db", "the untracked file seed.db in the way"),
         ("echo mine >dir.db", "would be overwritten"),
         ("mkdir new; echo mine >new/a.db", "would lose untracked files"),
         ("git commit -qm mine --allow-empty", "the local commit"),
@@ -211,6 +211,7 @@ fn a_plan_counts_on_a_planned_git_and_owner() {
 }
 
 #[test]
+#[ignore = "long: .ci/release setups"]
 fn ssh_uses_the_given_key_and_refuses_an_unknown_server() {
     needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS, NETWORK_NEEDS, SITE_NEEDS);
     let site = SiteHosts::boot("healing", &["web1"], "openssh-server");

@@ -107,6 +107,27 @@ fn five_hosts_reboot_once_each_after_the_one_before_is_ready() {
 }
 
 #[test]
+#[ignore = "long: .ci/release setups"]
+fn a_count_of_two_lets_two_hosts_go() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, NETWORK_NEEDS, REPOSITORY_NEEDS);
+    let fleet = Fleet::boot(3);
+    let graph = UPDATE.replace("name: host", "name: host, sema: 'cluster/web:2'");
+    let [(_, last), others @ ..] = &fleet.hosts[..] else { unreachable!() };
+    for (_, host) in others {
+        let boot = host.read(BOOT_ID).unwrap();
+        host.write(GRAPH_FILE, &graph);
+        wait_for_boot_after(host, &boot);
+        host.wait_for("mgmt status", "keeps its turn");
+    }
+    last.write(GRAPH_FILE, &graph);
+    last.wait_for("mgmt status", "mgmt locks --break web");
+    assert_eq!(fleet.log().lines().count(), 2);
+    let boot = last.read(BOOT_ID).unwrap();
+    others[1].1.write("/run/ready", "");
+    wait_for_boot_after(last, &boot);
+}
+
+#[test]
 fn a_host_that_stays_away_stops_the_others_until_its_turn_is_freed() {
     needs!(LIGHT, SYSTEMD_NEEDS, NETWORK_NEEDS, REPOSITORY_NEEDS);
     let fleet = Fleet::boot(2);
@@ -149,6 +170,7 @@ fn a_host_without_a_mesh_reboots_only_when_it_may_and_never_in_a_loop() {
         host.run_any(&[&["mgmt"], words, &["/srv/graph.yaml"]].concat())
     };
     mgmt(&["apply"], "meta: {window: '02:00-03:00'}").expect_text("write `window` and `sema` beside `name`");
+    mgmt(&["validate"], "cooldown: 1}, {name: second").expect_text("the reboot of this host");
     mgmt(&["plan"], "").expect_text("needs a reboot: a resource has notified it");
     mgmt(&["apply", "--noop"], "");
     assert!(!host.path("/run/mgmt-reboot-requested").exists());

@@ -48,7 +48,7 @@ name and password in `url` are sent only to that server. They are in no message,
 can read them from the environment of git while it runs. Proxies are set as for `download`.
 
 Watches HEAD, the index and the local branches. Edited files, submodules and the source are checked every `interval`. A
-plan fetches nothing, so it does not find untracked files in the way, or a wrong `url` or `ref` of a new clone. When a
+plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. When a
 deploy goes back, the earlier graph checks out its own `ref`. A refresh only causes a check.",
     example: "\
 resources:

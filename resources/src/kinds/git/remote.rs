@@ -100,7 +100,7 @@ pub(super) async fn clone(git: &GitProgram<'_>, target: &Target, name: &str) -> 
 }
 
 /// Whether the clone has a commit with all its files. An interrupted fetch may leave the commit alone.
-async fn has_commit(git: &GitProgram<'_>, commit: &str) -> Result<bool, Fault> {
+pub(super) async fn has_commit(git: &GitProgram<'_>, commit: &str) -> Result<bool, Fault> {
     let tool = git.tool(&["rev-list", "--quiet", "--objects", commit, "--not", "--all", "--"]);
     Ok(Box::pin(tool.run()).await?.status.success())
 }

@@ -123,12 +123,14 @@ impl<'a> WorkTree<'a> {
         }
     }
 
-    /// The work that a move would lose, and how to keep it. The checkout itself guards untracked and ignored files.
+    /// The work that a move would lose, and how to keep it.
     async fn work_in_the_way(&self, target: &Target) -> Result<Option<(String, &'static str)>, Fault> {
         if let Some((_, command)) = UNFINISHED.iter().find(|(entry, _)| self.git_directory.join(entry).exists()) {
             return Ok(Some((format!("an unfinished {command}"), "Finish it")));
         } else if let Some(edits) = &self.edits {
             return Ok(Some((edits.clone(), "Run `git stash` there")));
+        } else if let Some(file) = self.untracked_in_the_way(target).await? {
+            return Ok(Some((format!("the untracked file {file} in the way"), "Move it away")));
         }
         // HEAD and the branch of the target move. All other references keep their commits.
         let tool = self
@@ -141,6 +143,21 @@ impl<'a> WorkTree<'a> {
         let commit = self.git.run_tool("rev-list", tool).await?;
         let work = format!("the local commit {}", abbreviate(&commit));
         Ok((!commit.is_empty()).then_some((work, "Push it, keep it with `git branch NAME COMMIT`")))
+    }
+
+    /// An untracked or ignored file at a path that the target adds. This lets a plan foresee the usual cases, if the
+    /// clone has the commit. The checkout itself refuses all of them.
+    async fn untracked_in_the_way(&self, target: &Target) -> Result<Option<String>, Fault> {
+        if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
+            return Ok(None);
+        }
+        let added = self
+            .git
+            .run(&["diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", &target.commit, "--"])
+            .await?;
+        let is_file = |path: &&str| self.git.directory.join(path).symlink_metadata().is_ok_and(|it| !it.is_dir());
+        let Some(path) = added.split_terminator('\0').find(is_file) else { return Ok(None) };
+        Ok(self.git.run(&["ls-files", "--others", "--", path]).await?.lines().next().map(str::to_owned))
     }
 
     /// Fetches the target and checks it out, if it differs.

@@ -122,9 +122,11 @@ impl RebootTask {
             Ok(delay)
         };
         match (step, &node) {
-            (RebootStep::Idle(warning), _) => return rest(warning, None),
+            (RebootStep::Idle, _) => return rest(None, None),
             (RebootStep::Wait(warning), _) => return rest(Some(warning), Some(WAIT_INTERVAL)),
-            (RebootStep::AwaitWindow(warning), _) => return rest(Some(warning), Some(WINDOW_INTERVAL)),
+            (RebootStep::AwaitWindow(warning) | RebootStep::RefuseLoop(warning), _) => {
+                return rest(Some(warning), Some(WINDOW_INTERVAL));
+            }
             (RebootStep::Reboot(reason), _) => self.reboot(&reason).await?,
             (RebootStep::Abandon, _) => {
                 self.control.host.saved_state.remove(TOPIC, RECORD_NAME).map_err(record_fault)?

@@ -44,11 +44,12 @@ pub(super) struct RebootFacts {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RebootStep {
-    /// Sleep until the next event, with this warning.
-    Idle(Option<String>),
+    /// Sleep until the next event.
+    Idle,
     /// Decide again soon, with this warning.
     Wait(String),
     AwaitWindow(String),
+    RefuseLoop(String),
     AcquireTurn(u32),
     /// Reboot for this reason.
     Reboot(String),
@@ -78,15 +79,15 @@ pub(super) fn next_step(facts: &RebootFacts) -> RebootStep {
 }
 
 fn step_for_request(facts: &RebootFacts) -> RebootStep {
-    let Some(request) = &facts.request else { return RebootStep::Idle(None) };
+    let Some(request) = &facts.request else { return RebootStep::Idle };
     if let Some(LastReboot::Finished { boot, uptime_s }) = &facts.last
         && boot == facts.boot
         && request.uptime_s <= uptime_s.saturating_add(facts.cooldown_s)
     {
-        return RebootStep::Idle(Some(format!(
+        return RebootStep::RefuseLoop(format!(
             "a reboot was requested right after the last one ({request}), and is refused as a loop. Remove the cause \
              and {REQUEST_FILE}, or reboot by hand"
-        )));
+        ));
     }
     let waits_for = |what: &str| format!("a reboot is needed ({request}), and waits for {what}");
     match (&facts.turn, &facts.unready) {
@@ -147,7 +148,7 @@ mod tests {
             let record = format!(r#"{{"state":"finished","boot":"{boot}","uptime_s":{uptime_s}}}"#);
             next_step(&RebootFacts { last: serde_json::from_str(&record).unwrap(), turn: TurnState::Free(0), ..due() })
         };
-        assert!(matches!(step("now", 100), RebootStep::Idle(Some(_))));
+        assert!(matches!(step("now", 100), RebootStep::RefuseLoop(_)));
         assert_eq!(step("now", 99), RebootStep::AcquireTurn(0));
         assert_eq!(step("old", 100), RebootStep::AcquireTurn(0));
     }

@@ -5,6 +5,8 @@ resources:
 
   pkg_upgrade:
   - name: all
+    after:
+    - file[/etc/kernel/postinst.d/ask-for-reboot]
 
   # On Debian, a new kernel asks for a reboot only with a hook like this one.
   file:
@@ -13,8 +15,6 @@ resources:
     content: |
       #!/bin/sh
       touch /run/reboot-required
-    before:
-    - pkg_upgrade[all]
 
   # The next host reboots only when this one serves again.
   wait:

@@ -14,7 +14,8 @@ const WITNESS: &str = "[Service]\nRemainAfterExit=yes\nExecStart=true\n\
     ExecStop=sh -c 'echo down %H >>/srv/shared/log'\n[Install]\nWantedBy=multi-user.target\n";
 /// The test decides when a host is ready, because each boot empties `/run`.
 const UPDATE: &str = "resources:
-  pkg: [{name: lab-kernel, state: newest}]
+  pkg_lists: [{name: daily}]
+  pkg_upgrade: [{name: all}]
   wait: [{name: application, path: /run/ready, timeout: 3600}]
   reboot: [{name: host}]
 ";

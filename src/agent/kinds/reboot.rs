@@ -63,6 +63,7 @@ A deploy that goes back withdraws its notification. Watches the files.",
 resources:
   file:
   - name: /etc/modprobe.d/no-floppy.conf
+    state: exists
     content: |
       blacklist floppy
     notify:

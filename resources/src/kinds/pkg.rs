@@ -348,6 +348,13 @@ impl Pkg {
             Err(error) if gets_new_lists && (error.depends_on_sources || self.file.is_some()) => {
                 parts.push("that needs new package lists, which a run fetches first".to_owned());
             }
+            Err(error) if packages.expects_other_versions(planned) => {
+                let why = format!(
+                    "the package lists would change first; with the present ones it would fail: {}",
+                    error.fault
+                );
+                return Ok(CheckResult::Unknown(why));
+            }
             Err(error) => return Err(error.fault),
         }
         Ok(CheckResult::Drifted(PkgDrift(parts)))

@@ -138,6 +138,9 @@ impl Resource for PkgLists {
     }
 
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        // After a failure the lists look new, so the last success must not count any longer.
+        let removed = self.host.saved_state.remove(INFO.name, &self.provider.to_string());
+        removed.map_err(|error| Fault::new(format!("cannot remove the time of the last refresh: {error}")))?;
         until_stopped(context, self.host.packages.maintenance(self.provider).refresh_lists()).await?;
         let record = since_epoch().as_secs().to_string();
         let saved = self.host.saved_state.save(INFO.name, &self.provider.to_string(), record.as_bytes());

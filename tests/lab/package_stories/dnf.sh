@@ -28,7 +28,8 @@ is "$(ls /etc/yum.repos.d)" hand.repo
 from_file='{name: fixed, provider: dnf, source: /srv/rpm/noarch/fixed-1-1.noarch.rpm}'
 source_with "url: 'file:///srv/rpm', key_file: /srv/key.gpg, options: {repo_gpgcheck: 1}" \
   "pkg: [{name: program, provider: dnf, recommends: false}, {name: free, provider: dnf, state: '1'}, $from_file]"
-plan '4 would change'
+plan 'hand.repo has the same source'
+lacks ': would fail'
 apply 'disabled in /etc/yum.repos.d/hand.repo'
 is "$(installed)" 'fixed-1 free-1 kept-1 library-1 program-1'
 is "$(dnf -q repolist --all | awk 'NR > 1 { print $1 }' | xargs)" 'maker other'

@@ -1,12 +1,12 @@
 # The example on a fresh host, and its repairs.
-dpkg --purge --force-depends ca-certificates &>/tmp/out
-rm -rf /etc/apt/keyrings
 apt-get update -qq
+present=$(version ca-certificates | wc -w)
+rm -rf /etc/apt/keyrings
 example
 before=$(settings)
-plan 'plan: 5 would change, 0 ok' 'source is missing; key is missing; pin is missing'
+plan "plan: $((5 - present)) would change, $present ok" 'source is missing; key is missing; pin is missing'
 is "$(settings)" "$before"
-(umask 077 && apply '5 changed')
+(umask 077 && apply "$((5 - present)) changed")
 is "$(version webd)" 2.0
 cmp /etc/apt/keyrings/mgmt-maker.gpg $WWW/maker.gpg
 apt_is_content

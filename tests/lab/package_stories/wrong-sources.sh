@@ -42,4 +42,5 @@ graph "pkg_source: [{name: tls, url: 'https://a/', after: 'pkg[free]'}, {name: p
 mgmt validate /srv/site &>/tmp/out
 lacks cycle
 mgmt graph /srv/site &>/tmp/out
-shows '"pkg_source[plain]" -> "pkg[ca-certificates]"' '"pkg[ca-certificates]" -> "pkg_source[tls]"' '"pkg_source[tls]" -> "pkg[webd]"'
+# The vertices have the order of the graph file.
+shows 'v1 -> v4' 'v4 -> v0' 'v0 -> v2' 'v3 -> v0'

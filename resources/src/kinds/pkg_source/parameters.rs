@@ -27,7 +27,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
         "trusted",
         ParamType::Bool,
         "false",
-        "Verify no signature. Whoever can change the source or the connection gets root.",
+        "Verify no signature. An attacker who can change the source or the connection gets root.",
     ),
     field(
         "suites",

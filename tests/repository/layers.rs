@@ -57,6 +57,7 @@ const DOORS: &[(&str, &[&str])] = &[
     (
         "base64",
         &[
+            "resources/src/kinds/pkg/source/openpgp",
             "src/site/secrets",
             "resources/src/kinds/file/desired/encoding",
             "src/cli/host/page",
@@ -106,7 +107,7 @@ const DOORS: &[(&str, &[&str])] = &[
     (
         "ring",
         &[
-            "resources/src/kinds/pkg_source/openpgp",
+            "resources/src/kinds/pkg/source/openpgp",
             "consensus/src/pki",
             "consensus/src/quic",
             "src/site/jinja/filters/encodings",

@@ -1,10 +1,15 @@
 //! The `pkg` kind: a package that is installed, removed, up to date, or in one exact version.
 //!
 //! This file knows what is wanted of one package. How packages are checked and changed, and which ones are changed
-//! together, is decided in [`packages`](crate::system::packages).
+//! together, is decided in [`packages`](crate::system::packages). The folder also has the kinds for sources, lists and
+//! upgrades.
 
+pub mod lists;
 mod package_file;
 mod settings;
+pub mod source;
+pub mod upgrade;
+mod work;
 
 use std::fmt;
 use std::path::Path;
@@ -19,15 +24,16 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageFiles, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::package_work::{drifted, until_stopped};
 use crate::kinds::pkg::package_file::PackageFile;
 use crate::kinds::pkg::settings::PackageSettings;
+use crate::kinds::pkg::work::{drifted, until_stopped};
 use crate::safety::removals::{HeldRemoval, RemovalOwner};
 use crate::system::machine::SystemInfo;
+use crate::system::packages::SOURCE_DIRECTORIES;
+use crate::system::packages::apt::debconf;
 use crate::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
 use crate::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
 use crate::system::packages::wanted::WantedPackage;
-use crate::system::packages::{SOURCE_DIRECTORIES, debconf};
 use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.

@@ -5,11 +5,10 @@
 //! database tells for each package whether it succeeded, so a failed one does not affect the others. Must not know
 //! about graphs.
 
-mod apt;
+pub(crate) mod apt;
 mod backend;
 pub mod change;
 mod command;
-pub(crate) mod debconf;
 mod dnf;
 mod dpkg;
 mod error;
@@ -22,7 +21,6 @@ mod packagekit;
 mod queue;
 mod refresh_limit;
 mod transaction;
-mod units;
 mod version_cache;
 pub mod wanted;
 mod watchers;

@@ -3,8 +3,10 @@
 //! The tools ask no questions, and keep changed configuration files. They wait while another process holds the lock of
 //! dpkg. They are never interrupted, not even when mgmt or its service ends.
 
+pub(crate) mod debconf;
 mod output;
 pub(super) mod sources;
+mod units;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use mgmt_engine::resource::Fault;
 
 use self::sources::LISTS_DIR;
+use crate::system::packages::apt::units::PackageUnits;
 use crate::system::packages::change::{
     PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
     common_recommends,
@@ -25,7 +28,6 @@ use crate::system::packages::dpkg::{CONFFILE_OPTIONS, Dpkg, ENVIRONMENT, split_a
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, VersionsByPackage, WatchedPath};
 use crate::system::packages::refresh_limit::ListRefreshLimit;
-use crate::system::packages::units::{self, PackageUnits};
 use crate::system::packages::version_cache::VersionCache;
 use crate::system::tools::{self, Tool, format_status};
 

@@ -25,7 +25,7 @@ use mgmt_engine::resource::{
 use crate::host::HostRef;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params};
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartlyManagedFile};
-use crate::kinds::package_work::{drifted, until_stopped};
+use crate::kinds::pkg::work::{drifted, until_stopped};
 use crate::system::checksum::short_digest;
 use crate::system::files::if_present;
 use crate::system::packages::model::Provider;

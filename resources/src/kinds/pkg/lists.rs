@@ -15,7 +15,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::package_work::{NATIVE_PROVIDER, drifted, until_stopped};
+use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
 use crate::system::packages::model::Provider;
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 

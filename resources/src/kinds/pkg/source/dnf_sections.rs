@@ -1,6 +1,6 @@
 //! Takes a source out of another file of dnf. Pure.
 
-use crate::kinds::pkg_source::definition::{SourceDefinition, commented, place_of};
+use crate::kinds::pkg::source::definition::{SourceDefinition, commented, place_of};
 
 /// The text in which the sections with the name of the source, and the enabled ones with its address, are comments.
 pub(super) fn without(source: &SourceDefinition, text: &str, remark: &str) -> String {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
 
-use crate::kinds::pkg_source::definition::SourceDefinition;
+use crate::kinds::pkg::source::definition::SourceDefinition;
 use crate::system::files::paths_in;
 use crate::system::packages::model::Provider;
 use crate::system::packages::scratch_directory;

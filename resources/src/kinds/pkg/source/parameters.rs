@@ -6,8 +6,8 @@ use std::path::Path;
 use crate::kind::{
     BuildContext, DependencyKey, PackageStep, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::kinds::pkg_source::definition::{HEADER, SourceDefinition, Verification, place_of};
-use crate::kinds::pkg_source::key::SigningKey;
+use crate::kinds::pkg::source::definition::{HEADER, SourceDefinition, Verification, place_of};
+use crate::kinds::pkg::source::key::SigningKey;
 use crate::system::packages::model::Provider;
 
 pub(super) static FIELDS: &[ParamInfo] = &[

@@ -14,7 +14,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::package_work::{NATIVE_PROVIDER, drifted, until_stopped};
+use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
 use crate::safety::removals::{HeldRemoval, RemovalOwner};
 use crate::system::packages::change::{RemovalAllowance, UpgradePreview, UpgradeStep};
 use crate::system::packages::model::{Provider, list_packages};

@@ -7,7 +7,7 @@ use mgmt_engine::resource::{Fault, StopSignal};
 
 use crate::kind::{ParamProblem, Params};
 use crate::kinds::download::remote_file::RemoteFile;
-use crate::kinds::pkg_source::openpgp::parse_keys;
+use crate::kinds::pkg::source::openpgp::parse_keys;
 use crate::system::packages::model::Provider;
 use crate::system::packages::scratch_directory;
 use crate::system::paths::normalize_path;

@@ -61,7 +61,7 @@ impl DebconfAnswer {
 }
 
 /// Stores the answers for a package.
-pub(super) async fn store(package: &str, answers: &[DebconfAnswer]) -> Result<(), Fault> {
+pub(in crate::system::packages) async fn store(package: &str, answers: &[DebconfAnswer]) -> Result<(), Fault> {
     let owner = split_architecture(package).0;
     let mut input = String::new();
     for DebconfAnswer { question, answer_type, value } in answers {
@@ -84,7 +84,7 @@ pub(crate) async fn differing(package: &str, answers: &[DebconfAnswer]) -> Resul
 }
 
 /// Lets an installed package act on the stored answers.
-pub(super) async fn reconfigure(package: &str) -> Result<(), Fault> {
+pub(in crate::system::packages) async fn reconfigure(package: &str) -> Result<(), Fault> {
     let name = "dpkg-reconfigure";
     let command =
         UninterruptibleCommand::new(name, OUTPUT_BYTES_MAX).args(&["-f", "noninteractive", package]).env(&ENVIRONMENT);

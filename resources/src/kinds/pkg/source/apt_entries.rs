@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::kinds::pkg_source::definition::{SourceDefinition, commented, place_of};
+use crate::kinds::pkg::source::definition::{SourceDefinition, commented, place_of};
 
 /// One suite at one address.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,12 +5,12 @@
 //! database tells for each package whether it succeeded, so a failed one does not affect the others. Must not know
 //! about graphs.
 
-pub(crate) mod apt;
+mod apt;
 mod backend;
 pub mod change;
 mod command;
 mod dnf;
-mod dpkg;
+pub(crate) mod dpkg;
 mod error;
 mod file_cache;
 mod forecast;

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use mgmt_engine::resource::Fault;
 
 use crate::kind::{ParamProblem, Params};
-use crate::system::packages::apt::debconf::{self, DebconfAnswer};
 use crate::system::packages::change::PackageChange;
+use crate::system::packages::dpkg::debconf::{self, DebconfAnswer};
 use crate::system::packages::maintenance::PackageMaintenance;
 use crate::system::packages::model::DesiredPackageState;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use mgmt_engine::resource::{BoxedFuture, Fault};
 
 use crate::system::bus::Bus;
-use crate::system::packages::apt::debconf;
 use crate::system::packages::apt::{self, AptBackend};
 use crate::system::packages::change::{PackageAction, PackageChange, TransactionPreview};
 use crate::system::packages::dnf::DnfBackend;
+use crate::system::packages::dpkg::debconf;
 use crate::system::packages::error::TransactionError;
 use crate::system::packages::model::{
     CurrentPackageState, DesiredPackageState, PackageDrift, Provider, VersionsByPackage, WatchedPath,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use crate::system::packages::apt::debconf::DebconfAnswer;
+use crate::system::packages::dpkg::debconf::DebconfAnswer;
 use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, PackageDrift, VersionsByPackage};
 
 /// The last known state of a package.

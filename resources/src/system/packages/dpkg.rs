@@ -2,6 +2,8 @@
 //! that an interrupted dpkg left in `pending_updates`, which take precedence. Must not know who changes packages, or
 //! why.
 
+pub(crate) mod debconf;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _};

@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
 
-use crate::system::packages::apt::debconf;
 use crate::system::packages::apt::{self, AptBackend};
 use crate::system::packages::backend::PackageBackend;
 use crate::system::packages::change::{PackageChange, StatesByPackage, UpgradePreview, UpgradeStep};
 use crate::system::packages::dnf::{self, DnfBackend};
+use crate::system::packages::dpkg::debconf;
 use crate::system::packages::file_cache::FileSetVersion;
 use crate::system::packages::model::{CurrentPackageState, Provider, WatchedPath, list_packages};
 use crate::system::packages::watchers::ActiveProvider;

@@ -22,7 +22,7 @@ resources:
         ip saddr @banned counter drop
         ct state established,related accept
         iif lo accept
-        meta l4proto { icmp, ipv6-icmp } accept
+        meta l4proto { icmp, icmpv6 } accept
         tcp dport { 22, 80, 443 } counter accept
         # The database, only for the application servers.
         ip saddr 198.51.100.0/24 tcp dport 5432 accept

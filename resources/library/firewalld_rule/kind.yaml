@@ -55,3 +55,4 @@ watch:
   command: busctl monitor --json=short --match=type=signal,path_namespace=/org/fedoraproject/FirewallD1
 serial: true
 undo: true
+predict: true

@@ -12,6 +12,8 @@ notes: |
 
   At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
   which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
+
+  When a deploy goes back, a table that it has added is deleted. Changed rules come back only if the earlier version declares them.
 example: |
   resources:
     nftables:
@@ -21,7 +23,7 @@ example: |
           type filter hook input priority filter; policy drop
           ct state established,related accept
           iif lo accept
-          meta l4proto { icmp, ipv6-icmp } accept
+          meta l4proto { icmp, icmpv6 } accept
           tcp dport 22 accept
         }
 parameters:
@@ -38,7 +40,7 @@ parameters:
     match: '[A-Za-z][A-Za-z0-9_-]*'
   rules:
     type: text
-    doc: The chains, sets and other objects, as between the braces of a table. Needed unless `state` is `absent`.
+    doc: The chains, sets and other objects, as between the braces of a table. Needed to load the table.
     compare: script
   state:
     type: [present, absent]
@@ -59,4 +61,5 @@ watch:
   - /etc/systemd/system/sysinit.target.wants/mgmt-nftables-${p_family}-${p_table}.service
   command: nft monitor
 serial: true
+undo: true
 predict: true

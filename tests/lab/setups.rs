@@ -3,6 +3,7 @@
 
 mod case;
 mod host;
+mod reboots;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;

@@ -1,0 +1,38 @@
+# A web server in a container of Docker.
+graph: docker
+
+resources:
+  pkg:
+  - name: docker.io
+    state: installed
+  # Leave this out on Debian 12, where docker.io has the client too.
+  - name: docker-cli
+    state: installed
+
+  svc:
+  - name: docker
+    state: running
+
+  file:
+  - name: pages
+    path: /srv/www/
+    state: exists
+  - name: page
+    path: /srv/www/index.html
+    state: exists
+    content: |
+      hello
+
+  docker_container:
+  - name: web
+    image: docker.io/library/busybox:1.37
+    command: httpd -f -p 80 -h /www
+    restart: always
+    ports:
+    - 8080:80
+    volumes:
+    - /srv/www:/www:ro
+    environment:
+    - TZ=UTC
+    after:
+    - file[page]

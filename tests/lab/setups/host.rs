@@ -17,7 +17,7 @@ pub(super) const EXAMPLE: &str = "/srv/site";
 const PACKAGES: &str = "curl iproute2 --offer ca-certificates git python3-venv mariadb-server postgresql nginx openssl \
                         nftables ufw firewalld iptables locales tzdata kmod busybox-static nano vim-tiny";
 /// The podman of Debian 12 has no quadlets.
-const CONTAINER_PACKAGES: [&str; 2] = ["podman", "crun"];
+const CONTAINER_PACKAGES: [&str; 4] = ["podman", "crun", "docker.io", "docker-cli"];
 
 /// Probes start clients of databases and firewalls, which would otherwise keep a core busy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -48,8 +48,8 @@ writes:
 watch:
   paths: [/etc/default/ufw, /etc/ufw/ufw.conf, /etc/ufw/user.rules, /etc/ufw/user6.rules]
   units: [ufw.service]
-  command: stdbuf -oL xtables-monitor --event
-  poll: 60
+  # The monitor of iptables 1.8.9 ends with code 3 at some rules of ufw. The empty line asks for a check after that.
+  command: while stdbuf -oL xtables-monitor --event; [ $? = 3 ]; do sleep 1; { sleep 1; echo; } & done
 serial: ufw
 undo: true
 predict: true

@@ -27,7 +27,7 @@ damages:
 - run: systemctl stop firewalld
 by_hand:
   run: |
-    apt-get install -qq --no-install-recommends firewalld nftables
+    apt-get install -qq --no-install-recommends firewalld nftables netbase
     systemctl start firewalld; until firewall-cmd --state; do systemctl is-active firewalld; done
     firewall-cmd --add-rich-rule='rule family="ipv4" source address="198.51.100.9/24" port protocol="tcp" port="5432" accept'
     firewall-cmd --runtime-to-permanent

@@ -92,6 +92,7 @@ module_cases() {
   refused 'kernel_module: [{name: brigde}]' 'has no module brigde'
   refused 'kernel_module: [{name: bridge, state: absent}]' 'is in use'
   refused 'kernel_module: [{name: ipv6, state: blocked}]' 'is built into the kernel'
+  modprobe --remove loop
   apply 'kernel_module: [{name: loop, options: [max-loop=3]}, {name: ipv6}, {name: br-netfilter, state: blocked}, {name: unheard, state: blocked}]'
   expect 'cat /sys/module/loop/parameters/max_loop' 3
   expect 'grep -h br.netfilter /etc/modules /proc/modules' '# br-netfilter'

@@ -108,7 +108,7 @@ edge_cases:
   probes:
   - {run: reachable 203.0.113.7 22, prints: ''}
   - {run: reachable 198.51.100.7 22, prints: '22'}
-  - {run: mgmt plan --detailed-exitcode /srv/site >/dev/null && echo no drift, prints: no drift}
+  - {run: mgmt plan --detailed-exitcode /srv/site >/dev/null 2>&1 && echo no drift, prints: no drift}
 - name: absent deletes one table
   resources: {nftables: [{table: filter, state: absent}]}
   probes:

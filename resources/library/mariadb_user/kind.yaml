@@ -26,10 +26,10 @@ example: |
 parameters:
   user:
     type: text
-    doc: The name with which the account logs in.
+    doc: The name with which the account logs in. An empty one is the anonymous account, which can only be removed.
     required: true
     key: true
-    match: '[A-Za-z0-9_.@-]{1,128}'
+    match: '[A-Za-z0-9_.@-]{0,128}'
   host:
     type: text
     doc: The host from which it logs in, in lower case. `%` is a wildcard.

@@ -104,13 +104,14 @@ edge_cases:
   fails: not empty
   kept: [*rights]
 - name: absent removes only what it names
+  before: mariadb -e "CREATE USER ''@localhost"
   resources:
-    mariadb_user: [{user: odd, state: absent}, {user: shop, host: '%', state: absent}]
+    mariadb_user: [{name: anonymous, user: '', state: absent}, {user: odd, state: absent}, {user: shop, host: '%', state: absent}]
     mariadb_database: [{name: Shop, state: absent}, {name: a_b, state: absent}]
   kept: [*data]
   probes:
-  - run: mariadb -Ne "SHOW DATABASES LIKE 'a%'; SELECT user FROM mysql.user WHERE user IN ('odd', 'shop')" | xargs
-    prints: a-b shop
+  - run: mariadb -Ne "SHOW DATABASES LIKE 'a%'; SELECT user, host FROM mysql.user WHERE user IN ('', 'odd', 'shop')" | xargs
+    prints: a-b shop localhost
 - name: a password is generated only for a file without one
   resources:
     password:

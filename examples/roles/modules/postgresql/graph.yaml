@@ -12,7 +12,7 @@ values:
   - local all all peer
   - host all all 127.0.0.1/32 scram-sha-256
   - 'host all all ::1/128 scram-sha-256'
-  # Each database is owned by a role of its name, with this first password.
+  # Each database is owned by a role of its name, with this password.
   databases: {}
   etc: /etc/postgresql/{{ version }}/main
   data: /var/lib/postgresql/{{ version }}/main
@@ -30,14 +30,12 @@ resources:
     - libpq-dev
     - locales
 
-  line:
-  - name: locale
-    path: /etc/locale.gen
-    # Also matches the line while it is commented out, so it is replaced in its place.
-    match: "^(# )?{{ locale }} "
-    line: "{{ locale }} UTF-8"
+  locale:
+  - name: "{{ locale }}"
     notify:
-    - exec[locale]
+    - svc[{{ unit }}]
+
+  line:
   - for: "name, value in settings"
     name: "{{ name }}"
     path: "{{ etc }}/postgresql.conf"
@@ -78,26 +76,16 @@ resources:
     # Some settings, and a new locale, need more than a reload.
     refresh: restart
 
-  exec:
-  - name: locale
-    cmd: locale-gen
-    refreshonly: true
-    notify:
-    - svc[{{ unit }}]
+  postgresql_user:
   - for: name, password in databases
-    name: database {{ name }}
-    cmd: psql -v ON_ERROR_STOP=1 -v name={{ name|quote }}
-    stdin: |
-      \getenv password PASSWORD
-      SELECT format('CREATE ROLE %I LOGIN PASSWORD %L', :'name', :'password') WHERE to_regrole(quote_ident(:'name')) IS NULL \gexec
-      CREATE DATABASE :"name" OWNER :"name" TEMPLATE template0 ENCODING 'UTF8' LOCALE '{{ locale }}';
-    # Not an argument, which every user could read in the list of processes.
-    env:
-      PASSWORD: "{{ password }}"
-    # The command runs only if this one fails: while the database is missing.
-    nifcmd: psql -c '' {{ name|quote }}
-    user: postgres
-    cwd: /
-    sensitive: true
+    name: "{{ name }}"
+    password: "{{ password }}"
     after:
     - svc[{{ unit }}]
+
+  postgresql_database:
+  - for: name, password in databases
+    name: "{{ name }}"
+    owner: "{{ name }}"
+    encoding: UTF8
+    locale: "{{ locale }}"

@@ -13,9 +13,6 @@ resources:
     state: running
     after:
     - pkg[postgresql]
-    before:
-    - postgresql_user[shop]
-    - postgresql_user[backup]
 
   password:
   - name: shop
@@ -27,10 +24,14 @@ resources:
     password_file: /etc/shop/database-password
     login: true
     superuser: false
+    after:
+    - svc[postgresql@{{ version }}-main]
   # Debian lets the system user of the same name log in through the socket.
   - name: backup
     member_of:
     - pg_read_all_data
+    after:
+    - svc[postgresql@{{ version }}-main]
 
   postgresql_database:
   - name: shop

@@ -262,7 +262,7 @@ pub enum Cause {
     Refresh,
     /// A timer that precedes it has ticked.
     Tick,
-    /// The interval of `meta.poll` is over.
+    /// The interval of `meta.poll`, or that of the resource, is over.
     Poll,
 }
 
@@ -509,6 +509,10 @@ pub trait SignalReceiver: Send + Sync {
     fn raised(&self, tickets: &[VertexTicket]);
     /// A timer has ticked: its direct successors must be checked.
     fn ticked(&self, ticket: VertexTicket);
+    /// The vertex must be checked, although nothing suggests a change.
+    fn polled(&self, ticket: VertexTicket) {
+        self.raised(&[ticket]);
+    }
     /// Like [`raised`](Self::raised), but may run some checks and repairs on the calling thread, which saves waking
     /// another one. The caller must hold no lock.
     fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
@@ -539,6 +543,11 @@ impl Signal {
     /// Reports that something may have changed, which leads to a check.
     pub fn raise(&self) {
         self.receiver.raised(&[self.ticket]);
+    }
+
+    /// Asks for a check because an interval is over.
+    pub fn poll(&self) {
+        self.receiver.polled(self.ticket);
     }
 
     /// Reports the tick of a timer.

@@ -72,6 +72,8 @@ pub enum ScheduleEvent {
     Raised(VertexTicket),
     /// A timer has ticked.
     Ticked(VertexTicket),
+    /// The interval is over at which a resource polls beside its watch.
+    Polled(VertexTicket),
     /// A check has ended.
     Checked(VertexTicket, Result<CheckSummary, Fault>),
     /// A repair has ended.
@@ -234,6 +236,11 @@ impl Schedule {
     pub fn step(&mut self, event: ScheduleEvent, now: Moment) {
         match event {
             ScheduleEvent::Raised(ticket) => self.raise(ticket, Cause::Drift, now),
+            ScheduleEvent::Polled(ticket) if self.is_current(ticket) => {
+                self.vertices[ticket.slot as usize].has_own_poll = true;
+                self.raise(ticket, Cause::Poll, now);
+            }
+            ScheduleEvent::Polled(_) => {}
             ScheduleEvent::Ticked(ticket) => self.tick(ticket, now),
             ScheduleEvent::Checked(ticket, result) => self.check_ended(ticket, result, now),
             ScheduleEvent::Applied(ticket, result) => self.apply_ended(ticket, result, now),

@@ -205,6 +205,8 @@ impl Params {
 pub struct BuildContext<'a> {
     /// The host that the resource runs on.
     pub host: &'a Arc<HostServices>,
+    /// The entry of the kind, for a build function that serves several.
+    pub kind: Option<&'static KindInfo>,
     /// The resource's name in this graph.
     pub name: &'a str,
     /// The name that the author gave the resource. It differs from `name` only for a resource collected from another
@@ -242,6 +244,7 @@ impl<'a> BuildContext<'a> {
     pub fn new(host: &'a Arc<HostServices>, name: &'a str) -> Self {
         Self {
             host,
+            kind: None,
             name,
             original_name: name,
             original_format: false,

@@ -17,6 +17,7 @@ pub mod mount;
 pub mod msg;
 pub mod noop;
 pub mod pkg;
+pub mod script;
 pub mod svc;
 pub mod sysctl;
 pub mod timer;

@@ -19,6 +19,8 @@ pub struct ResourceRelations {
     pub only_polled: bool,
     /// The path that this resource owns, normalised, without a trailing slash. No other resource may own the same path.
     pub owns: Option<PathBuf>,
+    /// Further paths that no other resource may own.
+    pub also_owns: Vec<PathBuf>,
     /// The state that it wants at that path. Another resource may reach the path through a symbolic link if it wants
     /// the same state. `None` if no other resource may.
     pub owned_state: Option<OwnedState>,
@@ -168,6 +170,8 @@ pub enum DependencyKey {
     Group(String),
     /// The removal of a user from the group with this name. Wanted by the resource that deletes the group.
     MemberRemoval(String),
+    /// The resources with this kind, this id, or this [`ResourceRelations::exclusive_name`], and those that provide it.
+    Named(String),
 }
 
 /// The steps of the work on packages, in their order.

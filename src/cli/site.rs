@@ -1,5 +1,6 @@
-//! Commands for the authors of a site: its values, its plain graph, and its secrets.
+//! Commands for the authors of a site: its values, its plain graph, its kinds and its secrets.
 
+pub mod kind;
 mod recipients;
 pub mod secret;
 pub mod show;

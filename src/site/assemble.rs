@@ -37,7 +37,7 @@ pub use crate::assemble::options::AssembleOptions;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity, SourceLocation};
 
 use builder::VertexBuilder;
-use kinds::KindTable;
+use kinds::{FoundKinds, KindTable};
 use model::{GraphFormat, VertexTable};
 use resources::ResourceReader;
 use top_level::TopLevelKeys;
@@ -47,6 +47,8 @@ pub use crate::known_exports::KnownExports;
 
 pub use collection::Collection;
 pub use expand::{EarlierRules, Expansion, GraphSite, HostInputs, RuleChange, ShownValue};
+pub use kinds::folder::{check_kind_name, shipped_kinds, site_kinds};
+pub use kinds::manifest::read_manifest;
 pub use top_level::declares_name;
 pub use unknown_keys::META_KEYS_UNSUPPORTED as META_UNSUPPORTED;
 
@@ -80,6 +82,8 @@ pub struct AssembledGraph {
     pub declares_name: bool,
     /// The values, and the plain documents that the graph was made from.
     pub expansion: Expansion,
+    /// The kinds of the site that it uses.
+    pub own_kinds: Vec<&'static KindInfo>,
 }
 
 /// Reads a graph file from disk (`-`: standard input) and assembles it.
@@ -144,10 +148,10 @@ fn assemble_once(
     host: &Arc<HostServices>,
 ) -> AssembledGraph {
     let mut problems = GraphProblems::for_file(&options.file);
-    let expansion = site.expand((options, host), known_exports, KindTable(kinds), &mut problems);
+    let kinds = KindTable { built_in: kinds, found: &FoundKinds::default() };
+    let expansion = site.expand((options, host), known_exports, kinds, &mut problems);
     let expanded = problems.iter_mut().count();
-    let mut assembled =
-        assemble_plain(&expansion, &VertexBuilder { options, known_exports, host }, KindTable(kinds), problems);
+    let mut assembled = assemble_plain(&expansion, &VertexBuilder { options, known_exports, host }, kinds, problems);
     expansion.hide_secrets(&mut assembled.problems, expanded);
     assembled.problems.sort();
     assembled.needs_mesh |= !expansion.key_prefixes.is_empty();
@@ -209,6 +213,7 @@ fn assemble_plain(
         needs_mesh: needs_mesh(&graph, &vertices),
         declares_name,
         expansion: Expansion::default(),
+        own_kinds: kinds.found.own(),
         graph: (problems.errors() == 0).then_some(graph),
         problems,
         locations: vertices.locations,
@@ -260,8 +265,8 @@ pub fn canonical_kind(kind: &str) -> Cow<'_, str> {
 
 /// The message and hint for an unknown or unsupported kind.
 pub fn explain_missing_kind(kind: &str, kinds: &[&'static KindInfo]) -> (String, Option<String>) {
-    let GraphProblem { message, hint, .. } =
-        KindTable(kinds).unknown_kind_problem(&KindTable::canonical(kind), SourceLocation::new(1, 1));
+    let GraphProblem { message, hint, .. } = KindTable { built_in: kinds, found: &FoundKinds::default() }
+        .unknown_kind_problem(&KindTable::canonical(kind), SourceLocation::new(1, 1));
     (message, hint)
 }
 

@@ -143,6 +143,7 @@ impl SiteTest<'_> {
 
     /// Compares the graph for its host with what it expects.
     pub fn check(&self, assembled: &AssembledGraph, kinds: &[&'static KindInfo]) -> Vec<UnmetExpectation> {
+        let kinds = &[kinds, &assembled.own_kinds].concat();
         let unmet =
             |place, message: String| UnmetExpectation { problem: GraphProblem::error(place, "", message), texts: None };
         let errors = assembled.problems.iter().filter(|problem| problem.severity == Severity::Error);

@@ -3,6 +3,7 @@
 //! Each is read once. So a graph can be expanded again, for new facts or announcements, while a broken edit is on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -12,6 +13,14 @@ use crate::document::{self, Document};
 
 /// The name of the graph file that a directory stands for.
 pub const USUAL_GRAPH_FILE: &str = "graph.yaml";
+
+/// The folder that has the script kinds of a site, each in a folder of its own.
+pub const KINDS_FOLDER: &str = "kinds";
+/// The file that declares a script kind.
+pub const KIND_MANIFEST: &str = "kind.yaml";
+/// The most entries and bytes in the folder of a kind. Each call copies them.
+const KIND_ENTRIES_MAX: usize = 100;
+const KIND_BYTES_MAX: u64 = 1 << 20;
 
 /// The graph file that a path stands for. A directory whose name ends in `.d` stands for itself.
 pub fn graph_path(path: &Path) -> PathBuf {
@@ -71,11 +80,14 @@ impl SiteFile {
 
 /// All files that were asked for, including missing ones, by absolute path.
 #[derive(Debug, Default)]
-pub(super) struct SiteFiles(Mutex<BTreeMap<PathBuf, Arc<SiteFile>>>);
+pub(super) struct SiteFiles {
+    files: Mutex<BTreeMap<PathBuf, Arc<SiteFile>>>,
+    kind_folders: Mutex<BTreeMap<PathBuf, KindListing>>,
+}
 
 impl SiteFiles {
     fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SiteFile>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn get(&self, path: &Path) -> Arc<SiteFile> {
@@ -92,6 +104,14 @@ impl SiteFiles {
         Arc::clone(self.files().entry(path.to_owned()).or_insert_with(read))
     }
 
+    fn kind_folders(&self) -> MutexGuard<'_, BTreeMap<PathBuf, KindListing>> {
+        self.kind_folders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn kind_listing(&self, folder: &Path) -> KindListing {
+        self.kind_folders().entry(folder.to_owned()).or_insert_with(|| list_kind(folder)).clone()
+    }
+
     pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
         self.files().keys().cloned().collect()
     }
@@ -104,6 +124,7 @@ impl SiteFiles {
     /// Whether a file has changed since it was read.
     pub(super) fn are_outdated(&self) -> bool {
         self.files().iter().any(|(path, file)| document::read(path) != file.bytes)
+            || self.kind_folders().iter().any(|(folder, listing)| list_kind(folder) != *listing)
     }
 }
 
@@ -116,4 +137,41 @@ pub fn list_directory(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
         std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
+}
+
+/// The files in the folder of a kind, each with its run bit, or why it cannot be used.
+type KindListing = Result<BTreeMap<PathBuf, bool>, String>;
+
+fn list_kind(folder: &Path) -> KindListing {
+    let (mut files, mut unread, mut entries, mut bytes) = (BTreeMap::new(), vec![folder.to_owned()], 0, 0);
+    let is_left_by_a_tool = |name: &[u8]| matches!(name, [b'.' | b'#', ..] | [.., b'~'] | b"__pycache__");
+    while let Some(path) = unread.pop() {
+        let unreadable = |error| format!("cannot read {}: {error}", path.display());
+        let entry = path.metadata().map_err(unreadable)?;
+        if entry.is_dir() {
+            let mut members = list_directory(&path).map_err(unreadable)?;
+            members.retain(|member| !member.file_name().is_some_and(|name| is_left_by_a_tool(name.as_encoded_bytes())));
+            entries += members.len();
+            unread.append(&mut members);
+        } else {
+            bytes += entry.len();
+            files.insert(path, entry.mode() & 0o100 != 0);
+        }
+        if entries > KIND_ENTRIES_MAX || bytes > KIND_BYTES_MAX {
+            return Err(format!(
+                "its folder has more than {KIND_ENTRIES_MAX} files or {} MiB: install a large program with `pkg` or \
+                 `download`, and call it from `run`",
+                KIND_BYTES_MAX >> 20
+            ));
+        }
+    }
+    Ok(files)
+}
+
+/// Whether any user could have made this folder of modules or kinds, as in /tmp, and neither root nor the owner of the site has.
+pub(super) fn is_planted(folder: &Path, site: &Path) -> bool {
+    let is_open =
+        folder.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|parent| parent.mode() & 0o002 != 0);
+    let trusted = [0, rustix::process::geteuid().as_raw(), site.metadata().map_or(0, |site| site.uid())];
+    is_open && folder.symlink_metadata().is_ok_and(|folder| !trusted.contains(&folder.uid()))
 }

@@ -281,6 +281,10 @@ impl SignalReceiver for EngineShared {
         self.publish_results(core);
     }
 
+    fn polled(&self, ticket: VertexTicket) {
+        self.step_schedule(ScheduleEvent::Polled(ticket));
+    }
+
     fn ticked(&self, ticket: VertexTicket) {
         self.step_schedule(ScheduleEvent::Ticked(ticket));
     }

@@ -80,6 +80,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) unrepaired_predecessor: Option<u32>,
     /// Only the interval of `meta.poll` asks for the present work.
     only_polled: bool,
+    /// Whether its resource has polled beside its watch.
+    pub(crate) has_own_poll: bool,
     /// Why it is checked or repaired.
     pub(crate) cause: Cause,
     /// The last failure, until a check or a repair succeeds.
@@ -159,6 +161,7 @@ impl ScheduledVertex {
             lacks_something: false,
             unrepaired_predecessor: None,
             only_polled: false,
+            has_own_poll: false,
             cause,
             fault: None,
             reported_fault: None,
@@ -253,7 +256,7 @@ impl ScheduledVertex {
     /// Records that something may have changed.
     pub(crate) fn raise(&mut self, revision: u64, cause: Cause, now: Moment) {
         self.set_cause(cause);
-        let is_poll = cause == Cause::Poll && self.meta.poll.is_some();
+        let is_poll = cause == Cause::Poll && (self.meta.poll.is_some() || self.has_own_poll);
         self.only_polled = is_poll && (self.only_polled || !self.wants_work());
         if matches!(cause, Cause::Tick | Cause::Reload) {
             self.reported_fault = None;

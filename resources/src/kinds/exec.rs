@@ -5,6 +5,7 @@
 //! a resource, or which other commands run.
 
 pub mod build;
+pub(crate) mod captured;
 mod child;
 mod command;
 mod creates;
@@ -13,6 +14,7 @@ pub mod identity;
 mod mtimes;
 mod output;
 mod properties;
+mod read_only;
 mod run;
 pub(crate) mod scope;
 mod settings;

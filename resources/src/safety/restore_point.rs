@@ -128,6 +128,11 @@ impl RestorePoint {
         self.is_open.load(Ordering::Acquire)
     }
 
+    /// Lets a kind write records of its own into the directory, one writer at a time.
+    pub(crate) fn keep_beside(&self, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), Fault> {
+        self.append(|list, _| write(&list.directory))
+    }
+
     /// Records paths, in the order in which they are about to change.
     ///
     /// # Errors

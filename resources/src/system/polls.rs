@@ -13,7 +13,7 @@ pub fn poll(interval: Duration, signal: &Signal) -> WatchTask {
     Box::pin(async move {
         loop {
             tokio::time::sleep(interval).await;
-            signal.raise();
+            signal.poll();
         }
     })
 }

@@ -95,6 +95,15 @@ impl ToolOutput {
     }
 }
 
+/// The proxy variables of this process, each in both spellings.
+pub(crate) fn proxies() -> impl Iterator<Item = (&'static str, OsString)> {
+    let both = |names: [&'static str; 2]| {
+        let value = names.iter().find_map(std::env::var_os)?;
+        Some(names.map(|name| (name, value.clone())))
+    };
+    PROXY_VARIABLES.into_iter().filter_map(both).flatten()
+}
+
 /// Whether the host has this program.
 #[must_use]
 pub fn is_installed(name: &str) -> bool {
@@ -162,11 +171,7 @@ impl Tool {
     /// contain a password, so only programs that download get them.
     #[must_use]
     pub fn with_proxies(mut self) -> Self {
-        for names in PROXY_VARIABLES {
-            if let Some(value) = names.iter().find_map(std::env::var_os) {
-                self.environment.extend(names.map(|name| (name, value.clone())));
-            }
-        }
+        self.environment.extend(proxies());
         self
     }
 

@@ -3,7 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mgmt_agent::kinds::KINDS;
+use mgmt_base::failure::{Exit, Failure};
+use mgmt_resources::KindInfo;
 use mgmt_site::assemble::options::SiteOptions;
+use mgmt_site::assemble::{check_kind_name, shipped_kinds, site_kinds};
 use mgmt_site::facts::FactSettings;
 
 use crate::cli::args::mesh::ReachArgs;
@@ -115,12 +119,98 @@ pub struct TestArgs {
     pub output: OutputArgs,
 }
 
+/// Where the kinds of a site are.
+#[derive(Debug, Default, Args)]
+pub struct KindSiteArgs {
+    /// The directory of the site, with its own kinds in the folder `kinds`
+    #[arg(long = "site", value_name = "DIRECTORY", default_value = ".")]
+    pub directory: PathBuf,
+}
+
+impl KindSiteArgs {
+    /// The absolute directory.
+    ///
+    /// # Errors
+    /// It does not exist.
+    pub fn path(&self) -> Result<PathBuf, Failure> {
+        let path = self.directory.canonicalize();
+        let path = path.map_err(|error| Failure::new(Exit::Usage, format!("--site {:?}: {error}", self.directory)))?;
+        Ok(path.parent().filter(|_| path.is_file()).unwrap_or(&path).to_owned())
+    }
+
+    /// All kinds that a graph there can use. Those with errors are left out with a warning.
+    ///
+    /// # Errors
+    /// The directory does not exist, or the kind that is `needed` has errors.
+    pub fn kinds(&self, needed: Option<&str>) -> Result<Vec<&'static KindInfo>, Failure> {
+        let mut kinds = shipped_kinds(KINDS);
+        for (name, found) in site_kinds(&self.path()?) {
+            match found {
+                Ok(info) => {
+                    kinds.retain(|shipped| shipped.name != name);
+                    kinds.push(info);
+                }
+                Err(problems) => {
+                    problems.iter().for_each(|problem| tracing::warn!("{}", problems.lines(problem).join(" ")));
+                    if needed == Some(&name) && check_kind_name(&name).is_ok() {
+                        return Err(Failure::new(Exit::Graph, format!("the kind {name} has errors")));
+                    }
+                }
+            }
+        }
+        Ok(kinds)
+    }
+}
+
+/// `mgmt kind`
+#[derive(Debug, Subcommand)]
+pub enum KindCommand {
+    /// Write a working kind into kinds/NAME, to be changed into yours
+    #[command(after_help = "Examples:\n  mgmt kind new flag\n  mgmt kind new our_zone --from timezone")]
+    New {
+        /// The name by which graphs use it
+        name: String,
+        /// Begin with a copy of this kind of the library
+        #[arg(long, value_name = "KIND")]
+        from: Option<String>,
+        /// The site that gets it.
+        #[command(flatten)]
+        site: KindSiteArgs,
+    },
+    /// Make, find and remove one thing on this host, and check each answer of the script
+    #[command(after_help = "It really changes this host, and refuses a thing that exists already.\n\n\
+        Example:\n  mgmt kind test ufw_rule port=8099 from=192.0.2.0/24 --spelling from=192.0.2.9/24")]
+    Test(KindTestArgs),
+}
+
+/// `mgmt kind test`
+#[derive(Debug, Args)]
+pub struct KindTestArgs {
+    /// The kind
+    pub name: String,
+    /// The parameters of the thing; repeat one for each member of a set
+    #[arg(value_name = "PARAMETER=VALUE", value_parser = parse_assignment)]
+    pub parameters: Vec<(String, String)>,
+    /// Another spelling of a key, which has to find the same thing
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_assignment)]
+    pub spelling: Vec<(String, String)>,
+    /// Do not ask first
+    #[arg(long, short)]
+    pub yes: bool,
+    /// The site that has the kind.
+    #[command(flatten)]
+    pub site: KindSiteArgs,
+}
+
 /// `mgmt schema`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Example:\n  mgmt schema > mgmt.schema.json\nand in the first line of a graph file:\n  # yaml-language-server: $schema=mgmt.schema.json"
 )]
 pub struct SchemaArgs {
+    /// The site whose kinds are included.
+    #[command(flatten)]
+    pub site: KindSiteArgs,
     /// The form of the output.
     #[command(flatten)]
     pub output: OutputArgs,

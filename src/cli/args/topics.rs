@@ -6,9 +6,10 @@ use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
 use clap::{Arg, Command};
 
 use mgmt_agent::kinds::KINDS;
+use mgmt_resources::kinds::script::LIBRARY;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 17] = [
+pub const TOPICS: [(&str, &str); 18] = [
     ("meta", "meta parameters: how any resource is treated"),
     ("graph", "the graph file: its keys, edges, and the keys that every resource has"),
     ("edges", "automatic edges: which resources wait for which others"),
@@ -17,6 +18,7 @@ pub const TOPICS: [(&str, &str); 17] = [
     ("loops", "`for`, `when` and `hosts`: how often and where an item is made"),
     ("templates", "Jinja files, with their filters and functions"),
     ("modules", "`use`: graph files with parameters, and directories of files"),
+    ("kinds", "kinds of your own: a manifest and a script"),
     ("facts", "what expressions know about the host"),
     ("collect", "what other hosts announce and export"),
     ("waiting", "values that are not there yet; `check` and `once`"),
@@ -40,7 +42,11 @@ impl TypedValueParser for TopicParser {
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        let topics = KINDS.iter().map(|info| info.name).chain(TOPICS.iter().map(|(name, _)| *name));
+        let topics = KINDS
+            .iter()
+            .map(|info| info.name)
+            .chain(LIBRARY.iter().map(|kind| kind.name))
+            .chain(TOPICS.iter().map(|(name, _)| *name));
         Some(Box::new(topics.map(PossibleValue::new)))
     }
 }

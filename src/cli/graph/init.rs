@@ -44,7 +44,7 @@ pub fn run(args: &args::InitArgs, out: &mut dyn Write) -> Result<Exit, Failure> 
         drop(fs::remove_file(&path));
         return Err(Failure::new(Exit::Disk, format!("cannot write {}: {error}", path.display())));
     }
-    let schema = crate::cli::help::schema::schema();
+    let schema = crate::cli::help::schema::schema(&mgmt_site::assemble::shipped_kinds(mgmt_agent::kinds::KINDS));
     replace_file(&directory.join(SCHEMA_FILE), 0o644, Durability::Atomic, |file| writeln!(file, "{schema}"))
         .map_err(|error| failure("write into", error))?;
     print::text(&next_steps(directory, &path), out)?;

@@ -8,6 +8,7 @@ pub mod edges;
 mod exit_codes;
 pub mod format;
 pub mod kind;
+pub mod script_kinds;
 mod settings;
 pub mod topics;
 
@@ -33,8 +34,8 @@ struct TopicRecord<'a> {
 ///
 /// # Errors
 /// There is no such topic, or output cannot be written.
-pub fn run(args: &args::ExplainArgs, kinds: &[&'static KindInfo], out: &mut dyn Write) -> Result<Exit, Failure> {
-    explain(args, kinds, print::width(), out)?;
+pub fn run(args: &args::ExplainArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
+    explain(args, &args.site.kinds(args.topic.as_deref())?, print::width(), out)?;
     Ok(Exit::Done)
 }
 
@@ -45,7 +46,7 @@ fn explain(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let topic = args.topic.as_deref().map(str::to_lowercase);
-    let mut prose = authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS]);
+    let mut prose = authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS, &script_kinds::SCRIPT_KINDS]);
     if let Some(topic) = topic.as_deref().and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
             true => args.output.print(&print::versioned(TopicRecord { topic }), out),

@@ -15,7 +15,7 @@ pub(super) const HEADINGS: [(&str, &[&str]); 5] = [
         "Write a graph",
         &[
             "init", "plan", "apply", "run", "explain", "validate", "values", "expand", "test", "secret", "facts",
-            "graph", "import", "schema",
+            "graph", "import", "schema", "kind",
         ],
     ),
     (

@@ -4,7 +4,6 @@
 
 use std::io::Write;
 
-use mgmt_agent::kinds::KINDS;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
@@ -21,13 +20,13 @@ use crate::cli::args::{OutputArgs, SchemaArgs};
 /// Output cannot be written.
 pub fn run(args: &SchemaArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let output = if args.output.is_data() { args.output } else { OutputArgs::JSON };
-    output.print(&schema(), out).map(|()| Exit::Done)
+    output.print(&schema(&args.site.kinds(None)?), out).map(|()| Exit::Done)
 }
 
 /// The schema.
-pub fn schema() -> Value {
+pub fn schema(kinds: &[&KindInfo]) -> Value {
     let mut kinds: Map<_, _> =
-        KINDS.iter().map(|info| (info.name.to_owned(), described(list_of(resource(info)), info.summary))).collect();
+        kinds.iter().map(|info| (info.name.to_owned(), described(list_of(resource(info)), info.summary))).collect();
     kinds.insert("service".to_owned(), json!({"$ref": "#/definitions/resources/properties/svc"}));
     let top = format::TOP_KEY_DOCS.iter().filter(|key| !["graph", "types", "remote", "hostname"].contains(&key.name));
     let outline = json!({"type": ["object", "null"], "additionalProperties": list_of(json!({"type": "object"}))});
@@ -51,7 +50,7 @@ fn resource(info: &KindInfo) -> Value {
         .iter()
         .filter(|key| key.name != "template" || info.traits.subject == Subject::File);
     let mut schema = object(format::RESOURCE_KEY_DOCS.iter().chain(further));
-    for field in info.fields.iter().filter(|field| field.name != "after") {
+    for field in info.fields.iter().filter(|field| !matches!(field.name, "after" | "name")) {
         let shape = if (info.traits.subject, field.name) == (Subject::MeshKey, "value") {
             json!({})
         } else {

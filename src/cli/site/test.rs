@@ -79,7 +79,10 @@ fn run_file(reader: &SiteReader, path: &Path, graph: &Path) -> Result<Vec<TestRe
     let mut results = Vec::new();
     for test in tests.tests() {
         test.prepare(&mut site.options).map_err(invalid)?;
-        let unmet = test.check(&site.assemble_here(&KnownExports::default()), mgmt_agent::kinds::KINDS);
+        let unmet = test.check(
+            &site.assemble_here(&KnownExports::default()),
+            &mgmt_site::assemble::shipped_kinds(mgmt_agent::kinds::KINDS),
+        );
         let failures = unmet.into_iter().map(|unmet| describe(unmet, &file)).collect();
         results.push(TestResult { file: file.clone(), name: test.name(), failures });
     }

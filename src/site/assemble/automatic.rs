@@ -25,6 +25,7 @@ enum ProvidedKey<'a> {
     User(&'a str),
     Group(&'a str),
     Leaves(&'a str),
+    Named(&'a str),
 }
 
 impl<'a> ProvidedKey<'a> {
@@ -41,6 +42,7 @@ impl<'a> ProvidedKey<'a> {
             DependencyKey::User(name) => Self::User(name),
             DependencyKey::Group(name) => Self::Group(name),
             DependencyKey::MemberRemoval(name) => Self::Leaves(name),
+            DependencyKey::Named(name) => Self::Named(name),
             DependencyKey::NearestParent(_) | DependencyKey::ChildrenOf(_) | DependencyKey::PackageOf(_) => {
                 return None;
             }
@@ -61,6 +63,7 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
             providers.entry(key).or_default().push(*number);
         }
     }
+    add_named(graph, &participants, &mut providers);
     let providers_inside = providers_by_directory(&participants);
     let shipping_packages = ShippingPackages::index(&participants);
     let mut edges = Vec::new();
@@ -93,6 +96,21 @@ pub(super) fn find_automatic_edges(graph: &Graph, relations: &[ResourceRelations
     between_steps.sort_by_key(|edge| edge.order_only);
     edges.append(&mut between_steps);
     edges
+}
+
+/// Adds the vertices whose kind, id or exclusive name is wanted.
+fn add_named<'a>(graph: &Graph, participants: &[(usize, &'a ResourceRelations)], providers: &mut Providers<'a>) {
+    let wants = participants.iter().flat_map(|(_, relations)| &relations.wants);
+    let wanted: foldhash::HashSet<&str> =
+        wants.filter_map(|key| if let DependencyKey::Named(name) = key { Some(&**name) } else { None }).collect();
+    for (number, relations) in participants.iter().filter(|_| !wanted.is_empty()) {
+        let id = &graph.vertices()[*number].id;
+        for name in [id.kind.as_str(), &id.to_string()].into_iter().chain(relations.exclusive_name.as_deref()) {
+            if let Some(name) = wanted.get(name) {
+                providers.entry(ProvidedKey::Named(name)).or_default().push(*number);
+            }
+        }
+    }
 }
 
 /// Vertices that provide something directly inside a directory, by that directory. Empty if no resource needs this.

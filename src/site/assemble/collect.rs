@@ -13,6 +13,7 @@ use mgmt_resources::traits::{Sharing, Subject};
 use super::unknown_keys::DELETE_GRAPH_LINE;
 use crate::assemble::convert;
 use crate::assemble::kinds::KindTable;
+use crate::assemble::kinds::folder::has_folder;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::unknown_keys::{self, KeyOwner};
 use crate::document::{YamlNode, YamlPair, YamlValue};
@@ -138,9 +139,12 @@ fn item(
                 let kind = KindTable::canonical(text);
                 match kinds.get(&kind) {
                     Some(kind_info) if kind_info.traits.sharing == Sharing::Never => {
-                        problems.push(GraphProblem::error(pair.value.place(), "collect", not_shared(kind_info)));
+                        problems.push(GraphProblem::error(pair.value.place(), "collect", not_shared(&kind)));
                     }
                     Some(kind_info) => info = Some((Kind::new(&kind), kind_info)),
+                    None if has_folder(&kind, &options.directory) => {
+                        problems.push(GraphProblem::error(pair.value.place(), "collect", not_shared(&kind)));
+                    }
                     None => problems.push(kinds.unknown_kind_problem(&kind, pair.value.place())),
                 }
             }),
@@ -173,8 +177,8 @@ fn item(
 }
 
 /// Why the resources of a kind stay on their host.
-pub(super) fn not_shared(info: &KindInfo) -> String {
-    format!("{} resources cannot be exported or collected: declare them on each host that needs them", info.name)
+pub(super) fn not_shared(kind: &str) -> String {
+    format!("{kind} resources cannot be exported or collected: declare them on each host that needs them")
 }
 
 fn key_owner(options: &AssembleOptions) -> KeyOwner<'static> {

@@ -18,6 +18,7 @@ mod output;
 mod plain_yaml;
 mod rounds;
 mod rule_changes;
+mod script_kinds;
 mod shapes;
 mod site;
 mod values;

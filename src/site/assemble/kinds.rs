@@ -1,15 +1,65 @@
 //! Looks up kinds, and explains missing ones.
 
+pub(super) mod folder;
+pub(super) mod manifest;
+
 use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word};
 use mgmt_resources::KindInfo;
+use mgmt_resources::kinds::script::LIBRARY;
 
 use crate::assemble::foreign_words;
 
 /// The table of supported kinds.
 #[derive(Clone, Copy)]
-pub(super) struct KindTable<'k>(pub(super) &'k [&'static KindInfo]);
+pub(super) struct KindTable<'k> {
+    pub(super) built_in: &'k [&'static KindInfo],
+    pub(super) found: &'k FoundKinds,
+}
+
+/// The result of the search for a kind in the folders of a site.
+#[derive(Clone, Copy)]
+pub(super) enum FoundKind {
+    NotInSite,
+    /// Its problems are reported.
+    Invalid,
+    Own(&'static KindInfo),
+}
+
+/// The searches of one expansion, by name, each with the place of the first use.
+#[derive(Default)]
+pub(super) struct FoundKinds(Mutex<BTreeMap<String, (FoundKind, SourceLocation)>>);
+
+impl FoundKinds {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, (FoundKind, SourceLocation)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// # Errors
+    /// The place at which the name has another meaning.
+    pub(super) fn insert(&self, name: &str, found: FoundKind, place: SourceLocation) -> Result<(), SourceLocation> {
+        let (first, first_place) = *self.all().entry(name.to_owned()).or_insert((found, place));
+        match (first, found) {
+            (FoundKind::Own(first), FoundKind::Own(other)) if std::ptr::eq(first, other) => Ok(()),
+            (FoundKind::Invalid, _) | (_, FoundKind::Invalid) | (FoundKind::NotInSite, FoundKind::NotInSite) => Ok(()),
+            _ => Err(first_place),
+        }
+    }
+
+    pub(super) fn is_invalid(&self, name: &str) -> bool {
+        matches!(self.all().get(name), Some((FoundKind::Invalid, _)))
+    }
+
+    pub(super) fn own(&self) -> Vec<&'static KindInfo> {
+        self.all()
+            .values()
+            .filter_map(|(found, _)| if let FoundKind::Own(info) = found { Some(*info) } else { None })
+            .collect()
+    }
+}
 
 /// The kind of the vertices that stand for a module or a class, or for items that are not known yet.
 pub(super) static JUNCTION: &KindInfo = &mgmt_resources::kinds::noop::INFO;
@@ -24,31 +74,30 @@ const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
     ("consul:", ""),
     ("deploy:", ""),
     ("dhcp:", ""),
-    ("docker:", ""),
+    ("docker:", "`container`, or `ansible` with a module for Docker"),
     ("esphome", ""),
     ("exit", ""),
-    ("firewalld", "`exec`"),
+    ("firewalld", "`firewalld_rule`"),
     ("ftp:", ""),
     ("fwattr", ""),
     ("fwupd:", ""),
-    ("git:", "`exec`"),
+    ("git:", "`git`"),
     ("graph", ""),
     ("gsettings", "`exec`"),
-    ("gzip", "`archive`"),
+    ("gzip", "`exec` to pack, or `archive` to unpack"),
     ("hetzner:", ""),
     ("http:", ""),
     ("json:", "`exec` or `file`"),
-    ("modprobe", "`exec`"),
+    ("modprobe", "`kernel_module`"),
     ("net", "`file` and `svc`"),
     ("nspawn", "`svc` with systemd-nspawn@NAME"),
     ("panic", ""),
-    ("password", ""),
     ("pippet", ""),
     ("print", "`msg`"),
     ("remote", ""),
     ("schedule", ""),
-    ("ssh:", "`line`"),
-    ("tar", "`archive`"),
+    ("ssh:", "`authorized_keys` of `user`"),
+    ("tar", "`exec` to pack, or `archive` to unpack"),
     ("test", "`noop`"),
     ("tftp:", ""),
     ("value", ""),
@@ -69,7 +118,18 @@ impl KindTable<'_> {
 
     /// The kind with this canonical name.
     pub(super) fn get(&self, kind: &str) -> Option<&'static KindInfo> {
-        self.0.iter().find(|info| info.name == kind).copied()
+        let found = self.found.all().get(kind).map(|(found, _)| *found);
+        match found {
+            Some(FoundKind::Own(info)) => Some(info),
+            Some(FoundKind::Invalid) => None,
+            Some(FoundKind::NotInSite) | None => self.shipped(kind),
+        }
+    }
+
+    /// The kind that this program has under the name.
+    pub(super) fn shipped(&self, kind: &str) -> Option<&'static KindInfo> {
+        let built_in = self.built_in.iter().find(|info| info.name == kind).copied();
+        built_in.or_else(|| LIBRARY.iter().find(|entry| entry.name == kind).map(folder::library_kind))
     }
 
     /// The problem to report for an unknown kind.
@@ -91,8 +151,9 @@ impl KindTable<'_> {
             return GraphProblem::error(location, "", format!("'{printable}' is a module of Ansible, not a kind"))
                 .hint(format!("write the kind 'ansible' with `module: {printable}` and `args`"));
         }
-        let names = || self.0.iter().map(|info| info.name);
-        let mut hint = format!("known kinds: {}", names().collect::<Vec<_>>().join(", "));
+        let own = self.found.own();
+        let names = || self.built_in.iter().chain(&own).map(|info| info.name).chain(LIBRARY.iter().map(|it| it.name));
+        let mut hint = "`mgmt explain` lists the kinds".to_owned();
         if let Some(suggestion) = closest_word(kind, names()) {
             hint = format!("did you mean '{suggestion}'? {hint}");
         }

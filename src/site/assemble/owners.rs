@@ -63,7 +63,7 @@ impl<'a> OwnerCheck<'a> {
         let mut exclusive_names: HashMap<&str, usize> = HashMap::new();
         let mut kept_states: HashMap<&str, (usize, &str)> = HashMap::new();
         for (number, relations) in self.relations() {
-            if let Some(path) = &relations.owns {
+            for path in relations.owns.iter().chain(&relations.also_owns) {
                 let first = *owners.entry(path.as_os_str().as_bytes()).or_insert(number);
                 if first != number {
                     self.report_path(

@@ -46,7 +46,7 @@ pub(super) fn kind_lists<'d>(
     for YamlPair { key, location, value, .. } in pairs {
         let name = KindTable::canonical(key);
         let info = kinds.get(&name);
-        if info.is_none() {
+        if info.is_none() && !kinds.found.is_invalid(&name) {
             problems.push(kinds.unknown_kind_problem(&name, location));
         }
         if let YamlValue::List(_) = value.value() {
@@ -268,7 +268,7 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         // In the first format, `comment` is a note on every resource, also on a user.
         let is_note = self.format == GraphFormat::First
             && (declared.info.traits.subject, pair.key) == (Subject::Account, "comment");
-        let field = declared.info.fields.iter().find(|field| field.name == pair.key && !is_note);
+        let field = declared.info.fields.iter().find(|field| field.name == pair.key && !is_note && pair.key != "name");
         // Such a key of a kind is also the one of every resource: what names a resource is an edge.
         let is_edge = field.is_some() && matches!(pair.key, "after" | "before") && self.names_resources(pair.value);
         if is_edge && pair.key == "before" {

@@ -358,6 +358,7 @@ impl VertexBuilder<'_> {
             declared;
         let context = BuildContext {
             host: self.host,
+            kind: Some(*info),
             name: &id.name,
             original_name: exported_name.as_deref().unwrap_or(&id.name),
             original_format: *first_dialect,
@@ -459,7 +460,7 @@ fn duplicate_problem(declared: &DeclaredResource<'_>, first: &str) -> GraphProbl
 /// The reason why a resource cannot be exported, if there is one.
 fn export_error(declared: &DeclaredResource<'_>) -> Option<String> {
     if declared.info.traits.sharing == Sharing::Never {
-        return Some(not_shared(declared.info));
+        return Some(not_shared(declared.info.name));
     } else if declared.info.traits.subject != Subject::File {
         return None;
     }

@@ -82,6 +82,8 @@ pub(super) struct PreExecSetup {
     pub(super) wait_for_input: bool,
     /// The name of the feed of its lease, if the command runs under a lock.
     pub(super) lease_feed: Option<String>,
+    /// Whether the command sees the files read-only.
+    pub(super) is_read_only: bool,
     pub(super) nice: Option<i32>,
     pub(super) oom_score: Option<i32>,
     pub(super) umask: Option<u32>,
@@ -103,6 +105,9 @@ impl PreExecSetup {
         }
         if let Some(name) = &self.lease_feed {
             option("--lease", name.clone());
+        }
+        if self.is_read_only {
+            option("--read-only", "1".to_owned());
         }
         if let Some(nice) = self.nice {
             option("--nice", nice.to_string());
@@ -142,6 +147,7 @@ impl PreExecSetup {
             match name.to_str()? {
                 "--hold" => setup.wait_for_input = true,
                 "--lease" => setup.lease_feed = Some(value.to_owned()),
+                "--read-only" => setup.is_read_only = true,
                 "--nice" => setup.nice = Some(value.parse().ok()?),
                 "--oom-score" => setup.oom_score = Some(value.parse().ok()?),
                 "--umask" => setup.umask = Some(u32::from_str_radix(value, 8).ok()?),
@@ -169,6 +175,9 @@ impl PreExecSetup {
         }
         if let Some(mask) = self.umask {
             umask(Mode::from_raw_mode(mask));
+        }
+        if self.is_read_only {
+            super::read_only::enter();
         }
         let Some(ProcessIds { uid, gid, groups }) = &self.change_to else { return Ok(()) };
         let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
@@ -290,6 +299,7 @@ mod tests {
         let other = PreExecSetup {
             lease_feed: Some("feed".to_owned()),
             wait_for_input: true,
+            is_read_only: true,
             nice: Some(-3),
             oom_score: Some(7),
             umask: Some(0o27),

@@ -165,6 +165,13 @@ impl CheckedSettings<'_> {
         self.spawn(&mut self.command(line, &program, &self.setup())?, &program).await
     }
 
+    /// Like [`Self::start`], with a read-only view of the files. Only root can have one.
+    pub(super) async fn start_read_only(&self, line: &CommandLine) -> Result<ChildProcess, Fault> {
+        let is_read_only = rustix::process::geteuid().is_root() && self.settings.tuning.mgmt_program.exists();
+        let (program, setup) = (self.locate(line)?, PreExecSetup { is_read_only, ..self.setup() });
+        self.spawn(&mut self.command(line, &program, &setup)?, &program).await
+    }
+
     /// The part of the setup that all commands of the resource share.
     fn setup(&self) -> PreExecSetup {
         let lease_feed = self.lease_feed.as_ref().map(|feed| feed.name().to_owned());

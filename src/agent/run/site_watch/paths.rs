@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_resources::system::paths::{RealPaths, normalize_path, remote_mounts};
-use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
+use mgmt_site::site_files::{KIND_MANIFEST, is_graph_member, is_misnamed_member};
 use notify::event::ModifyKind;
 use notify::{
     Config, Event, EventHandler, EventKind, EventKindMask, INotifyWatcher, PollWatcher, RecursiveMode, Watcher,
@@ -58,9 +58,13 @@ impl EventHandler for PathEventFilter {
                     && path.parent() == wanted.directory.as_deref()
                     && (is_graph_member(path) || is_misnamed_member(path))
             };
+            let is_in_kind = |path: &PathBuf| {
+                number == 0
+                    && path.ancestors().any(|folder| wanted.entries[0].contains_key(&folder.join(KIND_MANIFEST)))
+            };
             let is_on_the_way =
                 (event.need_rescan() && !wanted.entries[number].is_empty()) || (is_replaced && has(false));
-            if is_on_the_way || has(true) || event.paths.iter().any(is_member) {
+            if is_on_the_way || has(true) || event.paths.iter().any(|path| is_member(path) || is_in_kind(path)) {
                 wanted.are_watches_stale |= is_on_the_way;
                 signal.raise();
             }

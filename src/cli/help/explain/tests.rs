@@ -14,7 +14,11 @@ use crate::cli::help::explain::topics::{self, KeyDoc};
 use crate::cli::help::explain::{collect, format};
 
 fn explain_topic(topic: Option<&str>, json: bool, width: usize) -> Result<String, Failure> {
-    let args = args::ExplainArgs { topic: topic.map(str::to_owned), output: args::OutputArgs { json, format: None } };
+    let args = args::ExplainArgs {
+        site: args::KindSiteArgs::default(),
+        topic: topic.map(str::to_owned),
+        output: args::OutputArgs { json, format: None },
+    };
     let mut out = Vec::new();
     explain(&args, &[&noop::INFO], width, &mut out)?;
     Ok(String::from_utf8(out).expect("texts are text"))
@@ -139,6 +143,7 @@ fn texts_are_wrapped_to_the_width() {
     for topic in kinds.chain(TOPICS.map(|(name, _)| name)) {
         for width in [80, 100] {
             let args = args::ExplainArgs {
+                site: args::KindSiteArgs::default(),
                 topic: Some(topic.to_owned()),
                 output: args::OutputArgs { json: false, format: None },
             };

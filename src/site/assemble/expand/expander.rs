@@ -87,6 +87,8 @@ pub(super) struct Expander<'a> {
     pub(super) error_handling: ErrorHandling,
     /// The templates that were searched for unknown names, by the position of their `template`.
     pub(super) searched_templates: HashSet<SourceLocation>,
+    /// The kinds that were looked for, each with the directory at which the search began.
+    pub(super) searched_kinds: HashSet<(PathBuf, String)>,
     mesh: OnceCell<Arc<MeshValues>>,
     sources: HashMap<(PathBuf, FileOrigin), u32>,
     secret_sources: BTreeSet<u32>,
@@ -107,6 +109,7 @@ impl<'a> Expander<'a> {
             subject: ("", None),
             error_handling: ErrorHandling::Report,
             searched_templates: HashSet::new(),
+            searched_kinds: HashSet::new(),
             mesh: OnceCell::new(),
             sources: HashMap::new(),
             secret_sources: BTreeSet::new(),

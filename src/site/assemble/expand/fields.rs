@@ -163,6 +163,9 @@ impl Expander<'_> {
         if item.fields.iter().take(3 + keys_of(item).len()).any(|field| field.name() == pair.key) {
             return Ok(());
         }
+        if item.section.traits().secret_fields.contains(&pair.key) {
+            self.pass.result.secret_places.insert(pair.value.place());
+        }
         let binding = self
             .convert(pair.value, Some(scope).filter(|_| !node.is_literal()))
             .and_then(|datum| self.admit(item, pair.key, datum, node));

@@ -17,7 +17,7 @@ use crate::assemble::unknown_keys::META_KEYS_SUPPORTED;
 use crate::document::{Document, YamlNode};
 use crate::jinja::DataEntry;
 use crate::jinja::{Datum, Marks, Unavailable, ValueScope};
-use crate::site_files::{USUAL_GRAPH_FILE, list_directory};
+use crate::site_files::{USUAL_GRAPH_FILE, is_planted, list_directory};
 
 /// The keys of an item of `use`.
 pub const USE_KEYS: [&str; 8] = ["module", "name", "with", "after", "notify", "hosts", "for", "when"];
@@ -101,6 +101,7 @@ impl Expander<'_> {
             self.pass.result.gaps.has_errors |= self.check_keys(section, &["name", "resources"]).is_err();
             maps.extend(section.get("resources"));
         }
+        maps.iter().for_each(|map| self.find_kinds(*map, &module.directory));
         let lists = self.checked(|problems| {
             maps.into_iter().flat_map(|map| resources::kind_lists(map, kinds, problems)).collect::<Vec<_>>()
         });
@@ -341,13 +342,4 @@ impl Expander<'_> {
             closest.map_or("create it, or write its path".to_owned(), |name| format!("did you mean '{name}'?")),
         ))
     }
-}
-
-/// Whether any user could have made this folder of modules, as in /tmp, and neither root nor the owner of the site has.
-fn is_planted(folder: &Path, site: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    let is_open =
-        folder.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|parent| parent.mode() & 0o002 != 0);
-    let trusted = [0, rustix::process::geteuid().as_raw(), site.metadata().map_or(0, |site| site.uid())];
-    is_open && folder.symlink_metadata().is_ok_and(|folder| !trusted.contains(&folder.uid()))
 }

@@ -216,7 +216,7 @@ impl GraphSite {
             hostname: &options.hostname,
             is_review: options.site.is_review,
             known: known_exports,
-            kinds: kinds.0,
+            kinds: kinds.built_in,
             host,
         };
         let mut translation = file.translate(&input, problems);
@@ -294,6 +294,10 @@ impl GraphSite {
         let mut expander = Expander::new(input, problems);
         let (first_format, second_format): (Vec<_>, Vec<_>) =
             self.open_roots(&mut expander).into_iter().partition(|(_, document)| declares_name(document));
+        for (path, document) in &first_format {
+            let maps = ["resources", "types"].into_iter().filter_map(|key| document.root().get(key));
+            maps.for_each(|map| expander.find_kinds(map, path.parent().unwrap_or(path)));
+        }
         let expand_all = |expander: &mut Expander<'_>| {
             for (path, document) in &second_format {
                 let given = expander.command_line_values();

@@ -1,0 +1,260 @@
+//! Reads the answer of `run get`, and compares it with the wanted state. It runs nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use mgmt_engine::redaction::blank_secrets;
+use serde::{Deserialize, Serialize};
+
+use super::manifest::{ABSENT, Comparison, ValueType};
+
+/// How much of a value a message shows.
+const SHOWN_CHARS_MAX: usize = 200;
+
+/// A parameter of one resource.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Argument {
+    /// That of the parameter.
+    pub name: String,
+    /// That of the parameter.
+    pub value_type: ValueType,
+    /// That of the parameter.
+    pub comparison: Comparison,
+    /// As the script gets it. One that is not given is not compared.
+    pub value: Option<String>,
+}
+
+impl fmt::Debug for Argument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl Argument {
+    pub(super) fn is_compared(&self) -> bool {
+        self.value.is_some() && !matches!(self.comparison, Comparison::Key | Comparison::Never)
+    }
+
+    /// Whether it can say that the thing does not exist.
+    pub(super) fn tells_absence(&self) -> bool {
+        self.comparison == Comparison::Value
+            && matches!(&self.value_type, ValueType::Words(words) if words.iter().any(|word| word == ABSENT))
+    }
+
+    pub(super) fn wants_absence(&self) -> bool {
+        self.tells_absence() && self.value.as_deref() == Some(ABSENT)
+    }
+}
+
+/// What differs. Both lists are empty if the host is as wanted.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Differences {
+    /// The parameters that `set` has to see to.
+    pub(super) names: Vec<String>,
+    /// For people.
+    fragments: Vec<String>,
+    /// What a `set` has done about each.
+    changes: Vec<String>,
+}
+
+impl Differences {
+    pub(super) fn is_empty(&self) -> bool {
+        self.fragments.is_empty()
+    }
+
+    pub(super) fn summary(&self) -> String {
+        self.changes.join("; ")
+    }
+}
+
+impl fmt::Display for Differences {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.fragments.join("; "))
+    }
+}
+
+/// The values that a script has reported, by name.
+#[derive(Debug)]
+pub struct Answer(BTreeMap<String, BTreeSet<String>>);
+
+fn shown(text: &str) -> String {
+    let text = blank_secrets(text);
+    let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    let mut start: String = text.chars().take(SHOWN_CHARS_MAX).map(escaped).collect();
+    start.extend(text.chars().nth(SHOWN_CHARS_MAX).map(|_| '…'));
+    if text.is_empty() || text.trim() != text { format!("'{start}'") } else { start }
+}
+
+impl Answer {
+    /// # Errors
+    /// A line is not about one of these parameters. The message follows the name of the call.
+    pub fn parse(bytes: &[u8], arguments: &[Argument]) -> Result<Self, String> {
+        let mut values = BTreeMap::<_, BTreeSet<_>>::new();
+        for line in String::from_utf8_lossy(bytes).split('\n').filter(|line| !line.trim().is_empty()) {
+            let Some((name, value)) = line.split_once('=') else {
+                return Err(format!(
+                    "printed a line that is not NAME=VALUE: {}. Send other output to stderr",
+                    shown(line)
+                ));
+            };
+            if !arguments.iter().any(|argument| argument.name == name) {
+                return Err(format!("reported {}, which is not a parameter in kind.yaml", shown(name)));
+            }
+            values.entry(name.to_owned()).or_default().insert(value.to_owned());
+        }
+        Ok(Self(values))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn reports_absence(&self, argument: &Argument) -> bool {
+        argument.tells_absence() && self.0.get(&argument.name).is_some_and(|values| values.contains(ABSENT))
+    }
+
+    /// # Errors
+    /// The answer does not say whether the host is as wanted. The message follows the name of the call.
+    pub fn compare(&self, arguments: &[Argument]) -> Result<Differences, String> {
+        let compared = || arguments.iter().filter(|argument| argument.is_compared());
+        if compared().next().is_none() {
+            return Err("has nothing to report, because no parameter is given that is compared".to_owned());
+        }
+        let deciding = compared().find(|argument| argument.wants_absence() || self.reports_absence(argument));
+        let mut found = Differences::default();
+        for argument in compared().filter(|argument| deciding.is_none_or(|only| only.name == argument.name)) {
+            if let Some((fragment, change)) = self.difference(argument)? {
+                found.names.push(argument.name.clone());
+                found.fragments.push(fragment);
+                found.changes.push(change);
+            }
+        }
+        if deciding.is_some_and(|argument| !argument.wants_absence()) {
+            found.names = compared().map(|argument| argument.name.clone()).collect();
+        }
+        Ok(found)
+    }
+
+    /// The words for the drift, and those for its repair.
+    fn difference(&self, argument: &Argument) -> Result<Option<(String, String)>, String> {
+        let (name, wanted) = (&argument.name, argument.value.as_deref().unwrap_or_default());
+        let values = self.0.get(name).ok_or_else(|| format!("did not report {name}: it has to print `{name}=…`"))?;
+        if argument.value_type == ValueType::Set && argument.comparison != Comparison::Script {
+            return Ok(set_difference(argument, wanted, values));
+        }
+        let Some(present) = values.first().filter(|_| values.len() == 1) else {
+            return Err(format!("reported {} different values of {name}", values.len()));
+        };
+        if argument.comparison != Comparison::Script {
+            let is_same = present == wanted;
+            let (present, wanted) = (shown(present), shown(wanted));
+            let words =
+                (format!("{name} is {present}, wanted {wanted}"), format!("{name} was {present}, is now {wanted}"));
+            return Ok((!is_same).then_some(words));
+        }
+        let fragment = match (present.as_str(), present.strip_prefix("differs:")) {
+            ("same", _) => return Ok(None),
+            ("differs", _) => format!("{name} differs"),
+            (_, Some(words)) => format!("{name}: {}", shown(words.trim())),
+            _ => return Err(format!("has to report `{name}=same` or `{name}=differs`")),
+        };
+        Ok(Some((fragment, format!("set {name}"))))
+    }
+
+    /// The arguments with which `set` brings this state back, and the parameters whose present values it does not tell.
+    pub(super) fn as_wanted(&self, arguments: &[Argument]) -> (Vec<Argument>, Vec<String>) {
+        let is_absent = arguments.iter().any(|argument| self.reports_absence(argument));
+        let (mut earlier, mut unknown) = (arguments.to_vec(), Vec::new());
+        for argument in earlier.iter_mut().filter(|it| !matches!(it.comparison, Comparison::Key | Comparison::Never)) {
+            match self.0.get(&argument.name).filter(|_| argument.comparison != Comparison::Script) {
+                Some(values) => {
+                    let members: Vec<_> = values.iter().filter(|value| !value.is_empty()).cloned().collect();
+                    (argument.value, argument.comparison) = (Some(members.join("\n")), Comparison::Value);
+                }
+                None if !is_absent && argument.is_compared() && self.difference(argument) != Ok(None) => {
+                    unknown.push(argument.name.clone());
+                    argument.comparison = Comparison::Never;
+                }
+                None => {}
+            }
+        }
+        (earlier, unknown)
+    }
+}
+
+fn set_difference(argument: &Argument, wanted: &str, values: &BTreeSet<String>) -> Option<(String, String)> {
+    let present: BTreeSet<_> = values.iter().map(String::as_str).filter(|value| !value.is_empty()).collect();
+    let wanted: BTreeSet<_> = wanted.lines().collect();
+    let surplus = if argument.comparison == Comparison::Subset { BTreeSet::new() } else { &present - &wanted };
+    let parts = [("lacks", "added", &wanted - &present), ("also has", "removed", surplus)];
+    let (fragments, changes): (Vec<_>, Vec<_>) = parts
+        .into_iter()
+        .filter(|(_, _, members)| !members.is_empty())
+        .map(|(state, change, members)| {
+            let list = shown(&Vec::from_iter(members).join(", "));
+            (format!("{state} {list}"), format!("{change} {list}"))
+        })
+        .unzip();
+    let name = &argument.name;
+    (!fragments.is_empty())
+        .then(|| (format!("{name} {}", fragments.join(", and ")), format!("{name}: {}", changes.join(", and "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arguments(state: &str) -> Vec<Argument> {
+        [
+            ("id", ValueType::Text, Comparison::Key, Some("7")),
+            ("state", ValueType::Words(vec!["on".into(), ABSENT.into()]), Comparison::Value, Some(state)),
+            ("all", ValueType::Set, Comparison::Value, Some("a\nb")),
+            ("some", ValueType::Set, Comparison::Subset, Some("a")),
+            ("pin", ValueType::Secret, Comparison::Script, Some("1234")),
+            ("free", ValueType::Text, Comparison::Value, None),
+        ]
+        .map(|(name, value_type, comparison, value)| Argument {
+            name: name.into(),
+            value_type,
+            comparison,
+            value: value.map(Into::into),
+        })
+        .into()
+    }
+
+    fn answer(lines: &str) -> Result<Answer, String> {
+        Answer::parse(lines.replace('|', "\n").as_bytes(), &arguments("on"))
+    }
+
+    #[test]
+    fn an_answer_is_worded_or_refused() {
+        for (state, lines, expected) in [
+            ("on", "state=on|all=b||all=a|some=a|some=z|pin=same|free=x", " []"),
+            ("on", "state=on\r|all=a|all=b|some=a|pin=same", "state is 'on\\r', wanted on [state]"),
+            ("on", "state=on|all=a|all=c|some=|pin=same", "all lacks b, and also has c; some lacks a [all some]"),
+            ("on", "state=on|all=a|all=b|some=a|pin=differs: expired", "pin: expired [pin]"),
+            ("on", "state=absent", "state is absent, wanted on [state all some pin]"),
+            ("absent", "state=on", "state is on, wanted absent [state]"),
+            ("absent", "state=absent", " []"),
+            ("absent", "", "did not report state: it has to print `state=…`"),
+            ("absent", "state=absent|state=on", "reported 2 different values of state"),
+            ("on", "state=on|all=|some=|pin=1234", "has to report `pin=same` or `pin=differs`"),
+            ("on", "stat=on", "reported stat, which is not a parameter in kind.yaml"),
+        ] {
+            let result = answer(lines).and_then(|answer| answer.compare(&arguments(state)));
+            assert_eq!(result.map_or_else(|why| why, |found| format!("{found} [{}]", found.names.join(" "))), expected);
+        }
+    }
+
+    #[test]
+    fn an_earlier_answer_can_be_wanted_again_except_for_secrets() {
+        for (lines, lost) in [("state=absent", ""), ("state=on|all=|some=x|some=y|pin=differs|free=1", "pin")] {
+            let before = answer(lines).unwrap();
+            let (earlier, unknown) = before.as_wanted(&arguments("on"));
+            assert!(before.compare(&earlier).unwrap().is_empty());
+            assert_eq!(unknown.join(" "), lost);
+            let after = answer("state=on|all=a|all=b|some=a|pin=same|free=1").unwrap();
+            assert!(!after.compare(&earlier).unwrap().is_empty());
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Gives a script kind the same table entry that built-in kinds have, and builds its resources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mgmt_engine::redaction::add_secret;
+use tokio::sync::Semaphore;
+
+use super::answer::Argument;
+use super::manifest::{Comparison, Manifest, Parameter, ValueType};
+use super::program::ScriptFolder;
+use super::resource::{ScriptKind, ScriptResource, program_paths};
+use crate::host::HostRef;
+use crate::kind::{
+    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
+    ResourceRelations, field,
+};
+use crate::system::paths::normalize_path;
+use crate::traits::{Identity, KindTraits};
+
+/// The parameter that gets the name of the resource.
+const NAME: &str = "name";
+/// The calls of one kind at a time. Each kind has its own turns, so that one which hangs delays no other.
+const CALLS_MAX: usize = 16;
+
+/// Table entries last as long as the process. So there is one for each version of a folder, however often it is read.
+struct Registry {
+    by_digest: BTreeMap<String, (&'static KindInfo, &'static ScriptKind)>,
+    serial_turns: BTreeMap<String, Arc<Semaphore>>,
+}
+
+fn registry() -> MutexGuard<'static, Registry> {
+    static REGISTRY: Mutex<Registry> =
+        Mutex::new(Registry { by_digest: BTreeMap::new(), serial_turns: BTreeMap::new() });
+    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The table entry of a folder. `manifest` is what its `kind.yaml` says. Equal folders get the same entry.
+pub fn register(manifest: Manifest, folder: ScriptFolder) -> &'static KindInfo {
+    let Registry { by_digest, serial_turns } = &mut *registry();
+    let entry = by_digest.entry(folder.digest()).or_insert_with(|| {
+        let turns = match manifest.serial.clone() {
+            Some(word) => Arc::clone(serial_turns.entry(word).or_insert_with(|| Arc::new(Semaphore::new(1)))),
+            None => Arc::new(Semaphore::new(CALLS_MAX)),
+        };
+        let kind = &*Box::leak(Box::new(ScriptKind { is_trusted: folder.is_shipped.into(), manifest, folder, turns }));
+        (Box::leak(Box::new(table_entry(kind))), kind)
+    });
+    entry.0
+}
+
+fn table_entry(ScriptKind { manifest, folder, .. }: &'static ScriptKind) -> KindInfo {
+    let names = |selects: fn(&&Parameter) -> bool| {
+        &*manifest.parameters.iter().filter(selects).map(|parameter| &*parameter.name).collect::<Vec<_>>().leak()
+    };
+    let secrets = names(|parameter| parameter.value_type == ValueType::Secret);
+    let identity = match names(|parameter| parameter.comparison == Comparison::Key) {
+        _ if manifest.parameters.iter().any(|parameter| parameter.name == NAME) => Identity::Name,
+        keys => Identity::Keys(keys),
+    };
+    KindInfo {
+        name: &folder.name,
+        summary: &manifest.summary,
+        notes: [manifest.notes.trim(), &behaviour(manifest)].join("\n\n").leak().trim(),
+        example: &manifest.example,
+        fields: manifest.parameters.iter().map(table_field).collect::<Vec<_>>().leak(),
+        traits: KindTraits {
+            identity,
+            is_reversible: manifest.undo,
+            private_fields: secrets,
+            secret_fields: secrets,
+            ..KindTraits::CAUTIOUS
+        },
+        build,
+    }
+}
+
+/// A paragraph on what the manifest says besides the parameters.
+fn behaviour(Manifest { needs, watch, owns, undo, .. }: &Manifest) -> String {
+    let sentence = |start: &str, items: BTreeSet<&String>| {
+        let items: Vec<_> = items.iter().map(|item| format!("`{item}`")).collect();
+        if items.is_empty() { String::new() } else { format!("{start} {}. ", items.join(", ")) }
+    };
+    format!(
+        "{}{}Polled every {} s. A deploy that goes back {} its changes.",
+        sentence("Needs", needs.programs.iter().collect()),
+        sentence("Watches", watch.paths.iter().chain(owns).chain(&watch.units).chain(&watch.command).collect()),
+        watch.poll.as_secs_f64(),
+        if *undo { "takes back" } else { "does not take back" },
+    )
+}
+
+fn table_field(parameter: &'static Parameter) -> ParamInfo {
+    let param_type = match &parameter.value_type {
+        ValueType::Text | ValueType::Secret => ParamType::Text,
+        ValueType::Count => ParamType::Count,
+        ValueType::Boolean => ParamType::Bool,
+        ValueType::Path => ParamType::Path,
+        ValueType::Set => ParamType::Texts,
+        ValueType::Words(words) => ParamType::Choice(words.iter().map(String::as_str).collect::<Vec<_>>().leak()),
+    };
+    let doc = parameter.doc.split_whitespace().chain(parameter.is_required.then_some("Required."));
+    let default = parameter.default.as_deref().unwrap_or_default().replace('\n', ", ");
+    field(&parameter.name, param_type, default.leak(), doc.collect::<Vec<_>>().join(" ").leak())
+}
+
+fn argument(parameter: &'static Parameter, params: &mut Params, resource: &str) -> Result<Argument, ParamProblem> {
+    let Parameter { name, value_type, comparison, .. } = parameter;
+    let given = match value_type {
+        _ if name == NAME => Some(resource.to_owned()),
+        _ if !params.has(name) => None,
+        ValueType::Count => params.count(name).map(|count| count.to_string()),
+        ValueType::Boolean => params.bool(name).map(|flag| flag.to_string()),
+        ValueType::Path => {
+            params.non_empty_text(name).map(|path| normalize_path(Path::new(&path)).display().to_string())
+        }
+        ValueType::Set => {
+            let (mut members, mut seen) = (params.texts(name), BTreeSet::new());
+            if members.iter().any(|member| member.is_empty() || member.contains(['\n', '\r'])) {
+                return Err(ParamProblem::new(name, "a member is empty, or has a line break"));
+            }
+            members.retain(|member| seen.insert(member.clone()));
+            Some(members.join("\n"))
+        }
+        ValueType::Secret => params.text(name).inspect(|secret| add_secret(secret)),
+        ValueType::Text | ValueType::Words(_) => params.text(name),
+    };
+    let value = given.or_else(|| parameter.default.clone());
+    match &value {
+        Some(value) => parameter.check(value).map_err(|why| ParamProblem::new(name, why))?,
+        None if parameter.is_required => return Err(ParamProblem::new(name, "is missing")),
+        None => {}
+    }
+    Ok(Argument { name: name.clone(), value_type: value_type.clone(), comparison: *comparison, value })
+}
+
+fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let is_meant = |info: &KindInfo| context.kind.is_some_and(|meant| std::ptr::eq(meant, info));
+    let entry = registry().by_digest.values().find(|(info, _)| is_meant(info)).copied();
+    let (info, kind) = entry.expect("only registered entries have this function, and the context names the entry");
+    let (mut arguments, mut problems) = (Vec::new(), Vec::new());
+    for parameter in &kind.manifest.parameters {
+        match argument(parameter, params, context.original_name) {
+            Ok(argument) => arguments.push(argument),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    let resource = ScriptResource {
+        kind,
+        arguments,
+        id: format!("{}[{}]", info.name, context.name),
+        is_sensitive: context.sensitive,
+        host: HostRef(Arc::clone(context.host)),
+        memory: Arc::default(),
+    };
+    let Manifest { watch, needs, .. } = &kind.manifest;
+    let paths = [resource.changed_paths(), resource.paths(&watch.paths), resource.paths(&needs.paths)].concat();
+    if let Some(path) = paths.iter().find(|path| !path.is_absolute()) {
+        problems.push(ParamProblem::new("", format!("{path:?} is not an absolute path")));
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    Ok(BuiltResource { relations: relations(&resource), resource: Arc::new(resource), warnings: Vec::new() })
+}
+
+/// The exclusive name of the thing that `KIND[KEYS]` stands for.
+fn thing_name(kind: &str, keys: &str) -> String {
+    format!("the {kind} {keys}").trim_end().to_owned()
+}
+
+fn relations(resource: &ScriptResource) -> ResourceRelations {
+    let (Manifest { needs, owns, watch, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
+    let keys = resource.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
+    let thing =
+        thing_name(kind, &keys.map(|key| key.value.as_deref().unwrap_or_default()).collect::<Vec<_>>().join(" "));
+    let (owned, changed) = (resource.paths(owns), resource.changed_paths());
+    let mut provides: Vec<_> = owned.iter().cloned().map(DependencyKey::Path).collect();
+    let mut wants = wanted_first(resource);
+    let removal = |name: &str| DependencyKey::Named(format!("the removal of all that needs {name}"));
+    for reference in resource.texts(&needs.resources) {
+        let parts = reference.strip_suffix(']').and_then(|start| start.split_once('['));
+        match parts.map(|(kind, keys)| thing_name(kind, keys)) {
+            // A thing is removed before the one that it needs.
+            Some(other) if resource.wants_absence() => provides.push(removal(&other)),
+            other => wants.extend(other.into_iter().chain([reference]).map(DependencyKey::Named)),
+        }
+    }
+    wants.extend(resource.wants_absence().then(|| removal(&thing)));
+    ResourceRelations {
+        // The events of a unit that it needs tell of that daemon, and not of the things in it.
+        only_polled: owned.is_empty()
+            && watch.command.is_none()
+            && resource.texts(&watch.paths).is_empty()
+            && watch.units.iter().all(|unit| needs.units.contains(unit)),
+        owns: owned.first().cloned(),
+        also_owns: owned.iter().skip(1).cloned().collect(),
+        also_writes: changed.iter().skip(owned.len().min(1)).cloned().collect(),
+        uses: changed,
+        exclusive_name: Some(thing),
+        provides,
+        wants,
+        ..ResourceRelations::default()
+    }
+}
+
+/// The paths, packages, units and accounts that come before a resource.
+fn wanted_first(resource: &ScriptResource) -> Vec<DependencyKey> {
+    let (needs, mut wants) = (&resource.kind.manifest.needs, Vec::new());
+    for path in [resource.changed_paths(), resource.paths(&needs.paths)].concat() {
+        wants.extend([DependencyKey::Path(path.clone()), DependencyKey::NearestParent(path)]);
+    }
+    for path in resource.texts(&needs.programs).iter().flat_map(|name| program_paths(name)) {
+        wants.extend([DependencyKey::Path(path.clone()), DependencyKey::PackageOf(path)]);
+    }
+    for unit in resource.units(&needs.units) {
+        wants.extend([DependencyKey::Named(format!("the unit {unit}")), DependencyKey::Unit(unit)]);
+    }
+    wants.extend(resource.texts(&needs.users).into_iter().map(DependencyKey::User));
+    wants.extend(resource.texts(&needs.groups).into_iter().map(DependencyKey::Group));
+    wants
+}

@@ -1,0 +1,199 @@
+//! What `kind.yaml` says, as plain values.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::system::lines::pattern::LinePattern;
+
+/// The word that says that the thing does not exist.
+pub const ABSENT: &str = "absent";
+/// What the variable of a parameter begins with.
+pub const VARIABLE_PREFIX: &str = "p_";
+
+/// The declaration of a script kind. Entries of its lists may contain `$p_NAME`.
+#[derive(Debug, Default)]
+pub struct Manifest {
+    /// One line.
+    pub summary: String,
+    /// Paragraphs for `mgmt explain`.
+    pub notes: String,
+    /// A short graph.
+    pub example: String,
+    /// In the order of the file.
+    pub parameters: Vec<Parameter>,
+    /// What comes before its resources.
+    pub needs: Needs,
+    /// The paths of one resource alone.
+    pub owns: Vec<String>,
+    /// The paths that it changes and shares. `None` if the manifest names no paths at all, and so any may change.
+    pub writes: Option<Vec<String>>,
+    /// What leads to a check.
+    pub watch: Watches,
+    /// How `run` is called.
+    pub calls: CallRules,
+    /// Calls with the same word take turns.
+    pub serial: Option<String>,
+    /// Whether `set` with an earlier answer takes a change back.
+    pub undo: bool,
+    /// Whether `run predict` exists.
+    pub predict: bool,
+}
+
+/// What has to be there first.
+#[derive(Debug, Default)]
+pub struct Needs {
+    /// Names or paths. Nothing is called without them.
+    pub programs: Vec<String>,
+    /// Nothing is called without them either.
+    pub paths: Vec<String>,
+    /// Units of systemd.
+    pub units: Vec<String>,
+    /// Names of users.
+    pub users: Vec<String>,
+    /// Names of groups.
+    pub groups: Vec<String>,
+    /// `KIND`, or `KIND[KEYS]`.
+    pub resources: Vec<String>,
+}
+
+/// The sources of events.
+#[derive(Debug, Default)]
+pub struct Watches {
+    /// One that ends in a slash is watched with its members.
+    pub paths: Vec<String>,
+    /// Units of systemd.
+    pub units: Vec<String>,
+    /// A line for the shell, which prints at each event.
+    pub command: Option<String>,
+    /// The interval of the checks that no event asks for.
+    pub poll: Duration,
+}
+
+/// The limits of a call.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct CallRules {
+    /// The time for `get` and `predict`.
+    pub get: Duration,
+    /// The time for `set`.
+    pub set: Duration,
+    /// Whether the first two see the files read-only.
+    pub read_only: bool,
+}
+
+impl Default for CallRules {
+    fn default() -> Self {
+        Self { get: Duration::from_secs(60), set: Duration::from_secs(600), read_only: true }
+    }
+}
+
+/// One parameter.
+#[derive(Debug)]
+pub struct Parameter {
+    /// The key in a graph file.
+    pub name: String,
+    /// What it accepts.
+    pub value_type: ValueType,
+    /// Who compares it with the host, and how.
+    pub comparison: Comparison,
+    /// For `mgmt explain`.
+    pub doc: String,
+    /// Whether a graph has to give it.
+    pub is_required: bool,
+    /// As the script gets it.
+    pub default: Option<String>,
+    /// The expression as written, and as it matches a whole value.
+    pub pattern: Option<(String, LinePattern)>,
+}
+
+/// The type of a parameter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueType {
+    /// Any text.
+    Text,
+    /// A whole number, 0 or more.
+    Count,
+    /// `true` or `false`.
+    Boolean,
+    /// An absolute path.
+    Path,
+    /// Texts in any order, one in a line.
+    Set,
+    /// A text that the script gets in a file.
+    Secret,
+    /// One of these.
+    Words(Vec<String>),
+}
+
+/// How a parameter is held against the answer of `get`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    /// Not at all: it says which thing is meant.
+    Key,
+    /// Not at all: it is an option of the script.
+    Never,
+    /// It has to be equal.
+    Value,
+    /// The host may have further members.
+    Subset,
+    /// The script compares, and answers `same` or `differs`.
+    Script,
+}
+
+impl Parameter {
+    /// Checks a value in the form in which the script gets it.
+    ///
+    /// # Errors
+    /// What is wrong with it. The value is not quoted, because it may be a secret.
+    pub fn check(&self, value: &str) -> Result<(), String> {
+        /// Linux starts no program with a variable of 128 KiB.
+        const VALUE_BYTES_MAX: usize = 120 << 10;
+        let is_set = self.value_type == ValueType::Set;
+        let members: Vec<_> = if is_set { value.lines().collect() } else { vec![value] };
+        let mismatch =
+            self.pattern.as_ref().filter(|(_, pattern)| !members.iter().all(|it| pattern.matches(it.as_bytes())));
+        Err(if value.len() > VALUE_BYTES_MAX {
+            format!("is longer than {} KiB: put it into a `file`", VALUE_BYTES_MAX >> 10)
+        } else if value.contains('\0') {
+            "contains a zero byte".to_owned()
+        } else if value.is_empty() && self.is_required && !is_set {
+            "is empty".to_owned()
+        } else if value.contains('\n') && !is_set && matches!(self.comparison, Comparison::Key | Comparison::Value) {
+            "has a line break, and has to be one line".to_owned()
+        } else if let Some((written, _)) = mismatch {
+            format!("{}has to match {written}", if is_set { "each member " } else { "" })
+        } else {
+            return Ok(());
+        })
+    }
+}
+
+/// Replaces each `$p_NAME` and `${p_NAME}`.
+///
+/// # Errors
+/// The first name without a value.
+pub fn fill_in<'t, 'v>(template: &'t str, value_of: impl Fn(&str) -> Option<&'v str>) -> Result<String, &'t str> {
+    let mut parts = template.split('$');
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
+        let (variable, rest) =
+            part.strip_prefix('{').and_then(|inner| inner.split_once('}')).unwrap_or(part.split_at(end));
+        text.extend([variable.strip_prefix(VARIABLE_PREFIX).and_then(&value_of).ok_or(variable)?, rest]);
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_filled_in_once() {
+        let fill = |template| fill_in(template, |name| (name == "a").then_some("$p_a"));
+        assert_eq!(fill("/x/$p_a.conf/${p_a}_ä").as_deref(), Ok("/x/$p_a.conf/$p_a_ä"));
+        assert_eq!(fill("$p_a_b"), Err("p_a_b"));
+        assert_eq!(fill("$HOME/x"), Err("HOME"));
+        assert_eq!(fill("${p_a"), Err(""));
+    }
+}

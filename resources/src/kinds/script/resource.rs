@@ -1,0 +1,359 @@
+//! A resource of a script kind: when its program is asked, and what a plan may conclude from the answer.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, PlannedEffect, PlannedEffects,
+    Purpose, Resource, ResourceWatch, Signal, Urgency, Wait,
+};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep};
+
+use super::answer::{Answer, Argument, Differences};
+use super::manifest::{Manifest, fill_in};
+use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
+use super::undo;
+use crate::host::HostRef;
+use crate::system::paths::normalize_path;
+use crate::system::polls::poll;
+use crate::system::systemd::SubscriberId;
+use crate::system::tools::is_installed;
+
+/// No watch command says when it listens. A check after this time finds what it has missed until then.
+const WATCHER_START_TIME: Duration = Duration::from_secs(1);
+/// The delays before a watch command is started again double up to this.
+const WATCHER_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// One version of a kind. Equal folders share it.
+#[derive(Debug)]
+pub(super) struct ScriptKind {
+    pub(super) manifest: Manifest,
+    pub(super) folder: ScriptFolder,
+    pub(super) turns: Arc<Semaphore>,
+    /// Whether these bytes are part of this program, or of a graph that it has put in force.
+    pub(super) is_trusted: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ScriptResource {
+    pub(super) kind: &'static ScriptKind,
+    pub(super) arguments: Vec<Argument>,
+    pub(super) id: String,
+    pub(super) is_sensitive: bool,
+    pub(super) host: HostRef,
+    pub(super) memory: Arc<CheckMemory>,
+}
+
+impl PartialEq for ScriptResource {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self.kind, other.kind) && self.arguments == other.arguments
+    }
+}
+
+/// What the checks and the watch of a resource tell each other.
+#[derive(Debug, Default)]
+pub(super) struct CheckMemory {
+    not_ready_since: Mutex<Option<Instant>>,
+    units: Mutex<Vec<(String, SubscriberId)>>,
+    /// Raised by each check that finds all needs.
+    has_needs: Notify,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Debug)]
+pub(super) struct ScriptDrift {
+    answer: Answer,
+    differences: Differences,
+    paths: Vec<PathBuf>,
+    overlap: PackageOverlap,
+}
+
+impl fmt::Display for ScriptDrift {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.differences.fmt(f)
+    }
+}
+
+impl Drift for ScriptDrift {
+    fn package_overlap(&self) -> PackageOverlap {
+        self.overlap
+    }
+
+    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
+        self.paths.iter().map(|path| (path.clone(), PlannedEffect::Anything)).collect()
+    }
+}
+
+impl ScriptResource {
+    pub(super) fn call(&self) -> ScriptCall<'_> {
+        let Self { kind, arguments, id, is_sensitive, host, .. } = self;
+        ScriptCall {
+            folder: &kind.folder,
+            rules: kind.manifest.calls,
+            arguments,
+            id,
+            is_sensitive: *is_sensitive,
+            host,
+        }
+    }
+
+    /// The entries of a list of the manifest, without those whose parameter is not given.
+    pub(super) fn texts(&self, templates: &[String]) -> Vec<String> {
+        let value_of = |name: &str| {
+            self.arguments.iter().find(|argument| argument.name == name)?.value.as_deref().filter(|it| !it.is_empty())
+        };
+        templates.iter().filter_map(|template| fill_in(template, value_of).ok()).collect()
+    }
+
+    pub(super) fn paths(&self, templates: &[String]) -> Vec<PathBuf> {
+        self.texts(templates).iter().map(|text| normalize_path(Path::new(text))).collect()
+    }
+
+    pub(super) fn units(&self, templates: &[String]) -> Vec<String> {
+        let with_suffix = |name: String| if name.contains('.') { name } else { name + ".service" };
+        self.texts(templates).into_iter().map(with_suffix).collect()
+    }
+
+    /// The paths that the manifest says `set` may change.
+    pub(super) fn changed_paths(&self) -> Vec<PathBuf> {
+        let Manifest { owns, writes, .. } = &self.kind.manifest;
+        [self.paths(owns), self.paths(writes.as_deref().unwrap_or_default())].concat()
+    }
+
+    pub(super) fn wants_absence(&self) -> bool {
+        self.arguments.iter().any(Argument::wants_absence)
+    }
+
+    pub(super) fn require_needs(&self) -> Result<(), Fault> {
+        let needs = &self.kind.manifest.needs;
+        if let Some(name) = self.texts(&needs.programs).iter().find(|name| !is_installed(name)) {
+            return Err(Fault::missing(format!("the program '{name}' is not installed: add its package to the graph")));
+        }
+        // What a thing was made from is usually removed with it.
+        let paths = if self.wants_absence() { Vec::new() } else { self.paths(&needs.paths) };
+        paths.iter().try_for_each(|path| path.metadata().map(drop).map_err(|error| Fault::path("use", path, error)))
+    }
+
+    async fn turn(&self) -> SemaphorePermit<'_> {
+        self.kind.turns.acquire().await.expect("the semaphore is never closed")
+    }
+
+    fn result(&self, answer: Answer, differences: Differences) -> CheckResult<ScriptDrift> {
+        if differences.is_empty() {
+            return CheckResult::Converged;
+        }
+        let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
+        let overlap = if self.uses_shipped_things() { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
+        CheckResult::Drifted(ScriptDrift { answer, differences, paths, overlap })
+    }
+
+    /// The resource that would first change what `get` needs.
+    fn planned_need<'p>(&self, planned: &'p PlannedEffects) -> Option<&'p str> {
+        let needs = &self.kind.manifest.needs;
+        let programs = self.texts(&needs.programs);
+        let paths = programs.iter().flat_map(|name| program_paths(name)).chain(self.paths(&needs.paths));
+        let changed = paths.into_iter().find_map(|path| planned.effect_on(&path)).map(|(_, _, resource)| resource);
+        changed.or_else(|| planned.package().filter(|_| self.require_needs().is_err()).map(|it| &*it.resource))
+    }
+
+    /// The resource that would first change what `get` reads. Things of related kinds share files, and not their states.
+    fn planned_change<'p>(&self, planned: &'p PlannedEffects) -> Option<&'p str> {
+        let Manifest { watch, needs, .. } = &self.kind.manifest;
+        let is_related = |resource: &str| {
+            let mut kinds = needs.resources.iter().chain([&self.kind.folder.name]);
+            kinds.any(|kind| kind.split('[').next() == resource.split('[').next())
+        };
+        let paths = [self.paths(&watch.paths), self.changed_paths()].concat();
+        let effects = paths.iter().flat_map(|path| {
+            // A new directory above a path leaves that as missing as it is.
+            let above =
+                planned.effect_on(path).filter(|(at, effect, _)| at == path || *effect != PlannedEffect::Directory);
+            [above, planned.effect_below(path)]
+        });
+        effects.flatten().map(|(_, _, resource)| resource).find(|resource| !is_related(resource))
+    }
+
+    async fn plan(&self, context: &CheckContext) -> Result<CheckResult<ScriptDrift>, Fault> {
+        let (planned, root) = (&context.planned_effects, Path::new("/"));
+        let comes_first = |resource: &str| CheckResult::Unknown(format!("{resource} would change first"));
+        if let Some((_, _, resource)) = planned.effect_on(root) {
+            return Ok(comes_first(resource));
+        }
+        let need = self.planned_need(planned);
+        if need.is_none() {
+            self.require_needs()?;
+        }
+        if context.purpose == Purpose::PlanWithoutGuards && !self.kind.is_trusted.load(Ordering::Relaxed) {
+            return Ok(CheckResult::Unknown("its `run get` was not run, because it counts as a guard".to_owned()));
+        }
+        let _turn = self.turn().await;
+        if let Some(resource) = need {
+            let state = if self.kind.manifest.predict { self.call().predict().await? } else { None };
+            return Ok(state.map_or_else(|| comes_first(resource), |(answer, found)| self.result(answer, found)));
+        } else if let Some(resource) = self.planned_change(planned) {
+            return Ok(comes_first(resource));
+        }
+        match (self.call().get().await, planned.effect_below(root)) {
+            (Ok(Reply::State(answer, differences)), _) => Ok(self.result(answer, differences)),
+            (Ok(Reply::NotReady(what)), _) => Ok(CheckResult::NotReady(what.into())),
+            (Err(fault), Some((_, _, resource))) => {
+                Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")))
+            }
+            (Err(fault), None) => Err(fault),
+        }
+    }
+
+    async fn compare(&self) -> Result<CheckResult<ScriptDrift>, Fault> {
+        let since = locked(&self.memory.not_ready_since).take();
+        self.require_needs()?;
+        let _turn = self.turn().await;
+        match self.call().get().await? {
+            Reply::State(answer, differences) => Ok(self.result(answer, differences)),
+            Reply::NotReady(what) if since.is_some_and(|since| since.elapsed() >= self.kind.manifest.calls.get) => {
+                Err(self.call().never_ready(&what))
+            }
+            Reply::NotReady(what) => {
+                *locked(&self.memory.not_ready_since) = Some(since.unwrap_or_else(Instant::now));
+                Ok(CheckResult::NotReady(Wait { what: what.into(), retry: Some(READY_INTERVAL) }))
+            }
+        }
+    }
+
+    /// The events of a unit count from the time at which it is read.
+    async fn read_units(&self) {
+        let (manager, units) = (self.host.systemd.system(), locked(&self.memory.units).clone());
+        for (name, subscriber) in units {
+            match manager.read_unit(&name).await {
+                Ok(unit) => manager.record_seen(subscriber, &unit),
+                Err(fault) => {
+                    tracing::warn!(id = self.id, "cannot watch {name}, so only the poll finds a change: {fault}")
+                }
+            }
+        }
+    }
+
+    async fn run_watcher(&self, line: &str, signal: &Signal) {
+        let mut delay = WATCHER_START_TIME;
+        loop {
+            self.memory.has_needs.notified().await;
+            let (start, call) = (Instant::now(), self.call());
+            let (ending, ()) = tokio::join!(Box::pin(call.follow(line, signal)), async {
+                sleep(WATCHER_START_TIME).await;
+                signal.poll();
+            });
+            if start.elapsed() >= WATCHER_DELAY_MAX {
+                delay = WATCHER_START_TIME;
+            }
+            let ending = ending.unwrap_or_else(|fault| fault.to_string());
+            let ending = if self.is_sensitive { "the reason is hidden: sensitive resource" } else { &ending };
+            if delay == WATCHER_START_TIME {
+                tracing::warn!(id = self.id, "its watch command has ended, and is started again: {ending}");
+            }
+            sleep(delay).await;
+            delay = (delay * 2).min(WATCHER_DELAY_MAX);
+        }
+    }
+}
+
+/// The paths at which a resource or a package may bring a program.
+pub(super) fn program_paths(name: &str) -> [PathBuf; 4] {
+    ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"].map(|directory| Path::new(directory).join(name))
+}
+
+impl Resource for ScriptResource {
+    type Drift = ScriptDrift;
+
+    fn uses_shipped_things(&self) -> bool {
+        let needs = &self.kind.manifest.needs;
+        !needs.programs.is_empty() || !needs.units.is_empty()
+    }
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        self.kind.is_trusted.store(true, Ordering::Relaxed);
+        let (Manifest { watch, needs, owns, .. }, watches) = (&self.kind.manifest, &self.host.watches);
+        let mut guards = Vec::new();
+        for path in [&watch.paths, &needs.paths, owns].into_iter().flat_map(|list| self.texts(list)) {
+            guards.push(match path.ends_with('/') {
+                true => watches.watch_parts(Path::new(&path), signal)?,
+                false => watches.watch_target(Path::new(&path), signal)?,
+            });
+        }
+        if self.host.single_run {
+            return Ok(ResourceWatch::Guard(Box::new(guards)));
+        }
+        for path in self.texts(&needs.programs).iter().flat_map(|name| program_paths(name)) {
+            guards.push(watches.watch_path(&path, signal)?);
+        }
+        let manager = self.host.systemd.system();
+        let mut units = [self.units(&watch.units), self.units(&needs.units)].concat();
+        units.retain(|_| manager.missing().is_none());
+        let subscriptions: Vec<_> = units.iter().map(|name| manager.subscribe(name, signal)).collect();
+        *locked(&self.memory.units) = units.into_iter().zip(subscriptions.iter().map(|it| it.subscriber())).collect();
+        let (this, signal) = (self.clone(), signal.clone());
+        let task = Box::pin(async move {
+            let polls = poll(watch.poll, &signal);
+            match &watch.command {
+                Some(line) => tokio::join!(polls, this.run_watcher(line, &signal)).0,
+                None => polls.await,
+            }
+        });
+        Ok(ResourceWatch::Both(Box::new((guards, subscriptions)), task))
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<ScriptDrift>, Fault> {
+        self.kind.folder.interpreter().map_err(Fault::new)?;
+        if self.require_needs().is_ok() {
+            self.memory.has_needs.notify_one();
+        }
+        Box::pin(self.read_units()).await;
+        if context.purpose != Purpose::Converge {
+            return Box::pin(self.plan(context)).await;
+        }
+        self.kind.is_trusted.store(true, Ordering::Relaxed);
+        if let Some(event) = self.host.safety.commands_wait_for() {
+            return Ok(CheckResult::NotReady(event.into()));
+        }
+        let result = Box::pin(self.compare()).await;
+        // An upgrade of a package, or the shutdown, takes tools and daemons away for a while.
+        if !matches!(result, Ok(CheckResult::Converged))
+            && self.uses_shipped_things()
+            && let Some(wait) = self.host.busy_with().await
+        {
+            *locked(&self.memory.not_ready_since) = None;
+            return Ok(CheckResult::NotReady(Wait { retry: wait.retry.max(Some(READY_INTERVAL)), ..wait }));
+        }
+        result
+    }
+
+    async fn apply(&self, drift: ScriptDrift, context: &ApplyContext) -> Result<Applied, Fault> {
+        let call = self.call();
+        let present_state = async {
+            let turn = self.turn().await;
+            // Such resources share their state, which another one may have changed since the check.
+            match self.kind.manifest.serial {
+                Some(_) => Box::pin(call.get_when_ready()).await.map(|state| (turn, state)),
+                None => Ok((turn, (drift.answer, drift.differences))),
+            }
+        };
+        let (_turn, (answer, differences)) = tokio::select! {
+            biased;
+            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started")),
+            state = present_state => state?,
+        };
+        if differences.is_empty() {
+            return Ok(Applied::Unchanged);
+        }
+        if self.kind.manifest.undo {
+            undo::record(call, &answer, self.changed_paths())?;
+        }
+        Box::pin(call.set(&differences.names, context)).await?;
+        Ok(Applied::changed(differences.summary()))
+    }
+}

@@ -1,0 +1,129 @@
+//! Takes back the changes of script kinds when a deploy goes back: `set` with the answer from before the first change.
+//!
+//! The restore point gets a folder with one record for each thing, and a copy of each kind. So the rescue needs no graph.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::redaction::add_secret;
+use mgmt_engine::resource::{ApplyContext, Cause, Fault};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::answer::{Answer, Argument};
+use super::manifest::{CallRules, Comparison, ValueType};
+use super::program::{ScriptCall, ScriptFolder};
+use crate::host::{HostRef, HostServices};
+use crate::safety::restore_point::{self, RestoreOutcome};
+use crate::system::checksum::short_digest;
+use crate::system::files::{Durability, create_private_directories, paths_in, replace_file, sync_directory};
+use crate::system::watches::FileWatches;
+
+/// Its number is that of the format.
+const RECORDS_FOLDER: &str = "scripts-1";
+const RECORD_ENDING: &str = "earlier";
+
+#[derive(Serialize, Deserialize)]
+struct EarlierAnswer {
+    /// Later changes have higher ones.
+    number: usize,
+    id: String,
+    /// The name of the file with the kind.
+    folder: String,
+    rules: CallRules,
+    arguments: Vec<Argument>,
+    /// The parameters that have changed, and whose earlier values the script does not report.
+    unknown: Vec<String>,
+    paths: Vec<PathBuf>,
+    is_sensitive: bool,
+}
+
+fn write_once(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    replace_file(path, 0o600, Durability::Durable, |file| file.write_all(&serde_json::to_vec(value)?)).map(drop)
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Fault> {
+    let value = std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    value.map_err(|error| Fault::path("read", path, error))
+}
+
+/// Does nothing unless a deploy is on trial.
+pub(super) fn record(call: ScriptCall<'_>, answer: &Answer, paths: Vec<PathBuf>) -> Result<(), Fault> {
+    call.host.safety.restore_point.keep_beside(|top| {
+        let (directory, folder) = (top.join(RECORDS_FOLDER), call.folder.digest());
+        create_private_directories(&directory)?;
+        sync_directory(top)?;
+        write_once(&directory.join(&folder), call.folder)?;
+        let keys = call.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
+        let thing = short_digest(format!("{} {:?}", call.folder.name, keys.map(|key| &key.value).collect::<Vec<_>>()));
+        let ((arguments, unknown), number) = (answer.as_wanted(call.arguments), paths_in(&directory)?.len());
+        let ScriptCall { id, rules, is_sensitive, .. } = call;
+        let earlier =
+            EarlierAnswer { number, id: id.to_owned(), folder, rules, arguments, unknown, paths, is_sensitive };
+        write_once(&directory.join(thing).with_extension(RECORD_ENDING), &earlier)
+    })
+}
+
+impl EarlierAnswer {
+    async fn restore(&self, directory: &Path, paused: &[PathBuf], host: &HostRef) -> Result<(), Fault> {
+        let Self { id, rules, arguments, is_sensitive, .. } = self;
+        if self.paths.iter().any(|path| paused.iter().any(|top| path.starts_with(top))) {
+            return Err(Fault::new(format!("{id} is paused")));
+        } else if !arguments.iter().any(Argument::is_compared) {
+            return Ok(());
+        }
+        let secrets = arguments.iter().filter(|argument| argument.value_type == ValueType::Secret);
+        secrets.filter_map(|argument| argument.value.as_deref()).for_each(add_secret);
+        let folder: ScriptFolder = read(&directory.join(&self.folder))?;
+        let call = ScriptCall { folder: &folder, rules: *rules, arguments, id, is_sensitive: *is_sensitive, host };
+        let result = match call.get_when_ready().await {
+            Ok((_, differences)) if differences.is_empty() => Ok(()),
+            Ok((_, differences)) => call.set(&differences.names, &ApplyContext::for_cause(Cause::Reload)).await,
+            Err(fault) => Err(fault),
+        };
+        result.map_err(|fault| Fault::new(if *is_sensitive { id.clone() } else { format!("{id}: {fault}") }))
+    }
+}
+
+/// The records, the latest first, and a host to call their scripts on.
+fn open_records(directory: &Path, problems: &mut Vec<Fault>) -> io::Result<(Vec<EarlierAnswer>, HostRef)> {
+    let mut records: Vec<EarlierAnswer> = Vec::new();
+    for path in paths_in(directory)?.iter().filter(|path| path.extension().is_some_and(|it| it == RECORD_ENDING)) {
+        records.extend(read(path).map_err(|fault| problems.push(fault)));
+    }
+    records.sort_by_key(|record| std::cmp::Reverse(record.number));
+    Ok((records, HostRef(Arc::new(HostServices::with(FileWatches::start()?)))))
+}
+
+/// Restores all of a restore point. Scripts go first, while the files and daemons that they have worked with are there.
+/// One that fails gets a second try when the old ones are back.
+pub async fn restore(top: &Path, paused: &[PathBuf]) -> RestoreOutcome {
+    let (directory, mut problems, mut failed) = (top.join(RECORDS_FOLDER), Vec::new(), Vec::new());
+    match directory.exists().then(|| open_records(&directory, &mut problems)) {
+        None => {}
+        Some(Err(error)) => problems.push(Fault::path("read", &directory, error)),
+        Some(Ok((records, host))) => {
+            for record in records {
+                problems.extend(
+                    record
+                        .unknown
+                        .iter()
+                        .map(|name| Fault::new(format!("{name} of {}, unless the earlier version sets it", record.id))),
+                );
+                if Box::pin(record.restore(&directory, paused, &host)).await.is_err() {
+                    failed.push((record, host.clone()));
+                }
+            }
+        }
+    }
+    let mut outcome = Box::pin(restore_point::restore(top, paused)).await;
+    for (record, host) in failed {
+        problems.extend(Box::pin(record.restore(&directory, paused, &host)).await.err());
+    }
+    outcome.problems.append(&mut problems);
+    outcome
+}

@@ -14,7 +14,6 @@ pub mod lines;
 pub mod machine;
 pub mod packages;
 pub mod paths;
-pub mod polls;
 pub mod reaper;
 pub mod saved_state;
 pub mod selinux;

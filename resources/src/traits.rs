@@ -19,7 +19,7 @@ pub struct KindTraits {
     pub sharing: Sharing,
     /// The parameters in which values of other hosts may stand. In a map, the keys may not.
     pub foreign_fields: &'static [&'static str],
-    /// The parameters that may hold a secret, because no other user can read them on their way.
+    /// The parameters that may hold a secret, because no other user can read them in transit.
     pub private_fields: &'static [&'static str],
     /// The parameters that are always secret, also if they are written in the graph file.
     pub secret_fields: &'static [&'static str],

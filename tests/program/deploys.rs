@@ -7,6 +7,7 @@ mod keys;
 mod labels;
 mod local_fleet;
 mod questions;
+mod script_kinds;
 mod seeds;
 mod signers;
 mod simulated_disk;

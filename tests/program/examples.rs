@@ -84,6 +84,9 @@ fn every_example_has_a_page() {
 #[test]
 fn the_example_of_every_kind_loads() {
     let host = host();
+    for info in assemble::shipped_kinds(&[]) {
+        check(info.name, info.example.as_bytes(), &host);
+    }
     for info in KINDS {
         for format in ["", "graph: example\n"] {
             check(&format!("explain {}", info.name), format!("{format}{}", info.example).as_bytes(), &host);

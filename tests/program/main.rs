@@ -30,6 +30,7 @@ mod mesh_status;
 mod misreads;
 mod plans;
 mod puppet;
+mod script_kinds;
 mod semaphores;
 mod service;
 mod site;

@@ -13,7 +13,7 @@ use mgmt::cli::Exit;
 use mgmt::cli::args::CliArgs;
 use mgmt::cli::help::explain::kind::type_text;
 use mgmt::cli::help::explain::topics::{self, KeyDoc};
-use mgmt::cli::help::explain::{authoring, collect, edges, format};
+use mgmt::cli::help::explain::{authoring, collect, edges, format, script_kinds};
 use mgmt::cli::print;
 use mgmt_agent::kinds::KINDS;
 use mgmt_resources::KindInfo;
@@ -43,7 +43,8 @@ resources:
       retry: 3
 ```
 
-Resources of all kinds have these [common keys](#every-resource), and can be exported to [other hosts](exchange.md).
+Resources of all kinds have these [common keys](#every-resource), and most can be exported to [other hosts](exchange.md).
+[The library](library.md) has further kinds, such as databases and firewalls, and you can [write your own](../how-to/write-a-kind.md).
 `mgmt explain KIND` prints the same text as this page.
 
 ";
@@ -121,6 +122,19 @@ fn the_page_of_kinds_is_current() {
     write!(page, "## Every resource\n\n{}\n", keys(&format::RESOURCE_KEY_DOCS)).unwrap();
     write!(page, "### Meta parameters\n\nKeys of `meta`:\n\n{}", keys(&topics::META_KEY_DOCS)).unwrap();
     expect_file![page_path("kinds.md")].assert_eq(&page);
+}
+
+#[test]
+fn the_page_of_the_library_is_current() {
+    let kinds = mgmt_site::assemble::shipped_kinds(&[]);
+    let head = "# The library\n\n<!-- Generated from the manifests: `UPDATE_EXPECT=1 cargo test --test program manual`. -->\n\n\
+        These [script kinds](script-kinds.md) are part of the program, and are used like the [built-in ones](kinds.md).\n\
+        Each needs only `sh` and the tool that it manages. `mgmt kind new NAME --from KIND` gives your site a copy to change.\n";
+    let contents = kinds.iter().map(|info| [format!("[`{0}`](#{0})", info.name), info.summary.to_owned()]);
+    let sections: Vec<_> = kinds.iter().map(|info| kind(info)).collect();
+    let page = format!("{head}\n{}\n{}", table(["kind", "purpose"], contents), sections.join("\n"));
+    expect_file![page_path("library.md")].assert_eq(&page);
+    check_parts("script-kinds.md", &[("manifest keys", keys(script_kinds::SCRIPT_KINDS.keys))]);
 }
 
 /// A command as it is typed, without optional options: `kv put KEY VALUE`.

@@ -213,6 +213,8 @@ fn folders_stay_small() {
     for path in FILES.keys().filter(|path| !path.contains("/tests/") && !path.ends_with("tests.rs")) {
         *counts.entry(path.rsplit_once('/').unwrap().0).or_default() += 1;
     }
+    // It has one file for each kind.
+    counts.remove("resources/src/kinds");
     let large: Vec<_> = counts.iter().filter(|(_, count)| **count > FILES_MAX).collect();
     assert!(large.is_empty(), "more than {FILES_MAX} files: make a folder of those that belong together: {large:?}");
 }

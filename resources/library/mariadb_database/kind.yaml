@@ -1,7 +1,7 @@
 protocol: 1
 summary: keeps a database of MariaDB
 notes: |
-  Works on the server of this host, through its socket, as root. If that needs a password, put it into /root/.my.cnf.
+  Works on the server of this host, through its socket, as root. If that needs a password, put it into ~root/.my.cnf.
   Parameters that are not given are not managed. Only `state: absent` drops a database. `charset` and `collation` are
   the defaults for new tables: existing tables are not converted.
 

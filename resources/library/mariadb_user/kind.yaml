@@ -1,7 +1,7 @@
 protocol: 1
 summary: keeps an account of MariaDB, with its password and grants
 notes: |
-  Works on the server of this host, through its socket, as root. If that needs a password, put it into /root/.my.cnf.
+  Works on the server of this host, through its socket, as root. If that needs a password, put it into ~root/.my.cnf.
   An account is a `user` and a `host`. A login gets the account with the most exact host, so a new `shop@localhost`
   takes the local logins of an existing `shop@%`.
 

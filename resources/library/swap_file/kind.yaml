@@ -28,6 +28,7 @@ parameters:
     default: active
 needs:
   programs: [mkswap, swapon, blkid]
+  resources: [mount]   # they edit /etc/fstab too, and may bring its file system
 owns: [$p_path]
 writes: [/etc/fstab]
 watch:

@@ -2,7 +2,7 @@ protocol: 1
 summary: keeps a Python virtual environment with its packages
 notes: |
   Creates the environment with `python3 -m venv`, which is in the package python3-venv on Debian, and lets pip install
-  what is missing or has another version than required. Other packages stay, and none is upgraded without need. After an
+  each package that is missing or has another version than required. Other packages stay, and none is upgraded without need. After an
   upgrade of the system to a new Python, the packages are installed again.
 
   A check needs no network: pip, 22.2 or later, compares the requirements and their dependencies with its records. It

@@ -16,7 +16,7 @@ use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::system::polls::USUAL_POLL;
+use crate::system::watches::polls::USUAL_POLL;
 use crate::traits::{Identity, KindTraits};
 
 use paths::CallPaths;

@@ -26,8 +26,8 @@ use crate::host::HostRef;
 use crate::kinds::exec::identity::CommandIdentity;
 use crate::system::accounts::editing::PlannedAccount;
 use crate::system::blocking::run_blocking;
-use crate::system::polls::poll;
 use crate::system::tools::is_installed;
+use crate::system::watches::polls::poll;
 
 use directory::{Contents, LockedDirectory};
 use program::{GitProgram, GitSource};

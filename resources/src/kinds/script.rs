@@ -1,7 +1,7 @@
 //! Script kinds: a manifest, and a program that gets and sets the state of a thing. Sites bring their own, and the
 //! library is made of them.
 //!
-//! mgmt does the comparing, and believes no `set` until `get` confirms it. This module gets the manifest as plain values,
+//! mgmt does the comparing, and trusts no `set` until `get` confirms it. This module gets the manifest as plain values,
 //! and must not know YAML or where a folder was found.
 
 pub mod answer;

@@ -11,6 +11,7 @@
 
 mod kernel;
 mod mounts;
+pub mod polls;
 pub(crate) mod procfs;
 mod reader;
 mod registry;

@@ -162,11 +162,8 @@ fn item(
     let subject = format!("collect of {kind}");
     let location = node.place();
     if let Some((_, location)) = pattern.as_ref().filter(|_| info.traits.subject != Subject::File) {
-        problems.push(GraphProblem::warning(
-            *location,
-            &subject,
-            "a pattern is for files only, and has no effect here",
-        ));
+        let message = "a pattern is for files only, and has no effect here";
+        problems.push(GraphProblem::warning(*location, &subject, message));
     }
     check_allow(&allow, !hosts.is_empty(), info, &subject, problems);
     let pattern =

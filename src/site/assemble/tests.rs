@@ -272,13 +272,13 @@ edges:
 - {from: {kind: svc, name: a}, to: {kind: augeas, name: a}}
 ",
         expect![[r#"
-            g:4:3: unknown kind 'flie' (did you mean 'file'? known kinds: noop, file, exec, user)
+            g:4:3: unknown kind 'flie' (did you mean 'file'? `mgmt explain` lists the kinds)
             g:5:3: the kind 'augeas' is not supported (use `file` or `line`)
             g:6:3: the kind 'aws:ec2' is not supported
             g:7:3: the kind 'docker:container' is not supported
-            g:8:3: unknown kind 'svc' (known kinds: noop, file, exec, user)
+            g:8:3: unknown kind 'svc' (`mgmt explain` lists the kinds)
             g:9:3: the kind 'virt' is not supported
-            g:10:3: unknown kind 'kaboom' (known kinds: noop, file, exec, user)
+            g:10:3: unknown kind 'kaboom' (`mgmt explain` lists the kinds)
         "#]],
     );
 }
@@ -409,7 +409,7 @@ fn names_are_mandatory_and_valid() {
             g:8:11: noop: the name is longer than 1024 bytes
             g:9:11: noop: the name has control characters
             g:10:5: noop: expected a map, found a text
-            g:12:3: unknown kind 'noop2' (did you mean 'noop'? known kinds: noop, file, exec, user)
+            g:12:3: unknown kind 'noop2' (did you mean 'noop'? `mgmt explain` lists the kinds)
             g:12:10: noop2: expected a list of resources, found a text (begin each resource with a dash: `- name: …`)
             g:13:9: exec: expected a list of resources, found a text (begin each resource with a dash: `- name: …`)
         "#]],
@@ -559,8 +559,8 @@ edges:
             g:10:19: file[b]: meta.retry: expected a whole number, not below 0, found 'often' (-1 means "forever")
             g:13:5: file[c]: unknown key 'stat': the resource is not applied (did you mean 'state'?)
             g:14:5: file[c]: is declared twice with different parameters (also at g:11:5)
-            g:16:3: unknown kind 'svc' (known kinds: noop, file, exec, user)
-            g:18:3: unknown kind 'nosuch' (known kinds: noop, file, exec, user)
+            g:16:3: unknown kind 'svc' (`mgmt explain` lists the kinds)
+            g:18:3: unknown kind 'nosuch' (`mgmt explain` lists the kinds)
             g:20:3: edge[e]: to: there is no file[zzz]
             g:21:3: edge: the key 'to' is missing
         "#]],

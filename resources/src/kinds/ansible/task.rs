@@ -20,7 +20,7 @@ use super::resident::{CallLock, CallOutcome, ModuleCall, ModuleResult};
 use crate::host::HostRef;
 use crate::kinds::file::edited::lock_edits;
 use crate::system::blocking::run_blocking;
-use crate::system::polls;
+use crate::system::watches::polls;
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(600);

@@ -18,7 +18,7 @@ use crate::host::HostRef;
 const QUESTION_BYTES_MAX: usize = 1 << 20;
 const CHANGE_BYTES_MAX: usize = 16 << 20;
 /// The output of a watcher is not read for this long after an event, which slows down one that floods.
-const EVENT_PAUSE: Duration = Duration::from_millis(200);
+const EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A program with its arguments and environment.
 pub(crate) struct CapturedCommand {
@@ -136,7 +136,7 @@ impl CapturedCommand {
                 () = event.notified() => signal.raise(),
                 status = child.wait(BackgroundProcesses::Kill, &mut sink) => break status,
             }
-            sleep(EVENT_PAUSE).await;
+            sleep(EVENT_INTERVAL).await;
         };
         output.finish();
         let status = status.map_err(|error| Fault::new(format!("cannot wait for it: {error}")))?;

@@ -1,4 +1,4 @@
-//! Gives this process a read-only view of the files, as far as the kernel allows. It catches slips, and confines nobody:
+//! Gives this process a read-only view of the files, as far as the kernel allows. It catches slips, and is no sandbox:
 //! sockets stay open, and root can mount again.
 
 use std::ffi::OsString;

@@ -15,7 +15,7 @@ use crate::kind::{
     ResourceRelations, field,
 };
 use crate::system::paths::normalize_path;
-use crate::system::polls::USUAL_POLL;
+use crate::system::watches::polls::USUAL_POLL;
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);

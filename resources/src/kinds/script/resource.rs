@@ -19,9 +19,9 @@ use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
 use super::undo;
 use crate::host::HostRef;
 use crate::system::paths::normalize_path;
-use crate::system::polls::poll;
 use crate::system::systemd::SubscriberId;
 use crate::system::tools::is_installed;
+use crate::system::watches::polls::poll;
 
 /// No watch command says when it listens. A check after this time finds what it has missed until then.
 const WATCHER_START_TIME: Duration = Duration::from_secs(1);
@@ -58,6 +58,8 @@ impl PartialEq for ScriptResource {
 #[derive(Debug, Default)]
 pub(super) struct CheckMemory {
     not_ready_since: Mutex<Option<Instant>>,
+    /// A plan asks again after a failure, without guards, whether another resource might prevent it.
+    planned_failure: Mutex<Option<Fault>>,
     units: Mutex<Vec<(String, SubscriberId)>>,
     /// Raised by each check that finds all needs.
     has_needs: Notify,
@@ -190,6 +192,10 @@ impl ScriptResource {
         if need.is_none() {
             self.require_needs()?;
         }
+        let failure = locked(&self.memory.planned_failure).take();
+        if let Some(fault) = failure.filter(|_| context.purpose == Purpose::PlanWithoutGuards) {
+            return need.or_else(|| self.planned_change(planned)).map(comes_first).ok_or(fault);
+        }
         if context.purpose == Purpose::PlanWithoutGuards && !self.kind.is_trusted.load(Ordering::Relaxed) {
             return Ok(CheckResult::Unknown("its `run get` was not run, because it counts as a guard".to_owned()));
         }
@@ -206,11 +212,12 @@ impl ScriptResource {
             (Err(fault), Some((_, _, resource))) => {
                 Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")))
             }
-            (Err(fault), None) => Err(fault),
+            (Err(fault), None) => Err(locked(&self.memory.planned_failure).insert(fault).clone()),
         }
     }
 
     async fn compare(&self) -> Result<CheckResult<ScriptDrift>, Fault> {
+        *locked(&self.memory.planned_failure) = None;
         let since = locked(&self.memory.not_ready_since).take();
         self.require_needs()?;
         let _turn = self.turn().await;

@@ -162,8 +162,8 @@ fn texts_are_wrapped_to_the_width() {
 fn unknown_topics_are_usage_errors_with_a_suggestion() {
     for (topic, message) in [
         ("metta", "unknown topic 'metta' (did you mean 'meta'?)"),
-        ("nopo", "unknown kind 'nopo' (did you mean 'noop'? known kinds: noop)"),
-        ("service", "unknown kind 'svc' (known kinds: noop)"),
+        ("nopo", "unknown kind 'nopo' (did you mean 'noop'? `mgmt explain` lists the kinds)"),
+        ("service", "unknown kind 'svc' (`mgmt explain` lists the kinds)"),
         ("augeas", "the kind 'augeas' is not supported (use `file` or `line`)"),
     ] {
         assert_eq!(explain_topic(Some(topic), false, 80), Err(Failure::new(Exit::Usage, message)), "{topic}");

@@ -7,7 +7,7 @@ use mgmt_resources::kinds::script::manifest::{
     CallRules, Comparison, Manifest, Needs, Parameter, ValueType, Watches, fill_in,
 };
 use mgmt_resources::system::lines::pattern::LinePattern;
-use mgmt_resources::system::polls::USUAL_POLL;
+use mgmt_resources::system::watches::polls::USUAL_POLL;
 
 use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 

@@ -75,8 +75,7 @@ fn show(assembled: &AssembledGraph) -> String {
 
 fn check(text: &str, exports: &[Export<'_>], expected: Expect) {
     // Without this, every new kind would change the expected text.
-    let kinds: Vec<_> = mgmt_resources::KINDS.iter().map(|info| info.name).collect();
-    expected.assert_eq(&show(&assemble_with(text, exports)).replace(&kinds.join(", "), "KINDS"));
+    expected.assert_eq(&show(&assemble_with(text, exports)));
 }
 
 const PLAIN: &str = r#"{"v":1,"params":{"path":"/tmp/x/one","content":"1\n","state":"exists"}}"#;
@@ -525,7 +524,7 @@ collect:
             g:10:5: file[edges]: edges of an export are dropped: write them where it is collected
             g:12:3: collect: expected a map, found a text
             g:13:3: collect: the key 'kind' is missing
-            g:14:10: unknown kind 'fil' (did you mean 'file'? known kinds: KINDS)
+            g:14:10: unknown kind 'fil' (did you mean 'file'? `mgmt explain` lists the kinds)
             g:15:16: collect: unknown key 'patern': this item collects nothing (did you mean 'pattern'?)
             g:16:24: collect of file: allow needs hosts: name the hosts that it applies to
             g:17:36: collect of file: allow: file has no 'ower' (did you mean 'owner'?)

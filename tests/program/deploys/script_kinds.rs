@@ -1,0 +1,28 @@
+//! A kind of the site travels in a version.
+
+use std::fs;
+
+use mgmt_testkit::process::{MGMT, ProgramOutput, clean_command};
+
+use super::local_fleet::LocalFleet;
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn a_script_runs_only_once_it_is_deployed_and_its_changes_go_back() {
+    let fleet = LocalFleet::start(&[]);
+    fleet.write_site("  flag:\n  - {name: a, path: 'HERE/a'}\n");
+    let mut new = clean_command([&MGMT[..], "kind", "new", "flag"]);
+    ProgramOutput::run(new.current_dir(fleet.anna.home.join("site"))).expect_code(0);
+    fleet.anna.run("deploy site --plan").shows(0, &["`run get` was not run"]);
+    fleet.anna.run("deploy site").shows(0, &["is done"]);
+    assert_eq!(fleet.read("lb1", "a").unwrap(), "hello\n");
+
+    fs::write(fleet.path("lb1", "b"), "by hand\n").unwrap();
+    fleet.write_site(
+        "  flag:\n  - {name: a, path: 'HERE/a'}\n  - {name: b, path: 'HERE/b'}\n  - {name: c, path: 'HERE/c'}\n  \
+         exec:\n  - {name: broken, cmd: 'cat HERE/b HERE/c >HERE/seen; false', shell: /bin/sh, after: ['flag[b]', 'flag[c]']}\n",
+    );
+    fleet.anna.run("deploy site").shows(5, &["text is by hand, wanted hello", "went back to 1"]);
+    assert_eq!(fleet.read("lb1", "seen").unwrap(), "hello\nhello\n");
+    assert_eq!((fleet.read("lb1", "b").unwrap(), fleet.read("lb1", "c")), ("by hand\n".to_owned(), None));
+}

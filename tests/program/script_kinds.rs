@@ -1,0 +1,66 @@
+//! A site adds a kind as a script.
+
+use mgmt_testkit::repository_path;
+
+use crate::site::{assert_has, site};
+
+#[test]
+fn the_kind_of_the_how_to_is_explained_planned_repaired_and_paused() {
+    let page = std::fs::read_to_string(repository_path("docs/how-to/write-a-kind.md")).unwrap();
+    let block = |start: &str| page.split(start).nth(1).unwrap().split("```").next().unwrap();
+    let (manifest, script) = (block("# kinds/git_setting/kind.yaml\n"), block("```sh\n"));
+    assert!(manifest.lines().count() + script.lines().count() < 30);
+    let site = site(block("# graph.yaml\n"));
+    site.ok("kind new git_setting");
+    site.write("kinds/git_setting/kind.yaml", manifest);
+    site.write("kinds/git_setting/run", script);
+    assert_has(&site.ok("explain git_setting"), &["keeps one setting of git"]);
+    assert_has(&site.ok("schema"), &["git_setting"]);
+    assert_has(
+        &site.ok("kind test git_setting name=a.b file=try value=1 --spelling name=A.B -y"),
+        &["remove, and get"],
+    );
+    site.write("gitconfig", "[core]\n\teditor = nano\n");
+    assert_has(&site.ok("plan ."), &["value is nano, wanted vim"]);
+    assert_has(&site.ok("plan . --no-guards"), &["1 unknown"]);
+    assert_has(&site.ends(1, "kind test git_setting name=core.editor file=gitconfig value=1 -y").err, &["exists"]);
+
+    let (_agent, right) = (site.start("."), "[core]\n\teditor = vim\n");
+    site.replace("gitconfig", "[core]\n\teditor = ed\n");
+    site.wait_for_file("gitconfig", right);
+    site.ok("pause git_setting[core.editor]");
+    site.replace("gitconfig", "[core]\n\teditor = joe\n");
+    site.wait_for_output("events --since 1h", "value is joe");
+    assert_has(&site.read("gitconfig"), &["joe"]);
+    site.ok("resume git_setting[core.editor] --yes");
+    site.wait_for_file("gitconfig", right);
+}
+
+#[test]
+fn a_bad_script_fails_its_resource_alone() {
+    for (script, limit, mode, message) in [
+        ("sleep 1000", 1, "755", "ran longer than 1 s"),
+        ("yes", 60, "755", "printed more than 1 MiB"),
+        ("echo state=absent", 60, "755", "reported success, but state is absent, wanted exists"),
+        ("true", 60, "755", "did not report state"),
+        ("true", 60, "644", "chmod +x kinds/bad/run"),
+    ] {
+        let site = site("resources:\n  bad: [{path: a}]\n  good: [{path: b}]");
+        site.ok("kind new bad");
+        site.ok("kind new good");
+        site.write("kinds/bad/run", format!("#!/bin/sh\n{script}\n"));
+        site.shell(&format!("chmod {mode} kinds/bad/run; echo 'timeout: {{get: {limit}}}' >>kinds/bad/kind.yaml"));
+        assert_has(&site.ends(1, "apply .").out, &[message]);
+        assert_eq!(site.read("b"), "hello\n");
+    }
+}
+
+#[test]
+fn a_kind_of_the_site_wins_over_the_library_and_stays_on_its_host() {
+    let site = site("resources:\n  timezone: [{name: a, path: a}]");
+    site.ends(64, "kind new file");
+    site.ok("kind new timezone");
+    assert_has(&site.ends(0, "plan .").err, &["is used in place of the kind that mgmt ships"]);
+    site.edit("graph.yaml", "name: a", "name: '@@a'");
+    assert_has(&site.ends(65, "plan .").err, &["cannot be exported"]);
+}

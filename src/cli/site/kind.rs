@@ -126,14 +126,14 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     for other @ (key, value) in &args.spelling {
         spellings.push((format!("{key}={value}"), build(info, args.parameters.iter().chain([other]), &site, &host)?));
     }
-    confirm("The test changes this host, and then takes the change back. Go on?", args.yes)?;
+    confirm("The test changes this host, and then takes the change back. Continue?", args.yes)?;
     crate::cli::graph::run::prepare_process()?;
     let (mut failures, mut printed) = (0, Ok(()));
     let mut report = |step: &str, result: &Result<(), Fault>| {
         failures += usize::from(result.is_err());
         let line =
             result.as_ref().map_or_else(|fault| format!("FAILED  {step}: {fault}\n"), |()| format!("ok      {step}\n"));
-        // The host is cleaned up also when nobody reads.
+        // The host is cleaned up also when the output is closed.
         if let Err(failure) = print::text(&blank_secrets(&line), out) {
             printed = Err(failure);
         }

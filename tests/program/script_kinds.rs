@@ -42,7 +42,7 @@ fn a_bad_script_fails_its_resource_alone() {
         ("sleep 1000", 1, "755", "ran longer than 1 s"),
         ("yes", 60, "755", "printed more than 1 MiB"),
         ("echo state=absent", 60, "755", "reported success, but state is absent, wanted exists"),
-        ("true", 60, "755", "did not report state"),
+        ("true", 60, "755", "did not report text"),
         ("true", 60, "644", "chmod +x kinds/bad/run"),
     ] {
         let site = site("resources:\n  bad: [{path: a}]\n  good: [{path: b}]");
@@ -63,4 +63,14 @@ fn a_kind_of_the_site_wins_over_the_library_and_stays_on_its_host() {
     assert_has(&site.ends(0, "plan .").err, &["is used in place of the kind that mgmt ships"]);
     site.edit("graph.yaml", "name: a", "name: '@@a'");
     assert_has(&site.ends(65, "plan .").err, &["cannot be exported"]);
+}
+
+#[test]
+fn a_secret_that_a_script_prints_is_blanked() {
+    let site = site("resources:\n  leak: [{path: a, pin: Hunter2=xyzzy}]");
+    site.ok("kind new leak");
+    site.edit("kinds/leak/kind.yaml", "parameters:\n", "parameters:\n  pin: {type: secret}\n");
+    site.write("kinds/leak/run", "#!/bin/sh\ncat \"$p_pin\"\n");
+    assert_has(&site.ends(1, "apply .").out, &["reported (secret), which"]);
+    assert!(!site.ok("expand .").contains("Hunter2"));
 }

@@ -98,7 +98,10 @@ impl Answer {
                 ));
             };
             if !arguments.iter().any(|argument| argument.name == name) {
-                return Err(format!("reported {}, which is not a parameter in kind.yaml", shown(name)));
+                // A secret may contain `=`, and is only recognised in the whole line.
+                let line = shown(line);
+                let name = line.split('=').next().unwrap_or_default();
+                return Err(format!("reported {name}, which is not a parameter in kind.yaml"));
             }
             values.entry(name.to_owned()).or_default().insert(value.to_owned());
         }
@@ -148,8 +151,7 @@ impl Answer {
         if argument.comparison != Comparison::Script {
             let is_same = present == wanted;
             let (present, wanted) = (shown(present), shown(wanted));
-            let words =
-                (format!("{name} is {present}, wanted {wanted}"), format!("{name} was {present}, is now {wanted}"));
+            let words = (format!("{name} is {present}, wanted {wanted}"), format!("set {name}"));
             return Ok((!is_same).then_some(words));
         }
         let fragment = match (present.as_str(), present.strip_prefix("differs:")) {

@@ -100,7 +100,12 @@ fn table_field(parameter: &'static Parameter) -> ParamInfo {
         ValueType::Set => ParamType::Texts,
         ValueType::Words(words) => ParamType::Choice(words.iter().map(String::as_str).collect::<Vec<_>>().leak()),
     };
-    let doc = parameter.doc.split_whitespace().chain(parameter.is_required.then_some("Required."));
+    let marks = [
+        parameter.is_required.then_some("Required."),
+        (parameter.comparison == Comparison::Key).then_some("A key."),
+        (parameter.value_type == ValueType::Secret).then_some("A secret."),
+    ];
+    let doc = parameter.doc.split_whitespace().chain(marks.into_iter().flatten());
     let default = parameter.default.as_deref().unwrap_or_default().replace('\n', ", ");
     field(&parameter.name, param_type, default.leak(), doc.collect::<Vec<_>>().join(" ").leak())
 }

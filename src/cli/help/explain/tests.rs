@@ -51,6 +51,7 @@ fn the_list_names_kinds_and_topics() {
               templates   Jinja files, with their filters and functions
               modules     `use`: graph files with parameters, and
                           directories of files
+              kinds       kinds of your own: a manifest and a script
               facts       what expressions know about the host
               collect     what other hosts announce and export
               waiting     values that are not there yet; `check` and

@@ -34,7 +34,7 @@ damages:
 - run: rm -r /srv/shop/venv
 - run: runuser -u shop -- git -C /srv/shop/code checkout -q v2.0
 - run: runuser -u shop -- /srv/shop/venv/bin/pip uninstall -qy base
-- run: runuser -u shop -- /srv/shop/venv/bin/pip install -q shop-core==2.0
+- run: runuser -u shop -- env -i /srv/shop/venv/bin/pip install -q shop-core==2.0
 - run: ln -sf /usr/bin/python3.2 /srv/shop/venv/bin/python3
 - run: rm -r /srv/shop/code
 - run: systemctl disable --now shop
@@ -44,7 +44,7 @@ by_hand:
     apt-get install -qqy git python3-venv
     useradd -rmd /srv/shop -s /usr/sbin/nologin shop
     runuser -u shop -- sh -ec 'cd /srv/shop; git clone -qb v1.0 file:///srv/shop.git code; echo 7 >code/orders
-      python3 -m venv venv; venv/bin/pip install -q Shop_Core==1 extra'
+      python3 -m venv venv; env -i venv/bin/pip install -q Shop_Core==1 extra'
     sed -n '/\[Service/,/WantedBy/{s/^ *//; p}' /srv/site/graph.yaml >/etc/systemd/system/shop.service
     systemctl enable --now shop
     curl -s --retry 60 --retry-delay 1 --retry-connrefused 127.0.0.1:8000

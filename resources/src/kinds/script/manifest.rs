@@ -156,7 +156,7 @@ impl Parameter {
             format!("is longer than {} KiB: put it into a `file`", VALUE_BYTES_MAX >> 10)
         } else if value.contains('\0') {
             "contains a zero byte".to_owned()
-        } else if value.is_empty() && self.is_required && !is_set {
+        } else if value.is_empty() && self.is_required && !is_set && self.pattern.is_none() {
             "is empty".to_owned()
         } else if value.contains('\n') && !is_set && matches!(self.comparison, Comparison::Key | Comparison::Value) {
             "has a line break, and has to be one line".to_owned()

@@ -196,7 +196,7 @@ impl WantedSecurity {
         directory.read(SecurityAttribute::Acl, is_needed).map(drop)
     }
 
-    /// What has to change at an entry that gets these permission bits.
+    /// The changes for an entry that gets these permission bits.
     pub(super) fn changes(&self, entry: SecuredEntry<'_>, bits: u32) -> Result<Vec<SecurityChange>, Fault> {
         if let Some(problem) = self.spec.type_problem(entry.file_type) {
             return Err(Fault::path("manage", entry.path, problem.message));

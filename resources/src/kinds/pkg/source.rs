@@ -284,7 +284,7 @@ impl PkgSource {
         let path = self.source.key_path();
         let present = read(&path)?;
         let Some(key) = &self.key else {
-            // What was left of another entry may still be verified with it.
+            // The remainder of another entry may still be verified with it.
             let names_key = |line: &str| !line.starts_with('#') && line.contains(&*path.to_string_lossy());
             let is_used = others.contents.iter().any(|(_, text)| String::from_utf8_lossy(text).lines().any(names_key));
             return Ok(present.filter(|_| is_used).map_or(WantedFile::Absent, WantedFile::Contents));

@@ -40,7 +40,7 @@ pub struct Manifest {
     pub predict: bool,
 }
 
-/// What has to be there first.
+/// The prerequisites of a resource.
 #[derive(Debug, Default)]
 pub struct Needs {
     /// Names or paths. Nothing is called without them.
@@ -92,7 +92,7 @@ impl Default for CallRules {
 pub struct Parameter {
     /// The key in a graph file.
     pub name: String,
-    /// What it accepts.
+    /// The values that it accepts.
     pub value_type: ValueType,
     /// Who compares it with the host, and how.
     pub comparison: Comparison,
@@ -144,7 +144,7 @@ impl Parameter {
     /// Checks a value in the form in which the script gets it.
     ///
     /// # Errors
-    /// What is wrong with it. The value is not quoted, because it may be a secret.
+    /// The reason for the refusal. The value is not quoted, because it may be a secret.
     pub fn check(&self, value: &str) -> Result<(), String> {
         /// Linux starts no program with a variable of 128 KiB.
         const VALUE_BYTES_MAX: usize = 120 << 10;

@@ -127,7 +127,7 @@ pub(super) struct ScriptCall<'a> {
     pub(super) host: &'a HostRef,
 }
 
-/// What has to stay while a call runs.
+/// The files that have to exist while a call runs.
 struct CallFiles {
     directory: TempDir,
     _secrets: Vec<File>,

@@ -98,7 +98,7 @@ fn parse_stanza(stanza: &str) -> Vec<Entry> {
 }
 
 impl Entry {
-    /// What it offers beyond the source.
+    /// The parts that it offers beyond the source.
     fn rest(mut self, source: &SourceDefinition) -> Option<Self> {
         let place = place_of(&format!("{}/{}", self.url, self.suite));
         if source.url.is_empty()

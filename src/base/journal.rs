@@ -47,7 +47,7 @@ pub fn send_to_journal(priority: Priority, fields: &[(&str, &str)]) -> std::io::
     let mut entry = Vec::new();
     let common = [("PRIORITY", priority.prefix().trim_matches(['<', '>'])), ("SYSLOG_IDENTIFIER", "mgmt")];
     for (key, value) in common.iter().chain(fields).filter(|(_, value)| !value.is_empty()) {
-        mgmt_resources::kinds::msg::push_journal_field(&mut entry, key, value);
+        mgmt_resources::kinds::flow::msg::push_journal_field(&mut entry, key, value);
     }
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(std::time::Duration::from_secs(1)))?;

@@ -37,7 +37,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("notify", &["src/agent/run/site_watch"]),
     ("petgraph", &["engine/src/graph"]),
     ("inotify", &["resources/src/system/watches"]),
-    ("shlex", &["resources/src/kinds/check_command", "resources/src/kinds/exec"]),
+    ("shlex", &["resources/src/kinds/common/check_command", "resources/src/kinds/exec"]),
     ("libc", &["resources/src/kinds/exec"]),
     (
         "zbus",
@@ -213,8 +213,6 @@ fn folders_stay_small() {
     for path in FILES.keys().filter(|path| !path.contains("/tests/") && !path.ends_with("tests.rs")) {
         *counts.entry(path.rsplit_once('/').unwrap().0).or_default() += 1;
     }
-    // It has one file for each kind.
-    counts.remove("resources/src/kinds");
     let large: Vec<_> = counts.iter().filter(|(_, count)| **count > FILES_MAX).collect();
     assert!(large.is_empty(), "more than {FILES_MAX} files: make a folder of those that belong together: {large:?}");
 }

@@ -21,11 +21,11 @@ use mgmt_engine::resource::{
 };
 
 use crate::host::HostRef;
+use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::cron::clock_change::{ClockChanges, LOCAL_ZONE};
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
-use crate::kinds::unit_state::keep_unit_state;
 use crate::safety::restore_point::EarlierState;
 use crate::system::accounts::editing;
 use crate::system::blocking::run_blocking;

@@ -15,7 +15,7 @@ use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::kinds::account_fields;
+use crate::kinds::common::account_fields;
 use crate::system::accounts::editing::{self, AccountCommand};
 use crate::system::blocking::run_blocking;
 use crate::traits::{KindTraits, MadePaths};

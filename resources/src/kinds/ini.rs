@@ -8,7 +8,7 @@ mod setting;
 mod tests;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
-use crate::kinds::check_command::FILE_CHECK;
+use crate::kinds::common::check_command::FILE_CHECK;
 use crate::kinds::file::edited::FileEdit as _;
 use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};

@@ -9,7 +9,7 @@ mod text;
 pub(super) mod text_file;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
-use crate::kinds::check_command::FILE_CHECK;
+use crate::kinds::common::check_command::FILE_CHECK;
 use crate::system::lines::pattern::LinePattern;
 use crate::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};

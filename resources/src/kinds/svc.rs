@@ -21,13 +21,13 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::check_command::{CheckCommand, SERVICE_CHECK};
+use crate::kinds::common::check_command::{CheckCommand, SERVICE_CHECK};
+use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::svc::decide::{DesiredUnitState, RefreshAction, RunState, StartupState, UnitDecision, UnitDrift};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
 use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
 use crate::kinds::svc::refresh_command::RefreshCommand;
-use crate::kinds::unit_state::keep_unit_state;
 use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
 use crate::traits::{KindTraits, Subject};
 

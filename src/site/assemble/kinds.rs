@@ -62,7 +62,7 @@ impl FoundKinds {
 }
 
 /// The kind of the vertices that stand for a module or a class, or for items that are not known yet.
-pub(super) static JUNCTION: &KindInfo = &mgmt_resources::kinds::noop::INFO;
+pub(super) static JUNCTION: &KindInfo = &mgmt_resources::kinds::flow::noop::INFO;
 
 /// Kinds of the original mgmt that are not supported, with alternatives. `x:` covers every kind with this prefix.
 const UNSUPPORTED_KINDS: &[(&str, &str)] = &[

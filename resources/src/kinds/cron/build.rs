@@ -9,7 +9,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::account_fields::account_name_problem;
+use crate::kinds::common::account_fields::account_name_problem;
 use crate::kinds::cron::command::{self, CronCommand};
 use crate::kinds::cron::crontab::Crontab;
 use crate::kinds::cron::crontab_entry::CrontabEntry;

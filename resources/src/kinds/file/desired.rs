@@ -16,7 +16,7 @@ use rustix::fs::FileType;
 use crate::kind::{
     self, BuildContext, DependencyKey, GraphPaths, OwnedState, ParamProblem, Params, ResourceRelations, StateDetails,
 };
-use crate::kinds::check_command::CheckCommand;
+use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;

@@ -28,7 +28,7 @@ use mgmt_engine::resource::{
 
 use crate::kind::BuildContext;
 use crate::kind::{EditedFile, FilePart};
-use crate::kinds::check_command::CheckCommand;
+use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::check::PathForecast;
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};

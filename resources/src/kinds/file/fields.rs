@@ -1,7 +1,7 @@
 //! The parameters of `file`, as `mgmt explain` lists them.
 
 use crate::kind::{ParamInfo, ParamType, field};
-use crate::kinds::check_command::FILE_CHECK;
+use crate::kinds::common::check_command::FILE_CHECK;
 
 pub(super) static FIELDS: &[ParamInfo] = &[
     field(

@@ -11,7 +11,7 @@ use mgmt_engine::resource::{
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::kinds::check_command::CheckCommand;
+use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
 use crate::system::lines::TextLines;

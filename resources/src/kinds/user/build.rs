@@ -9,7 +9,7 @@ use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::kinds::account_fields;
+use crate::kinds::common::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home};
 use crate::kinds::user::{KeysWatch, User, WantedUser, authorized_keys, password};
 use crate::system::paths::normalize_path;

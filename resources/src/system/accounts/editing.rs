@@ -140,7 +140,7 @@ mod tests {
     use crate::system::accounts::Accounts;
 
     use super::*;
-    use crate::kinds::account_fields::account_name_problem;
+    use crate::kinds::common::account_fields::account_name_problem;
 
     #[test]
     fn invalid_account_names_are_rejected() {

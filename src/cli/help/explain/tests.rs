@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use expect_test::{Expect, expect};
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_resources::kinds::noop;
+use mgmt_resources::kinds::flow::noop;
 use mgmt_site::assemble;
 
 use super::*;

@@ -10,7 +10,7 @@ use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations,
 };
-use mgmt_resources::kinds::noop;
+use mgmt_resources::kinds::flow::noop;
 use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::system::watches::FileWatches;
 use mgmt_resources::{HostServices, KindInfo};

@@ -21,7 +21,7 @@ pub(crate) fn take_account_number(
 /// Why a text cannot be the name of a user or group; `None` if it can. The programs of each distribution have stricter
 /// rules. This check finds only names that no account file can hold, or that would be mistaken for something else.
 #[must_use]
-pub fn account_name_problem(name: &str) -> Option<String> {
+pub(crate) fn account_name_problem(name: &str) -> Option<String> {
     let only_digits = name.bytes().all(|byte| byte.is_ascii_digit());
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, ':' | ',' | '/');
     let why = match name {

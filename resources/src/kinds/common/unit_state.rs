@@ -11,7 +11,7 @@ use crate::system::systemd::ActiveState;
 const UNIT_LINK_DIRECTORIES: [&str; 2] = ["/etc/systemd/system", "/run/systemd/system"];
 
 /// Does nothing while the restore point is closed.
-pub(super) async fn keep_unit_state(host: &HostServices, session: bool, name: &str) -> Result<(), Fault> {
+pub(in crate::kinds) async fn keep_unit_state(host: &HostServices, session: bool, name: &str) -> Result<(), Fault> {
     if !host.safety.restore_point.is_open() {
         return Ok(());
     }

@@ -1,0 +1,5 @@
+//! Parameters and steps that several kinds have in common.
+
+pub(crate) mod account_fields;
+pub(super) mod check_command;
+pub(super) mod unit_state;

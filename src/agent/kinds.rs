@@ -5,7 +5,8 @@ mod once;
 pub mod per_boot;
 pub mod reboot;
 
-use mgmt_engine::Id;
+use mgmt_engine::resource::CheckEffect;
+use mgmt_engine::{Graph, Id};
 use mgmt_resources::KindInfo;
 use mgmt_resources::traits::Subject;
 
@@ -26,6 +27,12 @@ static ALL_KINDS: [&KindInfo; SYSTEM_KINDS + 3] = {
 };
 
 const SYSTEM_KINDS: usize = mgmt_resources::KINDS.len();
+
+/// Whether a further check of this resource may run a command again.
+pub(crate) fn is_command(graph: &Graph, id: &Id) -> bool {
+    let always_runs = |number: usize| graph.vertices()[number].resource.check_effect() == CheckEffect::Runs;
+    subject_of(id) == Subject::Command || graph.number(id).is_some_and(always_runs)
+}
 
 /// The sort of thing that a resource manages. It needs no graph, because all kinds of sites have [`Subject::Other`].
 pub fn subject_of(id: &Id) -> Subject {

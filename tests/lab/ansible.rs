@@ -1,9 +1,11 @@
 //! The kind `ansible` with Debian's ansible-core. A playbook is the judge of what values mean.
 
+mod actions;
 mod collections;
 
 use mgmt_testkit::process::ProgramOutput;
 
+use crate::tools::one_host_site::DEPLOY_POLICY;
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 
@@ -65,7 +67,9 @@ fn modules_of_ansible_core_are_run_or_refused() {
     check_values(&host);
     check_failures(&host);
     check_edits_of_one_file(&host);
+    actions::check_triggers(&host);
     check_agent(&host);
+    check_deploy_plan(&host);
 }
 
 fn check_installation(host: &SystemdHost) {
@@ -138,13 +142,16 @@ fn check_agent(host: &SystemdHost) {
         "module: probe, args: {act: hang, password: hunter-two}, timeout: 9999, watchfiles: [/srv/released]",
         "module: probe, args: {act: open, path: /srv/opened}",
     ]));
-    let kill_resident = "kill -KILL $(pgrep -P $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
+    let kill_resident = "kill -KILL $(pgrep -oP $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
     host.wait_for(COUNT_HANGING, "<1>");
     assert!(!host.sh("ps axeww").contains("hunter-two"));
+    // The others are repaired while that module hangs.
+    host.wait_for("cat /srv/kept", "right");
+    host.sh("rm /srv/kept");
+    host.wait_for("cat /srv/kept", "right");
+    host.wait_for("cat /var/log/mgmt.log", "replace reports a change every time");
     host.sh(&format!("touch /srv/released; {kill_resident}"));
     host.wait_for(COUNT_HANGING, "<0>");
-    host.wait_for("cat /var/log/mgmt.log", "replace reports a change every time");
-    host.wait_for("cat /srv/kept", "right");
     host.sh(&format!("{kill_resident} || true; rm /srv/kept; touch /srv/growing"));
     host.wait_for("cat /srv/kept", "right");
     host.wait_for(COUNT_RESIDENTS, "<0>");
@@ -164,4 +171,19 @@ fn check_agent(host: &SystemdHost) {
     host.wait_for(COUNT_HANGING, "<1>");
     agent.signal("KILL");
     host.wait_for(&format!("{COUNT_HANGING}; {COUNT_RESIDENTS}"), "<0>\n<0>");
+}
+
+/// Without `--guards`, only the calls that the host has in force are checked.
+fn check_deploy_plan(host: &SystemdHost) {
+    host.become_site();
+    let write = |calls: &[&str]| host.write("/srv/site/graph.yaml", &(graph_of(calls) + DEPLOY_POLICY));
+    let known = "module: probe, args: {act: open, path: /srv/known}";
+    let always = "module: tempfile, args: {path: /srv/empty}, always: true";
+    write(&[known, always]);
+    host.deploy_site("").expect_code(0);
+    write(&[known, always, "module: probe, args: {act: open, path: /srv/untried}"]);
+    let plan = host.deploy_site("--plan").shows(0, &["ansible[r2]", "counts as a guard"]).out;
+    assert!(!plan.contains("[r0]") && !plan.contains("[r1]") && host.read("/srv/untried").is_none(), "{plan}");
+    host.deploy_site("").expect_code(0);
+    assert_eq!(host.sh("ls /srv/empty | wc -l"), "1\n");
 }

@@ -4,6 +4,7 @@ pub(crate) mod agent;
 pub(crate) mod directory;
 pub(crate) mod disk;
 pub(crate) mod network;
+pub(crate) mod one_host_site;
 pub(crate) mod packet_delay;
 pub(crate) mod requirements;
 pub(crate) mod rogue_client;

@@ -1,12 +1,14 @@
 //! `ansible`: one call of a module of the Ansible that the user has installed. Nothing of Ansible is part of mgmt.
 
+mod action;
 mod installation;
+mod invocation;
 mod modules;
 mod paths;
 mod resident;
 mod task;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,11 +18,14 @@ use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
+use crate::system::paths::normalize_path;
 use crate::system::watches::polls::USUAL_POLL;
 use crate::traits::{Identity, KindTraits};
 
+use action::{AnsibleAction, Trigger};
+use invocation::{Invocation, plugin_refusal};
 use paths::CallPaths;
-use task::{AnsibleTask, SharedCallHistory, plugin_refusal};
+use task::{AnsibleTask, SharedCallHistory};
 
 /// A year, which keeps every deadline within the range of the clock.
 const SECONDS_MAX: f64 = 365.0 * 86400.0;
@@ -36,25 +41,33 @@ pub static INFO: KindInfo = KindInfo {
 For things that mgmt has no kind for. `module` and `args` are those of a task, and values mean what they mean in a
 playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt.
 
-The check is the module's check mode, also in `mgmt plan`. A module without one is refused. So is a module that needs an
-action plug-in, such as `copy` or `service`: the message names the kind to use. After a change, the module is asked
-again. If it reports a change every time, as `file` does with `state: touch`, the resource fails, and the module is not
-run again until the resource changes or the agent restarts. A change cannot be undone when a deploy goes back. A plan is
-only as true as the check mode, and a few modules create an empty file even in that mode.
+The check is the module's check mode, also in `mgmt plan`. A plan is only as true as that mode, and a few modules create
+an empty file even then. After a change, the module is asked again. If it reports a change every time, as `file` does
+with `state: touch`, the resource fails, and the module is not run again until the resource changes or the agent
+restarts. A change cannot be undone when a deploy goes back.
+
+Such a call, and a module without a check mode, needs one of `refreshonly`, `creates` and `always`. It is then like a
+command: a plan does not call it, its result is not checked, and no drift is found. With the first two, each run counts
+as a change. With `always`, the module says whether it was one, as in a playbook, so a plan says `unknown`.
+
+A module that needs an action plug-in, such as `copy` or `service`, is refused: the message names the kind to use. `uri`
+and `patch` work without theirs, and read `src` on the host.
 
 Ansible has to be on the host, from a package, pip or pipx. mgmt uses the Python of the program `ansible` in
 `~/.local/bin`, `/usr/local/bin` or `/usr/bin`, and waits for a `pkg` of the same graph. Modules find the libraries of
 that Python, and those of the host's packages. Collections and your own modules are found in Ansible's usual places, or
 by `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
 
-Calls run one at a time, as in a playbook, so two of them never edit a file at once. Their order is that of the edges,
-not of the graph file. One Python process forks for each call, and ends after ten seconds without work.
+Calls run one at a time, in the order of the edges. Once a call has taken five seconds, others run beside it, up to
+eight, except for changes by the same module or of the same known files. One Python process forks for each call, and
+ends after ten seconds without work.
 
 Arguments reach the module through a pipe, and it does not log them. Its errors and warnings may quote them, except for
 passwords and for secrets of the graph; `sensitive: true` hides those messages.
 
 Watches the arguments `path` and `dest`, the files of common modules such as `pamd`, and `watchfiles`. It always polls
-too, because no module says what it reads. A refresh does nothing.",
+too, because no module says what it reads. A refresh only causes a check. With `creates` or `always`, it watches only
+`watchfiles`, and polls only if `poll` is given.",
     example: "\
 resources:
   pkg:
@@ -71,6 +84,19 @@ resources:
     fields: &[
         field("module", ParamType::Text, "", "Required. A full name such as `community.general.pamd`, or a short one."),
         field("args", ParamType::Nested, "", "The arguments of the module. A relative path in them starts at `/`."),
+        field(
+            "refreshonly",
+            ParamType::Bool,
+            "false",
+            "Use no check mode, and run only on a refresh from a notify edge.",
+        ),
+        field("creates", ParamType::Path, "", "Use no check mode, and run only if this path does not exist."),
+        field(
+            "always",
+            ParamType::Bool,
+            "false",
+            "Use no check mode, and run in each `apply`, at each start of an agent, and at each event.",
+        ),
         field("user", ParamType::Text, "the agent's user", "Run the module as this user, like `become_user`."),
         field("env", ParamType::TextMap, "", "Environment variables for the module and its commands."),
         field(
@@ -104,23 +130,50 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if env.iter().any(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')) {
         problems.push(ParamProblem::new("env", "a name is empty or contains =, or a text contains a zero byte"));
     }
-    let task = AnsibleTask {
+    let trigger = parse_trigger(params, &mut problems);
+    let poll = parse_time(params, "poll", &mut problems);
+    let invocation = Invocation {
         paths: Arc::new(CallPaths::new(&module, &arguments, params.texts("watchfiles"))),
         module,
         args,
         env,
         user: params.non_empty_text("user"),
         python: params.non_empty_text("python").map(PathBuf::from),
-        poll: parse_time(params, "poll", &mut problems).unwrap_or(USUAL_POLL),
         timeout: parse_time(params, "timeout", &mut problems),
         sensitive: context.sensitive,
         host: HostRef(Arc::clone(context.host)),
-        history: SharedCallHistory::default(),
     };
     if !problems.is_empty() {
         return Err(problems);
     }
-    Ok(BuiltResource { relations: relations(&task, &arguments), resource: Arc::new(task), warnings: Vec::new() })
+    let (relations, warnings) = (relations(&invocation, trigger.as_ref(), &arguments), Vec::new());
+    if let Some(trigger) = trigger {
+        return Ok(BuiltResource {
+            relations,
+            resource: Arc::new(AnsibleAction { invocation, trigger, poll }),
+            warnings,
+        });
+    }
+    let task = AnsibleTask { invocation, poll: poll.unwrap_or(USUAL_POLL), history: SharedCallHistory::default() };
+    Ok(BuiltResource { relations, resource: Arc::new(task), warnings })
+}
+
+/// `None` if the check mode decides.
+fn parse_trigger(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<Trigger> {
+    let given = [
+        (params.bool("refreshonly") == Some(true)).then_some(Trigger::Refresh),
+        params.non_empty_text("creates").map(|path| Trigger::MissingPath(normalize_path(Path::new(&path)))),
+        (params.bool("always") == Some(true)).then_some(Trigger::EachCheck),
+    ];
+    let mut given = given.into_iter().flatten();
+    let trigger = given.next()?;
+    if given.next().is_some() {
+        problems.push(ParamProblem::new("", "give only one of `refreshonly`, `creates` and `always`"));
+    }
+    for field in ["poll", "watchfiles"].into_iter().filter(|field| trigger == Trigger::Refresh && params.has(field)) {
+        problems.push(ParamProblem::new(field, "has no effect with `refreshonly`: remove it, or use `always`"));
+    }
+    Some(trigger)
 }
 
 fn module_problem(module: &str) -> Option<String> {
@@ -140,7 +193,7 @@ fn parse_time(params: &mut Params, field: &'static str, problems: &mut Vec<Param
     Some(Duration::from_secs_f64(seconds.min(SECONDS_MAX)))
 }
 
-fn relations(task: &AnsibleTask, arguments: &Map<String, Value>) -> ResourceRelations {
+fn relations(task: &Invocation, trigger: Option<&Trigger>, arguments: &Map<String, Value>) -> ResourceRelations {
     let text = |key: &str| Some(arguments.get(key)?.as_str()?.to_owned());
     let mut wants = Vec::from(PACKAGE_PATHS.map(|path| DependencyKey::PackageOf(path.into())));
     for path in task.paths.read().iter().chain(&task.python) {
@@ -148,10 +201,16 @@ fn relations(task: &AnsibleTask, arguments: &Map<String, Value>) -> ResourceRela
     }
     wants.extend([task.user.clone(), text("owner"), text("user")].into_iter().flatten().map(DependencyKey::User));
     wants.extend(text("group").map(DependencyKey::Group));
+    let mut also_writes = task.paths.written.clone();
+    if let Some(Trigger::MissingPath(path)) = trigger {
+        wants.push(DependencyKey::NearestParent(path.clone()));
+        also_writes.push(path.clone());
+    }
     ResourceRelations {
         wants,
-        also_writes: task.paths.written.clone(),
-        only_polled: !task.paths.has_watches(),
+        also_writes,
+        needs_refresh: trigger == Some(&Trigger::Refresh),
+        only_polled: trigger.is_none() && !task.paths.has_watches(),
         ..ResourceRelations::default()
     }
 }

@@ -8,7 +8,7 @@ pub mod build;
 pub(crate) mod captured;
 mod child;
 mod command;
-mod creates;
+pub(crate) mod creates;
 mod group;
 pub mod identity;
 mod mtimes;

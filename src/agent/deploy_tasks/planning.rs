@@ -21,7 +21,7 @@ use crate::deploy::host::logins::{closed_logins, removed_keys};
 use crate::deploy::messages::{ClosedLogin, HostPlan, PlannedLine, PlannedOutcome};
 use crate::deploy::signed::command::LabelChanges;
 use crate::deploy::signed::manifest::BundleId;
-use crate::kinds::{KINDS, subject_of};
+use crate::kinds::{KINDS, is_command, subject_of};
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::loading::open_site;
 use crate::run::plan::{PlannedResult, plan_running_graph};
@@ -179,11 +179,8 @@ impl AgentControlHandler {
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
         let unwell: BTreeSet<_> =
             snapshot.vertices.iter().filter(|vertex| !vertex.state.is_right()).map(|vertex| &vertex.id).collect();
-        let settled = kept
-            .iter()
-            .filter(|id| subject_of(id) == Subject::Command && (is_new || !unwell.contains(id)))
-            .cloned()
-            .collect();
+        let settled =
+            kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
         let results = plan_running_graph(graph, guards, &BTreeSet::new(), &settled).await;
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {

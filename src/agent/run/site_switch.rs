@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use mgmt_engine::Graph;
-use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 
 use crate::deploy::agent_state::graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 use crate::deploy::agent_state::locked;
 use crate::deploy::signed::manifest::BundleId;
-use crate::kinds::subject_of;
+use crate::kinds::is_command;
 use crate::run::Agent;
 use crate::run::loading::{load_graph, open_site};
 
@@ -91,9 +90,9 @@ impl Agent {
             };
         self.follow_site(true);
         // An equal resource may have a source that is another file now.
-        let index = self.control.records.index();
+        let (index, graph) = (self.control.records.index(), self.engine.graph());
         self.engine.recheck(|id, _| {
-            subject_of(id) != Subject::Command && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
+            !is_command(&graph, id) && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
         });
         result
     }

@@ -15,7 +15,7 @@ const REPLACED: [(&str, &str); 9] = [
     ("unarchive", "archive"),
     ("debug", "msg"),
     ("reboot", "reboot"),
-    ("uri wait_for_connection", "wait"),
+    ("wait_for_connection", "wait"),
     ("synchronize", "file"),
 ];
 

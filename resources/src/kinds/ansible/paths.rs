@@ -46,11 +46,12 @@ impl CallPaths {
     }
 
     pub(super) fn watch(&self, watches: &FileWatches, signal: &Signal) -> Result<Vec<FileWatchGuard>, Fault> {
-        let watch = |path: &String| match path.ends_with('/') {
-            true => watches.watch_parts(Path::new(path), signal),
-            false => watches.watch_target(Path::new(path), signal),
-        };
-        self.watched.iter().map(watch).collect()
+        watch_all(&self.watched, watches, signal)
+    }
+
+    /// Watches only `watchfiles`, so that a call does not cause the next one.
+    pub(super) fn watch_inputs(&self, watches: &FileWatches, signal: &Signal) -> Result<Vec<FileWatchGuard>, Fault> {
+        watch_all(&self.watched[self.written.len()..], watches, signal)
     }
 
     /// May block.
@@ -87,6 +88,14 @@ impl CallPaths {
         let is_public = |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o004 != 0);
         self.coverage == PathCoverage::Complete && !self.sets_mode && self.written.iter().all(is_public)
     }
+}
+
+fn watch_all(paths: &[String], watches: &FileWatches, signal: &Signal) -> Result<Vec<FileWatchGuard>, Fault> {
+    let watch = |path: &String| match path.ends_with('/') {
+        true => watches.watch_parts(Path::new(path), signal),
+        false => watches.watch_target(Path::new(path), signal),
+    };
+    paths.iter().map(watch).collect()
 }
 
 /// The resource of a plan that would change this path, or something below it.

@@ -1,9 +1,11 @@
 //! The Python process that stays while there is work, and forks for each call. `python/mgmt_resident.py` is its side.
 //!
 //! Calls run one at a time, as the tasks of a playbook do: modules take no locks, and do not say which files they edit.
+//! Only a slow call lets the next one begin, in a further process, so that a module which hangs fails alone.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
@@ -11,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -34,8 +36,18 @@ const LOAD_TIME_MAX: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// Above what the limits of the other side allow.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
+/// How long a call keeps the others waiting. An edit of a file takes a hundredth of this.
+const TURN_TIME_MAX: Duration = Duration::from_secs(5);
+/// Bounds the memory of slow calls.
+const PROCESSES_MAX: usize = 8;
 
-static RESIDENTS: Mutex<Residents> = Mutex::const_new(Residents { idle: BTreeMap::new(), idle_timer: None });
+static TURN: Semaphore = Semaphore::const_new(1);
+static PROCESSES: Semaphore = Semaphore::const_new(PROCESSES_MAX);
+
+fn residents() -> MutexGuard<'static, Residents> {
+    static RESIDENTS: Mutex<Residents> = Mutex::new(Residents { idle: BTreeMap::new(), idle_timer: None });
+    RESIDENTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 struct Residents {
     idle: BTreeMap<Installation, PythonProcess>,
@@ -99,69 +111,64 @@ enum PythonMessage {
     Ended(CallOutcome),
 }
 
-/// The sole right to call modules.
-pub(super) struct CallLock(MutexGuard<'static, Residents>);
-
-impl CallLock {
-    pub(super) async fn acquire() -> Self {
-        let mut residents = RESIDENTS.lock().await;
-        if let Some(timer) = residents.idle_timer.take() {
-            timer.abort();
+impl ModuleCall<'_> {
+    /// Waits for its turn, and calls the module. If the future is dropped, the module and its children are killed.
+    pub(super) async fn run(&self, installation: &Installation, stop: &StopSignal) -> Result<CallOutcome, Fault> {
+        let (turn, _process) = tokio::select! {
+            biased;
+            () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
+            permits = async { (TURN.acquire().await, PROCESSES.acquire().await) } => permits,
+        };
+        let mut call = Box::pin(self.run_now(installation, stop));
+        if let Ok(outcome) = timeout(TURN_TIME_MAX, &mut call).await {
+            return outcome;
         }
-        Self(residents)
+        drop(turn);
+        call.await
     }
 
-    /// If the future is dropped, the module and its children are killed.
-    pub(super) async fn call(
-        &mut self,
-        installation: &Installation,
-        call: &ModuleCall<'_>,
-        stop: &StopSignal,
-    ) -> Result<CallOutcome, Fault> {
+    async fn run_now(&self, installation: &Installation, stop: &StopSignal) -> Result<CallOutcome, Fault> {
         let too_slow = |_| Fault::new(format!("Python has not loaded the module in {} s", LOAD_TIME_MAX.as_secs()));
         let (mut process, answer) = tokio::select! {
             biased;
             () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
-            loaded = timeout(LOAD_TIME_MAX, self.load(installation, call.module)) => loaded.map_err(too_slow)??,
+            loaded = timeout(LOAD_TIME_MAX, self.load(installation)) => loaded.map_err(too_slow)??,
         };
         let outcome = match answer {
-            Some(PythonMessage::Started(group)) => process.run_fork(group, call, stop).await,
+            Some(PythonMessage::Started(group)) => process.run_fork(group, self, stop).await,
             Some(PythonMessage::Ended(outcome)) => outcome,
             _ => return Err(Fault::missing("Python has ended, or its libraries have changed, during its start")),
         };
         if !matches!(outcome, CallOutcome::Broken(_)) {
             process.fork = None;
-            self.0.idle.insert(installation.clone(), process);
+            residents().add_idle(installation, process);
         }
         Ok(outcome)
     }
 
     /// Replaces a process that is outdated or was killed. The module has done nothing yet.
-    async fn load(
-        &mut self,
-        installation: &Installation,
-        module: &str,
-    ) -> Result<(PythonProcess, Option<PythonMessage>), Fault> {
-        if let Some(mut process) = self.0.idle.remove(installation)
-            && let answer @ Some(PythonMessage::Started(_) | PythonMessage::Ended(_)) = process.ask(&module).await
+    async fn load(&self, installation: &Installation) -> Result<(PythonProcess, Option<PythonMessage>), Fault> {
+        let idle = residents().idle.remove(installation);
+        if let Some(mut process) = idle
+            && let answer @ Some(PythonMessage::Started(_) | PythonMessage::Ended(_)) = process.ask(&self.module).await
         {
             return Ok((process, answer));
         }
         let mut process = PythonProcess::start(installation).await?;
-        let answer = process.ask(&module).await;
+        let answer = process.ask(&self.module).await;
         Ok((process, answer))
     }
 }
 
-impl Drop for CallLock {
-    fn drop(&mut self) {
-        let end_when_idle = async {
+impl Residents {
+    fn add_idle(&mut self, installation: &Installation, process: PythonProcess) {
+        self.idle.insert(installation.clone(), process);
+        let timer = tokio::spawn(async {
             sleep(IDLE_TIME).await;
-            RESIDENTS.lock().await.idle.clear();
-        };
-        match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => self.0.idle_timer = Some(runtime.spawn(end_when_idle)),
-            Err(_) => self.0.idle.clear(),
+            residents().idle.clear();
+        });
+        if let Some(earlier) = self.idle_timer.replace(timer) {
+            earlier.abort();
         }
     }
 }

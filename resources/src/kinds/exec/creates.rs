@@ -74,7 +74,7 @@ pub(super) fn watch(
 }
 
 /// Whether there is an entry at the path. A dangling symbolic link counts.
-pub(super) fn path_exists(path: &Path) -> Result<bool, Fault> {
+pub(crate) fn path_exists(path: &Path) -> Result<bool, Fault> {
     match std::fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {

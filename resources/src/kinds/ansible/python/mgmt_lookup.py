@@ -15,6 +15,8 @@ import ansible
 BUILTIN = 'ansible.builtin'
 CORE = os.path.dirname(ansible.__file__)
 REDIRECTS_MAX = 20
+# Their action plug-ins only copy input files to the host. Here those files are on the host already.
+WITHOUT_PLUGIN = ('ansible.builtin.uri', 'ansible.posix.patch')
 # The version of each path from which something was concluded, also of those that are missing.
 SEEN = {}
 
@@ -120,7 +122,7 @@ def find_module(full_name):
             package, path = 'ansible.modules', f'{CORE}/modules/{file}'
         else:
             package, path = f'ansible_collections.{collection}.plugins.modules', f'{directory}/plugins/modules/{file}'
-        if exists(f'{directory}/plugins/action/{file}'):
+        if exists(f'{directory}/plugins/action/{file}') and f'{collection}.{name}' not in WITHOUT_PLUGIN:
             raise Refusal({'needs_plugin': f'{collection}.{name}'})
         # The routes of the core take a tenth of a second to read, and are for modules that have left it.
         if collection == BUILTIN and exists(path):

@@ -1,0 +1,120 @@
+//! The resource for a call that no check mode can judge. The graph says when it runs, and a plan never calls it.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mgmt_engine::resource::{
+    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource,
+    ResourceWatch, Signal,
+};
+
+use super::invocation::{CallMode, Invocation, differences_text};
+use crate::kinds::exec::creates::path_exists;
+use crate::system::watches::polls;
+
+/// When the module runs.
+#[derive(Debug, PartialEq)]
+pub(super) enum Trigger {
+    Refresh,
+    MissingPath(PathBuf),
+    EachCheck,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct AnsibleAction {
+    pub(super) invocation: Invocation,
+    pub(super) trigger: Trigger,
+    pub(super) poll: Option<Duration>,
+}
+
+/// Keeps the default planned effect, "anything".
+#[derive(Debug)]
+pub(super) struct DueCall(String);
+
+impl fmt::Display for DueCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Drift for DueCall {}
+
+impl AnsibleAction {
+    fn decide(&self, context: &CheckContext) -> Result<CheckResult<DueCall>, Fault> {
+        let Invocation { module, host, .. } = &self.invocation;
+        let due = |why: &str| Ok(CheckResult::Drifted(DueCall(format!("{module} has to run: {why}"))));
+        let is_first = matches!(context.cause, Cause::First | Cause::Reload);
+        match &self.trigger {
+            Trigger::Refresh if context.refresh_pending => due("refreshed"),
+            Trigger::Refresh => Ok(CheckResult::Converged),
+            Trigger::MissingPath(path) => match context.planned_effects.effect_on(path) {
+                Some((_, _, resource)) => Ok(CheckResult::Unknown(format!("{resource} would change first"))),
+                None if path_exists(path)? => Ok(CheckResult::Converged),
+                None => host.safety.mounts.guard(path, due(&format!("{} is missing", path.display()))),
+            },
+            Trigger::EachCheck if context.purpose != Purpose::Converge => {
+                Ok(CheckResult::Unknown(format!("{module} would run, and only then tells whether that is a change")))
+            }
+            Trigger::EachCheck if is_first && !context.refresh_pending && host.safety.repeats_no_commands() => {
+                Ok(CheckResult::Converged)
+            }
+            Trigger::EachCheck => due("it always does"),
+        }
+    }
+}
+
+impl Resource for AnsibleAction {
+    type Drift = DueCall;
+
+    fn uses_shipped_things(&self) -> bool {
+        true
+    }
+
+    fn check_effect(&self) -> CheckEffect {
+        match self.trigger {
+            Trigger::Refresh => CheckEffect::Compares,
+            Trigger::MissingPath(_) => CheckEffect::AsksGuard,
+            Trigger::EachCheck => CheckEffect::Runs,
+        }
+    }
+
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        let Invocation { paths, host, .. } = &self.invocation;
+        // A single run calls the module once.
+        if host.single_run {
+            return Ok(ResourceWatch::Nothing);
+        }
+        let guards = Box::new(paths.watch_inputs(&host.watches, signal)?);
+        Ok(match self.poll {
+            Some(interval) => ResourceWatch::Both(guards, polls::poll(interval, signal)),
+            None => ResourceWatch::Guard(guards),
+        })
+    }
+
+    async fn check(&self, context: &CheckContext) -> Result<CheckResult<DueCall>, Fault> {
+        let result = self.decide(context)?;
+        if matches!(result, CheckResult::Drifted(_)) {
+            if let Some(wait) = self.invocation.delay(context).await {
+                return Ok(CheckResult::NotReady(wait));
+            }
+            self.invocation.installation().await?;
+        }
+        Ok(result)
+    }
+
+    async fn apply(&self, _: DueCall, context: &ApplyContext) -> Result<Applied, Fault> {
+        let (module, _locks) = (&self.invocation.module, self.invocation.lock(&context.stop).await?);
+        // A fault of something missing would lead to a second call, and the first may have done half of the work.
+        let result = self.invocation.call(CallMode::Change, &context.stop).await;
+        let result = result.map_err(|fault| Fault::new(fault.to_string()))?;
+        match &self.trigger {
+            Trigger::EachCheck if !result.changed => return Ok(Applied::Unchanged),
+            Trigger::MissingPath(path) if path_exists(path) == Ok(false) && !self.invocation.sensitive => {
+                tracing::warn!("{module} has not made {path:?}, so it runs each time; correct `creates`");
+            }
+            _ => {}
+        }
+        Ok(Applied::Changed { summary: format!("ran {module}{}", differences_text(&result)).into(), refreshed: true })
+    }
+}

@@ -1,0 +1,143 @@
+//! A module with all that decides what it does. Calls it, and words its failures.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::resource::{CheckContext, Fault, Purpose, StopSignal, Urgency, Wait};
+
+use super::installation::Installation;
+use super::modules::replacing_kind;
+use super::paths::CallPaths;
+use super::resident::{CallOutcome, ModuleCall, ModuleResult};
+use crate::host::HostRef;
+use crate::kinds::file::edited::lock_edits;
+use crate::system::blocking::run_blocking;
+use crate::system::checksum::short_digest;
+
+const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(600);
+pub(super) const ACTION_REMEDY: &str = "say when it runs, with `refreshonly`, `creates` or `always`";
+
+#[derive(PartialEq)]
+pub(super) struct Invocation {
+    pub(super) module: String,
+    /// A map as JSON.
+    pub(super) args: String,
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) user: Option<String>,
+    pub(super) python: Option<PathBuf>,
+    pub(super) paths: Arc<CallPaths>,
+    pub(super) timeout: Option<Duration>,
+    pub(super) sensitive: bool,
+    pub(super) host: HostRef,
+}
+
+/// Without the arguments, which may have passwords.
+impl fmt::Debug for Invocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.module)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallMode {
+    Check,
+    Change,
+}
+
+impl Invocation {
+    /// Equal for calls that run the same code on the same input.
+    pub(super) fn digest(&self) -> String {
+        short_digest(format!("{:?}", (&self.module, &self.args, &self.env, &self.user, &self.python)))
+    }
+
+    pub(super) async fn installation(&self) -> Result<Installation, Fault> {
+        let (python, host) = (self.python.clone(), self.host.clone());
+        run_blocking(move || Installation::find(python.as_deref(), &host.accounts)).await?
+    }
+
+    /// The event that a change has to wait for.
+    pub(super) async fn delay(&self, context: &CheckContext) -> Option<Wait> {
+        match self.host.safety.commands_wait_for() {
+            _ if context.purpose != Purpose::Converge || self.host.noop => None,
+            Some(event) => Some(event.into()),
+            None => self.host.busy_with().await,
+        }
+    }
+
+    /// Excludes other changes by this module, and other edits of its files, however long the change takes.
+    pub(super) async fn lock(&self, stop: &StopSignal) -> Result<impl Send, Fault> {
+        static MODULES: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
+        let name = self.module.rsplit('.').next().unwrap_or_default().to_owned();
+        let module = Arc::clone(MODULES.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default());
+        tokio::select! {
+            locks = async { (module.lock_owned().await, lock_edits(&self.paths.written).await) } => Ok(locks),
+            () = stop.wait_for(Urgency::Cancel) => Err(Fault::new("cancelled")),
+        }
+    }
+
+    pub(super) async fn call(&self, mode: CallMode, stop: &StopSignal) -> Result<ModuleResult, Fault> {
+        let (Self { module, args, env, .. }, check) = (self, mode == CallMode::Check);
+        let time_max = self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX });
+        let call = ModuleCall { module, args, env, user: self.user.as_deref(), check, time_max };
+        let result = result_of(module, mode, call.run(&self.installation().await?, stop).await?)?;
+        for warning in result.warnings.iter().filter(|_| !check && !self.sensitive) {
+            tracing::warn!("{module} warns: {}", one_line(warning));
+        }
+        Ok(result)
+    }
+}
+
+/// Names properties and never their values, which are the arguments.
+pub(super) fn differences_text(result: &ModuleResult) -> String {
+    match result.differences.is_empty() {
+        true => String::new(),
+        false => format!(" ({})", one_line(&result.differences.join(", "))),
+    }
+}
+
+fn one_line(text: &str) -> String {
+    blank_secrets(text).split(char::is_control).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Why a module with an action plug-in is refused.
+pub(super) fn plugin_refusal(module: &str) -> String {
+    let kind = replacing_kind(module).unwrap_or("exec");
+    format!("{module} needs an action plug-in, which only a playbook can run: use the kind `{kind}`")
+}
+
+fn result_of(module: &str, mode: CallMode, outcome: CallOutcome) -> Result<ModuleResult, Fault> {
+    Err(match outcome {
+        CallOutcome::Done(result) => return Ok(result),
+        // A module does not tell whether it lacks a library, a program or a file that a package is about to bring.
+        CallOutcome::Failed(reason) => Fault::missing(format!("{module}: {}", one_line(&reason))),
+        CallOutcome::Invalid(reason) | CallOutcome::Broken(reason) => {
+            Fault::new(format!("{module}: {}", one_line(&reason)))
+        }
+        CallOutcome::Skipped(reason) if mode == CallMode::Change => {
+            Fault::new(format!("{module} has skipped its work: {}", one_line(&reason)))
+        }
+        CallOutcome::Skipped(reason) => Fault::new(format!(
+            "{module} cannot be checked, because it skips its work ({}): {ACTION_REMEDY}",
+            one_line(&reason)
+        )),
+        CallOutcome::NoCollection(name) => Fault::missing(format!(
+            "the collection {name} is not installed: add a pkg for ansible, or run `ansible-galaxy collection install \
+             {name}`"
+        )),
+        CallOutcome::NoModule => {
+            Fault::missing(format!("there is no module {module}: `ansible-doc --list` shows the full names"))
+        }
+        CallOutcome::Removed(advice) => {
+            Fault::new(format!("{module} was removed from its collection. {}", one_line(&advice)).trim_end())
+        }
+        CallOutcome::NeedsPlugin(name) => Fault::new(plugin_refusal(&name)),
+        CallOutcome::NotPython => Fault::new(format!(
+            "{module} cannot be called, because it is no Python program with Ansible's library: use an exec"
+        )),
+    })
+}

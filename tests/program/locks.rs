@@ -177,3 +177,14 @@ fn a_command_under_a_semaphore_ends_when_its_agent_dies_or_hangs_or_the_lock_is_
         assert!(!any_process_with(&host.daemon()) && !host.bench.path("went-on").exists(), "{signal:?}");
     }
 }
+
+#[test]
+fn a_command_under_a_semaphore_ends_also_when_its_keeper_gets_no_time_to_run() {
+    let host = LockHost::new("", "resources: {exec: [{name: job, cmd: ROOT/job, meta: {sema: ['cluster/x:1']}}]}");
+    host.wait_for_daemons();
+    let keepers = processes_with(&format!("--\0{}", host.bench.path("job").display()));
+    assert_eq!(keepers.len(), 1);
+    kill_process(keepers[0], Signal::STOP).unwrap();
+    host.bench.mgmt(["locks", "--break", "x", "--force"]).expect_code(0);
+    wait_until("the command is gone", || !any_process_with(&host.daemon()));
+}

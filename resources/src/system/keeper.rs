@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 
 use mgmt_engine::resource::LeaseDeadlines;
 
+pub(crate) use descendants::signal_below;
 pub use descendants::signal_descendants;
 
 /// The most time between SIGTERM and SIGKILL. It ends before the agent would kill a keeper that it has told to stop.

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::kinds::exec::group::ProcessGroup;
 use crate::kinds::exec::output::OutputStream;
 use crate::kinds::exec::scope::SystemdScope;
+use crate::system::keeper::signal_below;
 use crate::system::reaper;
 
 /// The time between SIGTERM and SIGKILL.
@@ -65,6 +66,7 @@ struct Inner {
     /// The scope of the command, if it has one. Signals go to the scope, which includes processes that have left the
     /// group.
     scope: Option<SystemdScope>,
+    is_keeper: bool,
     grace: Duration,
     pub(crate) runtime: Handle,
 }
@@ -100,7 +102,21 @@ impl ChildProcess {
             buffer: vec![0; READ_BYTES_FIRST],
         };
         let runtime = Handle::current();
-        Ok(Self(Some(Inner { child, pipes, group: ProcessGroup::new(pid, registration), scope: None, grace, runtime })))
+        Ok(Self(Some(Inner {
+            child,
+            pipes,
+            group: ProcessGroup::new(pid, registration),
+            scope: None,
+            is_keeper: false,
+            grace,
+            runtime,
+        })))
+    }
+
+    /// Says whether the child is the keeper of a command under a lock.
+    pub(super) fn with_keeper(mut self, is_keeper: bool) -> Self {
+        self.0.as_mut().expect("only stop and drop take the value").is_keeper = is_keeper;
+        self
     }
 
     /// The process ID of the child.
@@ -172,6 +188,10 @@ impl Inner {
             () = at_once => false,
             () = sleep(grace) => false,
         };
+        // A keeper that is late dies with its group, and nothing would end the processes in other groups after that.
+        if !ended_in_time && self.is_keeper && self.child.id().is_some() {
+            signal_below(self.group.pid(), Signal::KILL, None);
+        }
         if !ended_in_time && timeout(KILL_TIMEOUT, self.wait_until_gone(Some(Signal::KILL), sink)).await.is_err() {
             tracing::warn!("a process survived SIGKILL and is left behind: it hangs in the kernel, or keeps forking");
         }

@@ -205,6 +205,7 @@ impl CheckedSettings<'_> {
 
     async fn spawn(&self, command: &mut Command, program: &Path) -> Result<ChildProcess, Fault> {
         let result = ChildProcess::start(command, self.settings.tuning.grace).await;
+        let result = result.map(|child| child.with_keeper(self.lease_feed.is_some()));
         result.map_err(|error| Fault::path("run", program, explain_start_error(program, &error)))
     }
 

@@ -22,6 +22,11 @@ fn parse_stat(stat: &str) -> Option<Process> {
 
 /// Signals all descendants outside of `spared_group`, parents first, so that a script does not continue with its next line.
 pub fn signal_descendants(signal: Signal, spared_group: Option<Pid>) {
+    signal_below(getpid(), signal, spared_group);
+}
+
+/// The same for the descendants of another process.
+pub(crate) fn signal_below(top: Pid, signal: Signal, spared_group: Option<Pid>) {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         // Other entries are no processes, or have just ended.
@@ -32,7 +37,7 @@ pub fn signal_descendants(signal: Signal, spared_group: Option<Pid>) {
             children.entry(process.parent).or_default().push(process);
         }
     }
-    let mut parents = vec![getpid()];
+    let mut parents = vec![top];
     while let Some(parent) = parents.pop() {
         for Process { pid, group, .. } in children.remove(&parent.as_raw_pid()).unwrap_or_default() {
             parents.push(pid);

@@ -188,3 +188,12 @@ fn a_command_under_a_semaphore_ends_also_when_its_keeper_gets_no_time_to_run() {
     host.bench.mgmt(["locks", "--break", "x", "--force"]).expect_code(0);
     wait_until("the command is gone", || !any_process_with(&host.daemon()));
 }
+
+/// A lease ends while its host is down, so the next host would reboot too soon.
+#[test]
+fn the_help_does_not_recommend_a_lock_for_reboots() {
+    for command in [["lock", "--help"], ["explain", "meta"]] {
+        let help = ProgramDirectory::new().mgmt(command).shows(0, &["mgmt lock"]).out;
+        assert!(!help.contains("reboot"), "{help}");
+    }
+}

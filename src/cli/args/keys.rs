@@ -217,7 +217,7 @@ exits.",
     processes of the command get the signal TERM, and KILL before the next holder can begin.\n\
     The exit code is that of the command, or 75 if the lock was not acquired or was lost.\n\n\
     Examples:\n  mgmt lock backup -- tar -cf /srv/backup.tar /srv/data\n  \
-    mgmt lock --count 2 --wait 10m reboots -- reboot-in-order   # two at a time"
+    mgmt lock --count 2 --wait 10m reindex -- rebuild-indexes   # two at a time"
 )]
 pub struct LockArgs {
     /// Name of the lock
@@ -245,7 +245,7 @@ pub struct LockArgs {
     --break tells the holder to stop its command, and waits until it has. The next waiter then gets the lock. Only an \
     admin may break the lock of another host.\n\n\
     Examples:\n  mgmt locks\n  mgmt locks --break backup\n  \
-    mgmt locks --break reboots --holder web3 --force   # web3 is switched off")]
+    mgmt locks --break reindex --holder web3 --force   # web3 is switched off")]
 pub struct LocksArgs {
     /// Take the lock NAME from its holders
     #[arg(long = "break", value_name = "NAME")]

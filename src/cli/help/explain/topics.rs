@@ -120,8 +120,8 @@ const CONTESTED: &str = "A resource is contested if it was repaired more than 20
     to 5 minutes, until there was no change for a minute. If two resources of the graph undo each other, both are named: \
     `apply` fails, and an agent repairs one of them at most once a minute.";
 
-const CLUSTER_SEMAPHORES: &str = "With `sema: ['cluster/reboot:1']`, one host of the mesh at a time runs the resource. This \
-    is also the lock of `mgmt lock reboot`. Without a mesh or a quorum, the resource waits. The semaphore of a crashed \
+const CLUSTER_SEMAPHORES: &str = "With `sema: ['cluster/backup:1']`, one host of the mesh at a time runs the resource. This \
+    is also the lock of `mgmt lock backup`. Without a mesh or a quorum, the resource waits. The semaphore of a crashed \
     host is released after ten seconds. A command gets the fencing token MGMT_FENCE, which is higher for each holder, \
     and is stopped if the semaphore is lost.";
 

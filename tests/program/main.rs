@@ -20,6 +20,7 @@ mod exchange;
 mod fuzz_corpora;
 mod interface;
 mod invalid_graphs;
+mod kind_parameters;
 mod kv_resources;
 mod locks;
 mod manual;

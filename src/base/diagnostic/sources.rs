@@ -99,6 +99,7 @@ impl ProblemSource {
         let text =
             self.text.as_ref().filter(|_| !self.hidden_lines.iter().any(|lines| lines.contains(&location.line)))?;
         let line = text.as_str()[text.offset(SourceLocation { column: 1, ..location })..].lines().next()?;
+        let line = without_logins(line);
         let before = (location.column as usize - 1).min(CONTEXT_CHARS);
         let shown = line.chars().skip(location.column as usize - 1 - before).take(before + CONTEXT_CHARS);
         let shown: String = shown.map(|c| if c.is_control() { ' ' } else { c }).collect();
@@ -112,4 +113,14 @@ impl ProblemSource {
             format!("{:6} | {:before$}{}", "", "", "^".repeat(width.max(1))),
         ])
     }
+}
+
+/// Replaces each character of a login, as in `https://USER:PASSWORD@HOST`, by a star. The address need not be valid.
+fn without_logins(line: &str) -> String {
+    let hide = |word: &str| {
+        let (start, host) = word.rsplit_once('@')?;
+        let login = start.split_once(':')?.1.trim_start_matches('/');
+        Some(format!("{}{}@{host}", start.strip_suffix(login)?, "*".repeat(login.chars().count())))
+    };
+    line.split_inclusive([' ', '\t', '"']).map(|word| hide(word).unwrap_or_else(|| word.to_owned())).collect()
 }

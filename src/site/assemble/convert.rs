@@ -1,6 +1,6 @@
 //! Converts YAML values to the types that the table of a kind asks for.
 
-mod nested;
+pub(super) mod nested;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -38,6 +38,8 @@ impl GitUrl {
         }
         let Some((scheme, rest)) = text.split_once("://") else {
             let parts = text.split_once(':').filter(|(host, path)| !host.contains('/') && !path.starts_with(':'));
+            // In USER:PASSWORD@HOST/PATH, git would take the password for a part of the path, which messages show.
+            let parts = parts.filter(|(host, path)| host.contains('@') || !path.contains('@'));
             return parts.map(|(host, path)| plain(host.rsplit('@').next().unwrap_or(host), path)).ok_or(FORMS);
         };
         let (_, default_port) = SCHEMES.iter().find(|(known, _)| *known == scheme).ok_or(FORMS)?;

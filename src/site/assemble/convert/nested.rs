@@ -6,7 +6,7 @@ use serde_json::{Number, Value as Json};
 use crate::document::{SourceLocation, YamlNode, YamlValue};
 
 /// The error is the place of a number that JSON cannot carry.
-pub(super) fn as_json(node: YamlNode<'_>) -> Result<String, SourceLocation> {
+pub(in crate::assemble) fn as_json(node: YamlNode<'_>) -> Result<String, SourceLocation> {
     Ok(match node.value() {
         YamlValue::List(items) => format!("[{}]", items.map(as_json).collect::<Result<Vec<_>, _>>()?.join(",")),
         YamlValue::Map(pairs) => {
@@ -20,7 +20,7 @@ pub(super) fn as_json(node: YamlNode<'_>) -> Result<String, SourceLocation> {
 }
 
 /// `None` for a number that JSON cannot carry.
-fn plain_as_json(text: &str) -> Option<String> {
+pub(in crate::assemble) fn plain_as_json(text: &str) -> Option<String> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { "-" } else { "" };
     match (text, whole_digits(unsigned)) {

@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
+use mgmt_resources::kind::ParamType;
 use serde_yaml::value::{Tag, TaggedValue};
 use serde_yaml::{Mapping, Value};
 
 use super::fields::SHOWN_KEYS;
 use super::output::{Expansion, HIDDEN_TEXT};
-use crate::assemble::convert;
+use crate::assemble::convert::{self, nested};
 use crate::assemble::top_level::declares_name;
 use crate::document::{TEXT_TAG, YamlNode, YamlValue};
 
@@ -18,8 +19,46 @@ struct PlainConverter<'e> {
     /// `None` for a file with `graph:`.
     expansion: Option<&'e Expansion>,
     with_tags: bool,
+    /// Whether nested parameters have to mean the same when the result is read again.
+    keeps_types: bool,
     /// The resources that are left out, as `kind[name]`. Edges to them are left out too.
     left_out: HashSet<String>,
+}
+
+/// Where in a document a node is.
+#[derive(Clone, Copy, Default)]
+struct Position<'d> {
+    depth: usize,
+    /// The key below `resources`.
+    kind: &'d str,
+    /// Whether it is in a parameter in which quotes decide about types.
+    is_nested: bool,
+}
+
+impl<'d> Position<'d> {
+    /// The items of a list have an empty key.
+    fn below(self, key: &'d str) -> Self {
+        let is_nested_field = || {
+            let mut fields = mgmt_resources::KINDS.iter().filter(|it| it.name == self.kind).flat_map(|it| it.fields);
+            fields.any(|field| field.name == key && field.param_type == ParamType::Nested)
+        };
+        let kind = if self.depth == 1 { key } else { self.kind };
+        Self { depth: self.depth + 1, kind, is_nested: self.is_nested || is_nested_field() }
+    }
+}
+
+fn tagged(text: &str) -> Value {
+    Value::Tagged(Box::new(TaggedValue { tag: Tag::new(TEXT_TAG), value: text.into() }))
+}
+
+/// A scalar of a nested parameter, if the printer would change its type by adding or dropping quotes.
+fn with_kept_type(node: YamlNode<'_>, text: &str) -> Option<Value> {
+    let is_text = |json: &str| json.starts_with('"');
+    match nested::as_json(node).ok()? {
+        json if !is_text(&json) => serde_json::from_str(&json).ok(),
+        _ if nested::plain_as_json(text).is_some_and(|json| is_text(&json)) => None,
+        _ => Some(tagged(text)),
+    }
 }
 
 impl Expansion {
@@ -29,21 +68,31 @@ impl Expansion {
             .iter()
             .map(|document| {
                 let expansion = Some(self).filter(|_| !declares_name(document));
-                let mut converter =
-                    PlainConverter { expansion, with_tags: with_tags && expansion.is_some(), left_out: HashSet::new() };
+                let mut converter = PlainConverter {
+                    expansion,
+                    with_tags: with_tags && expansion.is_some(),
+                    keeps_types: with_tags,
+                    left_out: HashSet::new(),
+                };
                 converter.left_out = &converter.names(document.root(), false) - &converter.names(document.root(), true);
-                converter.convert(document.root(), 0)
+                converter.convert(document.root(), Position::default())
             })
             .collect()
     }
 }
 
 impl PlainConverter<'_> {
-    fn convert(&self, node: YamlNode<'_>, depth: usize) -> Value {
+    fn convert<'d>(&self, node: YamlNode<'d>, position: Position<'d>) -> Value {
+        let depth = position.depth;
         match node.value() {
             YamlValue::Scalar(scalar) if scalar.is_null() => Value::Null,
-            YamlValue::Scalar(scalar) if self.with_tags && scalar.text.contains("{{") => {
-                Value::Tagged(Box::new(TaggedValue { tag: Tag::new(TEXT_TAG), value: scalar.text.into() }))
+            YamlValue::Scalar(scalar) if self.with_tags && scalar.text.contains("{{") => tagged(scalar.text),
+            YamlValue::Scalar(scalar)
+                if self.keeps_types
+                    && position.is_nested
+                    && let Some(value) = with_kept_type(node, scalar.text) =>
+            {
+                value
             }
             YamlValue::Scalar(scalar) => match (scalar.text.parse::<serde_yaml::Number>(), scalar.text.parse::<bool>())
             {
@@ -52,7 +101,7 @@ impl PlainConverter<'_> {
                 _ => scalar.text.into(),
             },
             YamlValue::List(items) => {
-                items.filter(|item| self.is_shown(*item)).map(|item| self.convert(item, depth + 1)).collect()
+                items.filter(|item| self.is_shown(*item)).map(|item| self.convert(item, position.below(""))).collect()
             }
             YamlValue::Map(pairs) => {
                 let is_sensitive = node.get("sensitive").is_some_and(|flag| matches!(convert::boolean(flag), Ok(true)));
@@ -62,7 +111,10 @@ impl PlainConverter<'_> {
                             && self.expansion.is_some_and(|all| all.secret_places.contains(&pair.value.place())));
                     let is_hidden = is_secret
                         || (is_sensitive && !SHOWN_KEYS.contains(&pair.key) && !HARMLESS_KEYS.contains(&pair.key));
-                    (pair.key.into(), if is_hidden { HIDDEN_TEXT.into() } else { self.convert(pair.value, depth + 1) })
+                    (
+                        pair.key.into(),
+                        if is_hidden { HIDDEN_TEXT.into() } else { self.convert(pair.value, position.below(pair.key)) },
+                    )
                 });
                 Value::Mapping(
                     fields

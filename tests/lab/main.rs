@@ -63,6 +63,7 @@ mod quorum_loss;
 mod reboots;
 mod rolling_upgrade;
 mod safeguards;
+mod script_kinds;
 mod semaphores;
 mod services;
 mod services_together;

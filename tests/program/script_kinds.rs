@@ -1,5 +1,6 @@
 //! A site adds a kind as a script.
 
+use mgmt_testkit::process::MGMT;
 use mgmt_testkit::repository_path;
 
 use crate::site::{assert_has, site};
@@ -43,6 +44,8 @@ fn a_bad_script_fails_its_resource_alone() {
         ("yes", 60, "755", "printed more than 1 MiB"),
         ("echo state=absent", 60, "755", "reported success, but state is absent, wanted exists"),
         ("true", 60, "755", "did not report text"),
+        ("echo state=Exists; echo text=hello", 60, "755", "run get: reported state as Exists: it has to print"),
+        ("echo state=present; echo text=hello", 60, "755", "The type of state has only exists, absent"),
         ("true", 60, "644", "chmod +x kinds/bad/run"),
     ] {
         let site = site("resources:\n  bad: [{path: a}]\n  good: [{path: b}]");
@@ -73,4 +76,47 @@ fn a_secret_that_a_script_prints_is_blanked() {
     site.write("kinds/leak/run", "#!/bin/sh\ncat \"$p_pin\"\n");
     assert_has(&site.ends(1, "apply .").out, &["reported (secret), which"]);
     assert!(!site.ok("expand .").contains("Hunter2"));
+}
+
+#[test]
+fn a_mistyped_name_gets_a_suggestion() {
+    for (mistake, code, hint) in [
+        ("sed -i s/banner/baner/ graph.yaml", 65, "did you mean 'banner'?"),
+        ("sed -i s/banner/docker/ graph.yaml", 65, "use `docker_container`"),
+        ("sed -i s/p_path/p_ptah/ kinds/banner/kind.yaml", 65, "did you mean $p_path?"),
+        ("sed -i s/p_text/p_txet/ kinds/banner/run", 0, "has no such parameter (did you mean 'text'?)"),
+        ("mv kinds/banner/kind.yaml kinds/banner/kind.yml", 65, "rename its kind.yml"),
+    ] {
+        let site = site("resources:\n  banner: [{path: a}]");
+        site.ok("kind new banner");
+        site.shell(mistake);
+        site.ends(code, "plan .").expect_text(hint);
+    }
+}
+
+#[test]
+fn the_status_tells_of_a_broken_or_missing_kind() {
+    let site = site("resources:\n  banner: [{path: a}]");
+    site.ok("kind new banner");
+    let _agent = site.start(".");
+    site.shell("mv kinds away");
+    site.wait_for_output("status", "is not a valid graph");
+    site.edit("away/banner/kind.yaml", "undo:", "unod:");
+    site.shell("mv away kinds");
+    site.wait_for_output("status", "kinds/banner/kind.yaml:");
+}
+
+#[mgmt_testkit::needs("strace")]
+#[test]
+fn only_a_graph_with_a_script_kind_starts_a_process() {
+    let site = site("resources:\n  file: [{path: a, content: a}]\n  line: [{name: b, path: b, line: b}]\n== b");
+    site.ok("kind new banner");
+    let count_programs = |verb: &str| {
+        site.shell(&format!("strace -f -o trace -e trace=execve,execveat {} {verb} .", &MGMT[..]));
+        site.read("trace").matches(" execve").count()
+    };
+    assert_eq!(["validate", "plan", "apply"].map(count_programs), [1; 3]);
+    site.edit("graph.yaml", "  file:", "  banner: [{path: c}]\n  file:");
+    assert_eq!(count_programs("validate"), 1);
+    assert!(count_programs("plan") > 1);
 }

@@ -135,7 +135,7 @@ impl HostDeploys {
         match DeployMachine::before_start(&state) {
             Some(DeployAction::Restore) => {
                 let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
-                self.restore(&pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await?;
+                self.restore(&pauses).await?;
                 host.safety.set_repeats_no_commands(true);
             }
             Some(_) => host.safety.restore_point.open(&self.directory.path(RESTORE_POINT)).map_err(unusable)?,
@@ -184,8 +184,8 @@ impl HostDeploys {
         }
     }
 
-    pub(crate) async fn restore(&self, paused: &[PathBuf]) -> Result<(), Failure> {
-        self.directory.restore(&self.state(), paused).await.iter().try_for_each(|remark| self.save(remark))
+    pub(crate) async fn restore(&self, pauses: &[HostPause]) -> Result<(), Failure> {
+        self.directory.restore(&self.state(), pauses).await.iter().try_for_each(|remark| self.save(remark))
     }
 
     /// The warning about paths that are not restored, and the note about what going back has kept.

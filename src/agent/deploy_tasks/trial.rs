@@ -151,7 +151,10 @@ impl TrialHost {
                 return Ok(DeployEvent::ProgramChecked(refusal.map_or(restarts, Err)));
             }
             DeployAction::StopRepairs => self.stop_repairs(&trial()).await,
-            DeployAction::Restore => deploys.restore(&safety.paused_paths()).await?,
+            DeployAction::Restore => {
+                let pauses = control.pauses.state().in_force.clone();
+                deploys.restore(&pauses).await?;
+            }
             DeployAction::LoadEarlier => self.load_earlier().await?,
             DeployAction::LoadOwnGraph => {
                 let loaded = deploys.switch(SiteSwitch::Load(None)).await;

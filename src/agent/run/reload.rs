@@ -148,10 +148,13 @@ impl Agent {
         self.set_graph_error(Some(why));
     }
 
-    /// The log of a service is not at hand, so its status also has the first error.
+    /// The log of a service is not at hand, so its status also has the first error. So has that of any agent if
+    /// the error is in another file than the summary names.
     pub(super) fn describe(&self, problems: &GraphProblems) -> String {
         let summary = invalid_graph(problems).message;
-        match problems.shown().iter().find(|problem| self.host.is_service && problem.severity == Severity::Error) {
+        let first = problems.shown().iter().find(|problem| problem.severity == Severity::Error);
+        let source = first.and_then(|first| problems.source(first.location?));
+        match first.filter(|_| self.host.is_service || source.is_some_and(|source| source.file != problems.file())) {
             Some(first) => format!("{summary}: {}", problems.headline(first)),
             None => summary,
         }

@@ -4,7 +4,8 @@ pub(super) mod folder;
 pub(super) mod manifest;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation, closest_word};
@@ -31,11 +32,25 @@ pub(super) enum FoundKind {
 
 /// The searches of one expansion, by name, each with the place of the first use.
 #[derive(Default)]
-pub(super) struct FoundKinds(Mutex<BTreeMap<String, (FoundKind, SourceLocation)>>);
+pub(super) struct FoundKinds {
+    by_name: Mutex<BTreeMap<String, (FoundKind, SourceLocation)>>,
+    /// Where the searches have begun.
+    directories: Mutex<BTreeSet<PathBuf>>,
+}
 
 impl FoundKinds {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, (FoundKind, SourceLocation)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add_directory(&self, directory: &Path) {
+        self.directories.lock().unwrap_or_else(PoisonError::into_inner).insert(directory.to_owned());
+    }
+
+    /// The kinds that the site has folders for, also those that no file uses.
+    fn folder_names(&self) -> BTreeSet<String> {
+        let directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        directories.iter().flat_map(|directory| folder::folder_names(directory)).collect()
     }
 
     /// # Errors
@@ -74,7 +89,7 @@ const UNSUPPORTED_KINDS: &[(&str, &str)] = &[
     ("consul:", ""),
     ("deploy:", ""),
     ("dhcp:", ""),
-    ("docker:", "`container`, or `ansible` with a module for Docker"),
+    ("docker:", "`docker_container`, or `ansible` with a module for Docker"),
     ("esphome", ""),
     ("exit", ""),
     ("firewalld", "`firewalld_rule`"),
@@ -151,10 +166,12 @@ impl KindTable<'_> {
             return GraphProblem::error(location, "", format!("'{printable}' is a module of Ansible, not a kind"))
                 .hint(format!("write the kind 'ansible' with `module: {printable}` and `args`"));
         }
-        let own = self.found.own();
-        let names = || self.built_in.iter().chain(&own).map(|info| info.name).chain(LIBRARY.iter().map(|it| it.name));
+        let own = self.found.folder_names();
+        let shipped = self.built_in.iter().map(|info| info.name).chain(LIBRARY.iter().map(|it| it.name));
+        let mut names: Vec<&str> = shipped.collect();
+        names.extend(own.iter().map(String::as_str).filter(|name| *name != kind));
         let mut hint = "`mgmt explain` lists the kinds".to_owned();
-        if let Some(suggestion) = closest_word(kind, names()) {
+        if let Some(suggestion) = closest_word(kind, names) {
             hint = format!("did you mean '{suggestion}'? {hint}");
         }
         GraphProblem::error(location, "", format!("unknown kind '{printable}'")).hint(hint)

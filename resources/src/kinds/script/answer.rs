@@ -138,6 +138,20 @@ impl Answer {
         Ok(found)
     }
 
+    /// A sentence on the first value that its type does not have. Before a `set`, that is a state which no graph wants.
+    pub(super) fn type_remark(&self, arguments: &[Argument]) -> Option<String> {
+        let mut compared = arguments.iter().filter(|it| it.is_compared() && it.comparison == Comparison::Value);
+        compared.find_map(|Argument { name, value_type, .. }| {
+            self.0.get(name)?.iter().find(|value| value_type.canonical(value).is_none())?;
+            let values = match value_type {
+                ValueType::Words(words) => words.join(", "),
+                ValueType::Boolean => "true, false".to_owned(),
+                _ => "whole numbers".to_owned(),
+            };
+            Some(format!(". The type of {name} has only {values}"))
+        })
+    }
+
     /// The words for the drift, and those for its repair.
     fn difference(&self, argument: &Argument) -> Result<Option<(String, String)>, String> {
         let (name, wanted) = (&argument.name, argument.value.as_deref().unwrap_or_default());
@@ -149,6 +163,10 @@ impl Answer {
             return Err(format!("reported {} different values of {name}", values.len()));
         };
         if argument.comparison != Comparison::Script {
+            // `set` would run in vain, and could never end this difference.
+            if let Some(value) = argument.value_type.canonical(present).filter(|value| value != present) {
+                return Err(format!("reported {name} as {}: it has to print `{name}={value}`", shown(present)));
+            }
             let is_same = present == wanted;
             let (present, wanted) = (shown(present), shown(wanted));
             let words = (format!("{name} is {present}, wanted {wanted}"), format!("set {name}"));
@@ -168,7 +186,10 @@ impl Answer {
         let is_absent = arguments.iter().any(|argument| self.reports_absence(argument));
         let (mut earlier, mut unknown) = (arguments.to_vec(), Vec::new());
         for argument in earlier.iter_mut().filter(|it| !matches!(it.comparison, Comparison::Key | Comparison::Never)) {
-            match self.0.get(&argument.name).filter(|_| argument.comparison != Comparison::Script) {
+            // Bytes that are not UTF-8 would come back as other ones.
+            let is_exact =
+                |values: &&BTreeSet<String>| !values.iter().any(|it| it.contains(char::REPLACEMENT_CHARACTER));
+            match self.0.get(&argument.name).filter(is_exact).filter(|_| argument.comparison != Comparison::Script) {
                 Some(values) => {
                     let members: Vec<_> = values.iter().filter(|value| !value.is_empty()).cloned().collect();
                     (argument.value, argument.comparison) = (Some(members.join("\n")), Comparison::Value);
@@ -232,7 +253,8 @@ mod tests {
     fn an_answer_is_worded_or_refused() {
         for (state, lines, expected) in [
             ("on", "state=on|all=b||all=a|some=a|some=z|pin=same|free=x", " []"),
-            ("on", "state=on\r|all=a|all=b|some=a|pin=same", "state is 'on\\r', wanted on [state]"),
+            ("on", "state=on\r|all=a|all=b|some=a|pin=same", "reported state as 'on\\r': it has to print `state=on`"),
+            ("absent", "state=half on", "state is half on, wanted absent [state]"),
             ("on", "state=on|all=a|all=c|some=|pin=same", "all lacks b, and also has c; some lacks a [all some]"),
             ("on", "state=on|all=a|all=b|some=a|pin=differs: expired", "pin: expired [pin]"),
             ("on", "state=absent", "state is absent, wanted on [state all some pin]"),
@@ -250,7 +272,11 @@ mod tests {
 
     #[test]
     fn an_earlier_answer_can_be_wanted_again_except_for_secrets() {
-        for (lines, lost) in [("state=absent", ""), ("state=on|all=|some=x|some=y|pin=differs|free=1", "pin")] {
+        for (lines, lost) in [
+            ("state=absent", ""),
+            ("state=on|all=|some=x|some=y|pin=differs|free=1", "pin"),
+            ("state=on|all=\u{fffd}|some=|pin=same", "all"),
+        ] {
             let before = answer(lines).unwrap();
             let (earlier, unknown) = before.as_wanted(&arguments("on"));
             assert!(before.compare(&earlier).unwrap().is_empty());

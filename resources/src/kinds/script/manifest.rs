@@ -125,6 +125,25 @@ pub enum ValueType {
     Words(Vec<String>),
 }
 
+impl ValueType {
+    /// The value of this type that a text stands for, if there is one. It differs from a text in another spelling.
+    pub(super) fn canonical(&self, text: &str) -> Option<String> {
+        let bare = text.trim().trim_matches(['"', '\'']);
+        match self {
+            Self::Count => bare.parse::<u64>().ok().map(|count| count.to_string()),
+            Self::Boolean => match &*bare.to_ascii_lowercase() {
+                "true" | "t" | "yes" | "y" | "on" | "1" => Some("true".to_owned()),
+                "false" | "f" | "no" | "n" | "off" | "0" => Some("false".to_owned()),
+                _ => None,
+            },
+            Self::Words(words) if words.iter().all(|word| word != text) => {
+                words.iter().find(|word| word.eq_ignore_ascii_case(bare)).cloned()
+            }
+            _ => Some(text.to_owned()),
+        }
+    }
+}
+
 /// How a parameter is held against the answer of `get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Comparison {

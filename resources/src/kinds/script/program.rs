@@ -3,7 +3,7 @@
 //! Each call runs a private copy of the files that the graph was loaded with. So an edit that is half written, refused or
 //! not trusted never runs, and a deploy can go back after its files are gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -30,6 +30,8 @@ const NOT_READY: i32 = 75;
 pub(super) const READY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The exit code of a shell for a program that it does not find.
 const NOT_FOUND: i32 = 127;
+/// The words for `EROFS` in the locale of a call.
+const READ_ONLY_ERROR: &str = "Read-only file system";
 
 /// One file of a kind.
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,6 +83,19 @@ impl ScriptFolder {
             _ => "names no interpreter: begin it with a line such as #!/bin/sh",
         };
         Err(format!("{path} {why}"))
+    }
+
+    /// The NAME of each `$p_NAME` that `run` reads and does not assign.
+    #[must_use]
+    pub fn read_parameters(&self) -> BTreeSet<&str> {
+        let run = self.files.get(Path::new(RUN_FILE)).and_then(|file| str::from_utf8(&file.bytes).ok());
+        let text = run.unwrap_or_default();
+        let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        code.flat_map(|line| line.split('$').skip(1))
+            .filter_map(|rest| rest.trim_start_matches('{').strip_prefix(VARIABLE_PREFIX))
+            .filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next())
+            .filter(|name| !name.is_empty() && !text.contains(&format!("{VARIABLE_PREFIX}{name}=")))
+            .collect()
     }
 
     /// Writes the files into a new directory, in memory if possible, so that a full disk stops no repair.
@@ -174,6 +189,13 @@ impl ScriptCall<'_> {
                 return Ok(output);
             }
             Ok(output) if output.code == Some(NOT_FOUND) => Fault::missing(output.ending + &output.last_lines),
+            Ok(output) if is_question && self.rules.read_only && output.last_lines.contains(READ_ONLY_ERROR) => {
+                Fault::new(format!(
+                    "{}{}. `{verb}` sees the files read-only: write only below /tmp, or set `read_only: false` in \
+                     kind.yaml",
+                    output.ending, output.last_lines
+                ))
+            }
             Ok(output) => Fault::new(output.ending + &output.last_lines),
             Err(fault) => fault,
         };
@@ -227,7 +249,7 @@ impl ScriptCall<'_> {
     /// Calls `set`, and fails unless `get` confirms it.
     pub(super) async fn set(&self, differs: &[String], context: &ApplyContext) -> Result<(), Fault> {
         let output = self.run("set", differs, RunMode::Change(context)).await?;
-        let (_, remaining) = tokio::select! {
+        let (answer, remaining) = tokio::select! {
             biased;
             () = context.stop.wait_for(mgmt_engine::resource::Urgency::Cancel) => {
                 return Err(Fault::new(self.message("set", "was cancelled before its result was checked")));
@@ -237,8 +259,11 @@ impl ScriptCall<'_> {
         if remaining.is_empty() {
             return Ok(());
         }
+        let remark = answer.type_remark(self.arguments).unwrap_or_default();
         let said = if output.last_lines.is_empty() { "" } else { ". It printed" };
-        Err(Fault::new(self.message("set", format!("reported success, but {remaining}{said}{}", output.last_lines))))
+        Err(Fault::new(
+            self.message("set", format!("reported success, but {remaining}{remark}{said}{}", output.last_lines)),
+        ))
     }
 
     /// Runs the watch command until it ends, and returns how it has ended.

@@ -24,6 +24,9 @@ use crate::system::watches::FileWatches;
 const RECORDS_FOLDER: &str = "scripts-1";
 const RECORD_ENDING: &str = "earlier";
 
+/// Tells by its `kind[name]` and its paths whether an operator has paused a resource.
+pub type PauseTest<'a> = &'a (dyn Fn(&str, &[PathBuf]) -> bool + Sync);
+
 #[derive(Serialize, Deserialize)]
 struct EarlierAnswer {
     /// Later changes have higher ones.
@@ -69,11 +72,9 @@ pub(super) fn record(call: ScriptCall<'_>, answer: &Answer, paths: Vec<PathBuf>)
 }
 
 impl EarlierAnswer {
-    async fn restore(&self, directory: &Path, paused: &[PathBuf], host: &HostRef) -> Result<(), Fault> {
+    async fn restore(&self, directory: &Path, host: &HostRef) -> Result<(), Fault> {
         let Self { id, rules, arguments, is_sensitive, .. } = self;
-        if self.paths.iter().any(|path| paused.iter().any(|top| path.starts_with(top))) {
-            return Err(Fault::new(format!("{id} is paused")));
-        } else if !arguments.iter().any(Argument::is_compared) {
+        if !arguments.iter().any(Argument::is_compared) {
             return Ok(());
         }
         let secrets = arguments.iter().filter(|argument| argument.value_type == ValueType::Secret);
@@ -101,20 +102,25 @@ fn open_records(directory: &Path, problems: &mut Vec<Fault>) -> io::Result<(Vec<
 
 /// Restores all of a restore point. Scripts go first, while the files and daemons that they have worked with are there.
 /// One that fails gets a second try when the old ones are back.
-pub async fn restore(top: &Path, paused: &[PathBuf]) -> RestoreOutcome {
+pub async fn restore(top: &Path, paused: &[PathBuf], is_paused: PauseTest<'_>) -> RestoreOutcome {
     let (directory, mut problems, mut failed) = (top.join(RECORDS_FOLDER), Vec::new(), Vec::new());
     match directory.exists().then(|| open_records(&directory, &mut problems)) {
         None => {}
         Some(Err(error)) => problems.push(Fault::path("read", &directory, error)),
         Some(Ok((records, host))) => {
             for record in records {
+                let has_paused_path = record.paths.iter().any(|path| paused.iter().any(|top| path.starts_with(top)));
+                if has_paused_path || is_paused(&record.id, &record.paths) {
+                    problems.push(Fault::new(format!("{} is paused", record.id)));
+                    continue;
+                }
                 problems.extend(
                     record
                         .unknown
                         .iter()
                         .map(|name| Fault::new(format!("{name} of {}, unless the earlier version sets it", record.id))),
                 );
-                if Box::pin(record.restore(&directory, paused, &host)).await.is_err() {
+                if Box::pin(record.restore(&directory, &host)).await.is_err() {
                     failed.push((record, host.clone()));
                 }
             }
@@ -122,7 +128,7 @@ pub async fn restore(top: &Path, paused: &[PathBuf]) -> RestoreOutcome {
     }
     let mut outcome = Box::pin(restore_point::restore(top, paused)).await;
     for (record, host) in failed {
-        problems.extend(Box::pin(record.restore(&directory, paused, &host)).await.err());
+        problems.extend(Box::pin(record.restore(&directory, &host)).await.err());
     }
     outcome.problems.append(&mut problems);
     outcome

@@ -23,6 +23,7 @@ use mgmt_base::plural::some_of;
 use mgmt_resources::kinds::script::undo::restore;
 use mgmt_resources::safety::restore_point::RestoreLeftovers;
 use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
+use mgmt_resources::system::paths::RealPaths;
 use mgmt_resources::system::tools::Tool;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
@@ -31,6 +32,8 @@ use crate::deploy::files::blobs::BlobStore;
 use crate::deploy::signed::manifest::BundleId;
 use crate::deploy::signed::selector::HostLabels;
 use crate::obeyed_site::ObeyedSite;
+use crate::service::pauses::HostPause;
+use crate::service::selector::ResourceSelector;
 use crate::service::versioned::{load_versioned, save_versioned};
 
 use super::labels::PinnedLabels;
@@ -165,11 +168,17 @@ impl DeployDirectory {
 
     /// Restores what the version on trial has changed, and runs its `undo` commands. Returns the remarks on that.
     /// The restore point is gone afterwards, so that a second call does nothing.
-    pub async fn restore(&self, state: &HostDeployState, paused: &[PathBuf]) -> Vec<StateChange> {
+    pub async fn restore(&self, state: &HostDeployState, pauses: &[HostPause]) -> Vec<StateChange> {
         let Some(trial) = &state.trial else { return Vec::new() };
         let names = [Self::shelved_name(trial.manifest.hash()), RESTORE_POINT.to_owned()];
         let Some(name) = names.iter().find(|name| self.path(name).exists()) else { return Vec::new() };
-        let outcome = restore(&self.path(name), paused).await;
+        let paths: Vec<_> = pauses.iter().flat_map(HostPause::paths).collect();
+        let is_paused = |id: &str, paths: &[PathBuf]| {
+            // A pause of everything delays going back, and exempts nothing from it.
+            let mut chosen = pauses.iter().filter(|pause| pause.target != ResourceSelector::Everything);
+            chosen.any(|pause| pause.target.names(id, paths, &mut RealPaths::default()))
+        };
+        let outcome = restore(&self.path(name), &paths, &is_paused).await;
         let mut problems: Vec<_> = outcome.problems.iter().map(ToString::to_string).collect();
         for command in &trial.manifest.policy.undo {
             let result = Tool::new("sh").args(["-c", command]).within(UNDO_COMMAND_TIMEOUT).run_successfully().await;

@@ -17,7 +17,7 @@ use mgmt_resources::system::selinux;
 use mgmt_resources::system::tools::Tool;
 
 use super::state::StateChange;
-use crate::service::pauses::{HostPause, PauseFile};
+use crate::service::pauses::PauseFile;
 use crate::service::program::RUNNING_PROGRAM;
 
 use super::directory::DeployDirectory;
@@ -201,7 +201,7 @@ impl RescuedService {
         let mut state = directory.state()?;
         state.apply(&StateChange::TurnBack("its agent did not start".to_owned()), unix_ms());
         save_versioned(&directory.path("state"), &state)?;
-        for remark in directory.restore(&state, &pauses.iter().flat_map(HostPause::paths).collect::<Vec<_>>()).await {
+        for remark in directory.restore(&state, &pauses).await {
             state.apply(&remark, unix_ms());
         }
         save_versioned(&directory.path("state"), &state)?;

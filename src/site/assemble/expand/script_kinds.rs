@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_base::diagnostic::{GraphProblem, SourceLocation, suggest_word};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kinds::script::register;
 
@@ -22,6 +22,7 @@ impl Expander<'_> {
             if is_reserved(&name) || !self.searched_kinds.insert((directory.to_owned(), name.to_string())) {
                 continue;
             }
+            self.input.kinds.found.add_directory(directory);
             let error = |message| GraphProblem::error(pair.location, &*name, message);
             let found = match find_folder(&name, directory, self.input.files) {
                 Ok(None) => Ok(FoundKind::NotInSite),
@@ -55,6 +56,11 @@ impl Expander<'_> {
         let Some(manifest) = self.checked(|problems| read_manifest(name, &document, problems)) else { return Ok(None) };
         if let Err(why) = folder.interpreter() {
             self.report(GraphProblem::warning(used_at, name, why));
+        }
+        let declared = || manifest.parameters.iter().map(|parameter| &*parameter.name);
+        for unknown in folder.read_parameters().into_iter().filter(|read| declared().all(|known| known != *read)) {
+            let message = format!("its `run` reads $p_{unknown}, but {KIND_MANIFEST} has no such parameter");
+            self.report(GraphProblem::warning(used_at, name, message).hint(suggest_word(unknown, declared())));
         }
         if self.input.kinds.shipped(name).is_some() {
             let message = format!("{} is used in place of the kind that mgmt ships", self.shown_path(path));

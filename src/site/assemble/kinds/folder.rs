@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, closest_word};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kinds::script::program::{RUN_FILE, ScriptFile, ScriptFolder};
 use mgmt_resources::kinds::script::{LIBRARY, LibraryKind, register};
@@ -55,11 +55,28 @@ pub(in crate::assemble) fn find_folder(
         // A directory above the site may be closed to this user.
         if manifest.bytes.is_ok() || (!manifest.is_missing && kinds.is_dir()) {
             return check_kind_name(name).map(|()| Some(folder)).map_err(str::to_owned);
+        } else if let Some(other) = misnamed_manifest(&folder) {
+            return Err(format!("{} has no {KIND_MANIFEST}: rename its {other} to that", folder.display()));
         } else if folder.join(RUN_FILE).exists() {
             return Err(format!("{} has no {KIND_MANIFEST}", folder.display()));
         }
     }
     Ok(None)
+}
+
+fn member_names(folder: &Path) -> Vec<String> {
+    let members = list_directory(folder).unwrap_or_default();
+    members.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
+}
+
+fn misnamed_manifest(folder: &Path) -> Option<String> {
+    let names = member_names(folder);
+    closest_word(KIND_MANIFEST, names.iter().map(String::as_str).filter(|name| *name != KIND_MANIFEST)).map(Into::into)
+}
+
+/// The names in `kinds` of a directory, and of those above it.
+pub(super) fn folder_names(directory: &Path) -> BTreeSet<String> {
+    directory.ancestors().flat_map(|above| member_names(&above.join(KINDS_FOLDER))).collect()
 }
 
 pub(in crate::assemble) fn has_folder(name: &str, directory: &Path) -> bool {
@@ -99,11 +116,9 @@ pub fn shipped_kinds(built_in: &[&'static KindInfo]) -> Vec<&'static KindInfo> {
 /// The kinds of its own that a graph file in this directory can use, and those that its modules bring. By name.
 pub fn site_kinds(directory: &Path) -> BTreeMap<String, Result<&'static KindInfo, GraphProblems>> {
     let (files, mut kinds) = (SiteFiles::default(), BTreeMap::new());
-    let members = |folder: PathBuf| list_directory(&folder).unwrap_or_default();
-    for start in std::iter::once(directory.to_owned()).chain(members(directory.join("modules"))) {
-        let folders = start.ancestors().flat_map(|above| members(above.join(KINDS_FOLDER)));
-        let names: BTreeSet<_> = folders.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
-        for name in names {
+    let modules = list_directory(&directory.join("modules")).unwrap_or_default();
+    for start in std::iter::once(directory.to_owned()).chain(modules) {
+        for name in folder_names(&start) {
             let Some(path) = find_folder(&name, &start, &files).transpose() else { continue };
             kinds.entry(name).or_insert_with_key(|name| {
                 let mut problems = GraphProblems::for_file(format!("{KINDS_FOLDER}/{name}/{KIND_MANIFEST}"));

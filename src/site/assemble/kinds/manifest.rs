@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, suggest_word};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word, suggest_word};
 use mgmt_resources::kinds::script::manifest::{
-    CallRules, Comparison, Manifest, Needs, Parameter, ValueType, Watches, fill_in,
+    CallRules, Comparison, Manifest, Needs, Parameter, VARIABLE_PREFIX, ValueType, Watches, fill_in,
 };
 use mgmt_resources::system::lines::pattern::LinePattern;
 use mgmt_resources::system::watches::polls::USUAL_POLL;
@@ -123,7 +123,12 @@ impl ManifestReader<'_> {
             match fill_in(text, |name| usable().any(|it| it.name == name).then_some("/")) {
                 Err(variable) => {
                     let message = format!("{key}: ${} cannot be filled in", Printable(variable));
-                    self.report(*place, message, "write $p_NAME, with a parameter that is neither a set nor a secret");
+                    let name = variable.trim_start_matches(VARIABLE_PREFIX);
+                    let hint = match closest_word(name, usable().map(|it| &*it.name)) {
+                        Some(name) => format!("did you mean ${VARIABLE_PREFIX}{name}?"),
+                        None => "write $p_NAME, with a parameter that is neither a set nor a secret".to_owned(),
+                    };
+                    self.report(*place, message, hint);
                 }
                 Ok(path) if matches!(key, "paths" | "owns" | "writes") && !path.starts_with('/') => {
                     self.report(*place, format!("{key}: this is not an absolute path"), "begin it with a slash");

@@ -42,7 +42,8 @@ With `exact_match`, comments are versions like all other lines. The file is righ
 Otherwise each matching line is replaced by `line`, and none is removed.
 
 With `replace`, every match of `match` is replaced, and nothing is added: a file without a match is right. `^` and `$`
-match in each line, and a match may cover several lines. `below` and `above` limit it to the text between two lines. If
+match in each line, and a match may cover several lines. `below` and `above` limit it to the text between two lines. A
+missing `below` is a failure, and a missing `above` means the end of the file. If
 a second pass would change the result again, as with `match: quiet` and `replace: quiet splash`, the resource fails and
 writes nothing. Expressions work on bytes, and have no look-ahead or look-behind.
 

@@ -154,7 +154,10 @@ impl Resource for PkgUpgrade {
                 Err(fault) if parts.is_empty() => return Err(fault),
                 // The upgrade has to reach its notify edges. The next check finds the removal again, which then fails alone.
                 Err(fault) => match self.signal.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
-                    Some(signal) => signal.raise(),
+                    Some(signal) => {
+                        tracing::warn!("the removal of packages after an upgrade has failed: {fault}");
+                        signal.raise();
+                    }
                     None => return Err(fault.clone().with_message(format!("{}, but: {fault}", parts.join("; ")))),
                 },
             }

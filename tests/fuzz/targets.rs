@@ -11,6 +11,7 @@ pub mod deploys;
 pub mod exchange;
 pub mod expressions;
 pub mod ini_files;
+pub mod kinds;
 pub mod log_files;
 pub mod messages;
 pub mod store;
@@ -56,4 +57,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "crontab", check: crontabs::crontab, read: crontabs::read_crontab },
     Target { name: "yaml", check: yaml::yaml, read: yaml::read_yaml },
     Target { name: "deploy", check: deploys::deploy, read: deploys::read_deploy },
+    Target { name: "kind_manifest", check: kinds::manifest, read: |bytes| kinds::read_start(kinds::manifest, bytes) },
+    Target { name: "kind_answer", check: kinds::answer, read: |bytes| kinds::read_start(kinds::answer, bytes) },
+    Target { name: "package_sources", check: kinds::sources, read: |bytes| kinds::read_start(kinds::sources, bytes) },
+    Target { name: "package_keys", check: kinds::keys, read: |bytes| kinds::read_start(kinds::keys, bytes) },
+    Target { name: "acl", check: kinds::acl, read: |bytes| kinds::read_start(kinds::acl, bytes) },
 ];

@@ -5,6 +5,7 @@
 
 mod acl;
 mod capabilities;
+pub mod examine;
 
 use std::os::fd::BorrowedFd;
 use std::path::Path;

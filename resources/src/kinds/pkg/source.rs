@@ -7,6 +7,7 @@ mod apt_entries;
 mod definition;
 mod dnf_sections;
 mod dry_run;
+pub mod examine;
 mod key;
 mod openpgp;
 mod parameters;

@@ -1,0 +1,5 @@
+//! See `kinds::answer`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::kinds::answer(bytes));

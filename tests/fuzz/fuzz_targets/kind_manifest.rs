@@ -1,0 +1,5 @@
+//! See `kinds::manifest`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::kinds::manifest(bytes));

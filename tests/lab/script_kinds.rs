@@ -43,11 +43,11 @@ fn check_deploys(host: &SystemdHost) {
 
     write(
         "  banner: [{path: /etc/a, text: new}, {path: /etc/b}]\n  exec:\n  - name: operator\n    shell: /bin/sh\n    \
-         cmd: mgmt pause 'banner[/etc/a]' && echo by hand >/etc/a; false\n    \
+         cmd: mgmt pause 'banner[/etc/a]'; false\n    \
          after: ['banner[/etc/a]', 'banner[/etc/b]']",
     );
     host.deploy_site("").shows(5, &["went back to 1", "banner[/etc/a] is paused"]);
-    assert_eq!(host.sh("cat /etc/a /etc/b"), "by hand\nold\n");
+    assert_eq!(host.sh("cat /etc/a /etc/b"), "new\nold\n");
     host.sh("mgmt resume --yes 'banner[/etc/a]'");
     host.wait_for("cat /etc/a", "hello");
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PackageOverlap, Purpose,
+    Resource, ResourceWatch, Signal,
 };
 
 use super::invocation::{CallMode, Invocation, differences_text};
@@ -38,7 +38,12 @@ impl fmt::Display for DueCall {
     }
 }
 
-impl Drift for DueCall {}
+impl Drift for DueCall {
+    /// The module may need a library or a program of any package.
+    fn package_overlap(&self) -> PackageOverlap {
+        PackageOverlap::Creates
+    }
+}
 
 impl AnsibleAction {
     fn decide(&self, context: &CheckContext) -> Result<CheckResult<DueCall>, Fault> {

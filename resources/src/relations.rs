@@ -48,6 +48,8 @@ pub struct ResourceRelations {
     pub manages_members: bool,
     /// Whether it replaces the whole directory that it owns, with everything that others have put there.
     pub replaces_directory: bool,
+    /// Whether it undoes edits of the files that it has put into that directory. Only a run knows which these are.
+    pub reverts_members: bool,
     /// Whether it decides the owner, group or mode of what is in the directory that it owns.
     pub decides_member_attributes: bool,
     /// The target of the symbolic link that it creates at `owns`, as the link has it.

@@ -1,4 +1,6 @@
-//! Parameters of built-in kinds that `validate` and `expand` have to treat with care.
+//! Parameters of built-in kinds that can lose data, change their meaning or show a password.
+
+use mgmt_testkit::process::TestProcess;
 
 use crate::site::{assert_has, site};
 
@@ -25,5 +27,28 @@ fn no_error_quotes_the_password_in_a_url() {
     ] {
         let output = site(&format!("resources:\n  {resources}")).ends(65, "validate .").expect_text("**@h.test");
         assert!(!format!("{output:?}").contains("hunter2"), "{output:?}");
+    }
+}
+
+#[test]
+fn an_edit_waits_for_a_program_that_still_writes_the_file() {
+    let site = site("resources: {line: [{name: a, path: f, match: old, replace: new}]}");
+    let script = "exec >f; echo old 1; until [ -e go ]; do touch f; sleep 0.1; done; echo old 2";
+    let _writer = TestProcess::spawn(&mut site.command_of(&["sh"], ["-c", script]));
+    site.wait_for_file("f", "old 1\n");
+    let mut apply = TestProcess::spawn_logged(&mut site.command(["apply", "."]));
+    apply.wait_for_log("the edit waits", 1);
+    site.write("go", "");
+    assert_eq!((apply.wait_for_exit(), site.read("f")), (0, "new 1\nnew 2\n".to_owned()));
+}
+
+#[test]
+fn a_likely_mistake_in_an_edit_is_named() {
+    for (resources, advice) in [
+        ("line: [{name: a, path: f, match: (a), replace: '${1}b'}]", r"a group is \g<1>"),
+        ("line: [{name: a, path: f, match: '[üö]', replace: b}]", "write (ä|ö)"),
+        ("line: [{name: a, path: /a/f, line: b}], git: [{path: /a, url: /b, force: true}]", "git[/a] undoes"),
+    ] {
+        site(&format!("resources: {{{resources}}}")).mgmt(["validate", "."]).expect_text(advice);
     }
 }

@@ -60,7 +60,8 @@ If the file has CR LF line ends, new lines get them too. Byte-order marks and UT
 
 A new version of the file is written to a temporary file, which is then renamed. It keeps the mode, owner, access
 control list and extended attributes. If the path is a symbolic link, the resource fails. If another program changes the
-file before the rename, the edit starts again from its version.
+file before the rename, the edit starts again from its version. While a program has the file open and has written it
+in the last 30 seconds, the edit waits, and fails after a minute.
 
 Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
 resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource
@@ -164,7 +165,11 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if let Some(replacement) = params.text("replace") {
         let edit = parse_replacement(params, &replacement, &mut problems);
         let (Some(path), Some(edit), true) = (path, edit, problems.is_empty()) else { return Err(problems) };
-        return build_resource(&path, edit, params, context);
+        let mut built = build_resource(&path, edit, params, context)?;
+        if replacement.contains("${1}") && !replacement.contains('\\') {
+            built.warnings.push(ParamProblem::new("replace", r"has ${1}, which is written as it is: a group is \g<1>"));
+        }
+        return Ok(built);
     }
     let absent = params.text("state").as_deref() == Some("absent");
     let part = parse_part(params, context.name, absent, &mut problems);

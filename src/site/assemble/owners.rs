@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity};
 use mgmt_engine::graph::Graph;
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
 use mgmt_resources::system::paths::{RealPaths, split_path};
@@ -141,6 +141,15 @@ impl<'a> OwnerCheck<'a> {
         }
         for (owner, relations) in self.relations() {
             let Some(path) = &relations.owns else { continue };
+            if relations.reverts_members {
+                let (top, id) = (real_paths.of_target(path), &self.graph.vertices()[owner].id);
+                for (number, _) in editors.iter().filter(|(file, _)| file.starts_with(&top)).flat_map(|(_, it)| it) {
+                    let message =
+                        format!("{id} undoes this edit in each run if the file is tracked: remove its `force`");
+                    self.problems
+                        .push(GraphProblem { severity: Severity::Warning, ..self.problem(*number, owner, message) });
+                }
+            }
             let Some(parts) = editors.get(&real_paths.of_entry(path)) else { continue };
             let Some(contents) = self.written_contents(relations) else { continue };
             for (number, _) in parts.iter().filter(|(_, part)| part.edit(&contents).is_some()) {

@@ -5,6 +5,7 @@
 //! parts of one file are never changed at the same time by this process. This module must not know what the part is.
 
 mod crowded;
+mod other_writers;
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -306,6 +307,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         for _ in 0..EDIT_ATTEMPTS_MAX {
             let before = self.read_file().await?;
             let Some((after, change)) = new_version(before.as_deref())? else { return Ok(Applied::Unchanged) };
+            other_writers::wait_for_writer(&self.file.desired.path, &context.stop).await?;
             let file = self.with_contents(after);
             // The repair notices changes since this check, but not those before it.
             if let CheckResult::Drifted(drift) = file.check(&check_context).await?

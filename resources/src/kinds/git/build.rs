@@ -149,7 +149,7 @@ fn is_reference(text: &str) -> bool {
         || text.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c)))
 }
 
-fn relations(Checkout { path, source, owner, reference, .. }: &Checkout) -> ResourceRelations {
+fn relations(Checkout { path, source, owner, reference, local_work, .. }: &Checkout) -> ResourceRelations {
     let mut wants = vec![DependencyKey::NearestParent(path.clone()), DependencyKey::PackageOf(PACKAGED_PROGRAM.into())];
     let inputs = [source.ssh_key.clone(), source.known_hosts.clone(), source.url.path().map(normalize_path)];
     wants.extend(inputs.into_iter().flatten().map(DependencyKey::Path));
@@ -158,6 +158,7 @@ fn relations(Checkout { path, source, owner, reference, .. }: &Checkout) -> Reso
     ResourceRelations {
         owns: Some(path.clone()),
         owned_state: Some(OwnedState { entry_type: DIRECTORY, details }),
+        reverts_members: *local_work == LocalWork::Discard,
         decides_member_attributes: true,
         uses: vec![path.clone()],
         provides: vec![DependencyKey::Path(path.clone())],

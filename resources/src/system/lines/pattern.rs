@@ -72,7 +72,10 @@ impl LinePattern {
 }
 
 fn error_line(error: &regex::Error) -> String {
-    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
+    match error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ") {
+        line @ "Unicode not allowed here" => format!("{line}, because it works on bytes: write (ä|ö) for [äö]"),
+        line => line.to_owned(),
+    }
 }
 
 /// The lines of a file that a resource keeps there, and those that it removes or replaces.

@@ -226,3 +226,17 @@ fn ssh_uses_the_given_key_and_refuses_an_unknown_server() {
     assert_refused(host, &known, "Permission denied");
     assert_changes(host, &format!("{known}, ssh_key: /srv/the key"), "3");
 }
+
+#[test]
+fn a_plan_foresees_that_a_hidden_edit_stops_the_move() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    assert_refused(&host, "ref: origin/main", "write `ref: main`");
+    assert_changes(&host, "ref: v1", "1");
+    host.sh("cd /srv/app; git update-index --skip-worktree version; echo mine >version");
+    host.write("/srv/graph.yaml", &(graph("ref: main") + "  file: [{path: /srv/other, content: a}]"));
+    host.run_any(&["mgmt", "plan", "/srv/graph.yaml"]).expect_text("1 would fail");
+    assert_refused(&host, "ref: main, force: true", "version has hidden changes");
+    host.sh("cd /srv/app; grep mine version; git update-index --no-skip-worktree version");
+    assert_changes(&host, "ref: main, force: true", "3");
+}

@@ -137,12 +137,19 @@ impl Checkout {
         }
         let tree = WorkTree::open(git).await?;
         let origin = self.origin_difference(&tree).await?;
+        let earlier_change = context.planned_effects.effect_below(Path::new("/"));
         let target = match tree.known_tag(&self.reference).await?.filter(|_| origin.is_none()) {
             Some(target) => target,
             None if context.purpose == Purpose::PlanWithoutGuards && !remote::is_commit(&self.reference) => {
                 return Ok(CheckResult::Unknown(format!("the source was not asked for {}", self.reference)));
             }
-            None => remote::resolve(&tree.git, &self.reference).await?,
+            None => match (remote::resolve(&tree.git, &self.reference).await, earlier_change) {
+                // It may bring the key, or the source itself.
+                (Err(fault), Some((_, _, resource))) => {
+                    return Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")));
+                }
+                (target, _) => target?,
+            },
         };
         let differences: Vec<_> = origin.into_iter().chain(self.difference(&tree, &target).await?).collect();
         if differences.is_empty() {

@@ -105,9 +105,13 @@ async fn reconsider_failures(
         match &results[number] {
             PlannedResult::WouldFail { fault } => {
                 let mut context = check_context(graph, number, &incoming[number], results, changes, false);
+                let alone = context.clone();
                 context.planned_effects = context.planned_effects.with_unordered(Arc::clone(all_effects));
                 let fault = fault.clone();
-                if let PlannedResult::Unknown { reason } = predict(graph, number, context).await.result {
+                // An answer that only lacks its guards says nothing about the other vertices.
+                if let result @ PlannedResult::Unknown { reason } = &predict(graph, number, context).await.result
+                    && predict(graph, number, alone).await.result != *result
+                {
                     let reason = format!("{reason}, or at the same time; otherwise it would fail: {fault}");
                     results[number] = PlannedResult::Unknown { reason };
                 }

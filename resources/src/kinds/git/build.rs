@@ -38,6 +38,7 @@ or a commit if later resources must not depend on the server.
 Without `force`, no local work is lost. At the wanted commit, changed files stay, with a warning. The move to another
 commit fails if there are changed files, an unfinished merge or rebase, commits that no other branch or tag keeps, or
 untracked or ignored files in the way. With `force`, all of these yield. Other untracked and ignored files always stay.
+An edit that `--skip-worktree` or `--assume-unchanged` hides never yields: a move that changes its file fails.
 
 An existing clone is adopted if its origin has the same host and path as `url`, in any protocol. A clone of another
 repository, or a directory with other files, needs `force`. One that does not belong to `owner` is refused. A new clone

@@ -74,6 +74,9 @@ pub(super) async fn resolve(git: &GitProgram<'_>, reference: &str) -> Result<Tar
     let tool = git.tool(&["ls-remote", "--symref", upload_pack(git), "--", &url.text]).args(&patterns);
     let listing = git.run_tool("ls-remote", tool.within(QUESTION_TIMEOUT.min(git.source.timeout))).await?;
     patterns.iter().find_map(|pattern| find_listed(&listing, pattern)).ok_or_else(|| match reference {
+        _ if let Some(branch) = reference.strip_prefix("origin/") => {
+            Fault::new(format!("{url} has no branch or tag {reference}: write `ref: {branch}`"))
+        }
         "HEAD" => Fault::new(format!("{url} has no default branch: set `ref`")),
         _ => {
             Fault::new(format!("{url} has no branch or tag {reference}: correct `ref`; a commit needs all its digits"))

@@ -23,6 +23,8 @@ const UNFINISHED: [(&str, &str); 6] = [
     ("REVERT_HEAD", "revert"),
     ("BISECT_LOG", "bisect"),
 ];
+/// Room for the paths of half a million files.
+const LISTING_BYTES_MAX: usize = 64 << 20;
 /// An older lock is probably left from a crash. Git then explains how to remove it.
 const LOCK_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -111,6 +113,10 @@ impl<'a> WorkTree<'a> {
             return Ok(self.edits.clone().filter(|_| local_work == LocalWork::Discard));
         }
         let difference = format!("is at {}, wanted {target}", self.head.as_deref().map_or("no commit", abbreviate));
+        if let Some(file) = self.hidden_edit(target).await? {
+            let remedy = "Run `git update-index --no-skip-worktree` and `--no-assume-unchanged` for it";
+            return Err(Fault::path("update", &self.git.directory, format!("{file} has hidden changes. {remedy}")));
+        }
         match (self.work_in_the_way(target).await?, local_work) {
             (None, _) => Ok(Some(difference)),
             (Some((work, _)), LocalWork::Discard) => Ok(Some(format!("{difference}; `force` discards {work}"))),
@@ -143,6 +149,29 @@ impl<'a> WorkTree<'a> {
         let commit = self.git.run_tool("rev-list", tool).await?;
         let work = format!("the local commit {}", abbreviate(&commit));
         Ok((!commit.is_empty()).then_some((work, "Push it, keep it with `git branch NAME COMMIT`")))
+    }
+
+    /// An edited file that the target changes, and that git was told to overlook. It does not yield to `force`.
+    async fn hidden_edit(&self, target: &Target) -> Result<Option<String>, Fault> {
+        if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
+            return Ok(None);
+        }
+        let listing = self.git.tool(&["ls-files", "-vz"]).output_bytes_max(LISTING_BYTES_MAX);
+        let listing = self.git.run_tool("ls-files", listing).await?;
+        for entry in listing.split('\0') {
+            let Some(("S" | "s" | "h", path)) = entry.split_once(' ') else { continue };
+            // A sparse checkout marks the files that it leaves out.
+            if !self.git.directory.join(path).symlink_metadata().is_ok_and(|file| file.is_file()) {
+                continue;
+            }
+            let change = self.git.run(&["diff-tree", "-r", "HEAD", &target.commit, "--", path]).await?;
+            if let Some(committed) = change.split(' ').nth(2)
+                && self.git.run(&["hash-object", "--", path]).await? != committed
+            {
+                return Ok(Some(path.to_owned()));
+            }
+        }
+        Ok(None)
     }
 
     /// An untracked or ignored file at a path that the target adds. This lets a plan foresee the usual cases, if the

@@ -341,6 +341,7 @@ impl Pkg {
         let (packages, planned) = (&self.host.packages, &context.planned_effects);
         let mut parts = vec![difference.to_string()];
         parts.extend(self.settings.purges().then(|| "would be purged".to_owned()));
+        parts.extend((change.hold == Some(true)).then(|| "would be put on hold".to_owned()));
         if change.origin == PackageOrigin::UnreadFile {
             parts.push("its file and its dependencies are checked in the run".to_owned());
             return Ok(CheckResult::Drifted(PkgDrift(parts)));

@@ -298,8 +298,8 @@ mod tests {
             .to_string()
         };
         assert_eq!(summary(None, Some("1"), 0), "installed 1");
-        assert_eq!(summary(Some("1"), None, 1), "removed 1, with one other package");
-        assert_eq!(summary(Some("1"), Some("2"), 49), "changed from 1 to 2, with 49 other packages");
+        assert_eq!(summary(Some("1"), None, 1), "removed 1, with one other package of the graph");
+        assert_eq!(summary(Some("1"), Some("2"), 49), "changed from 1 to 2, with 49 other packages of the graph");
         assert_eq!(summary(Some("1"), Some("1"), 0), "repaired 1");
     }
 }

@@ -3,6 +3,11 @@ apt-get update -qq
 apt-get install -qy fixed=1.0 free=1.0 library manual webd &>/tmp/out
 rm -f /var/lib/apt/extended_states
 apt-mark auto library manual >/tmp/out
+graph 'pkg: [{name: virtual-one}]' 'pkg_upgrade: [{name: all, upgrade: none, autoremove: true}]'
+plan 'to remove: manual'
+graph 'pkg: [{name: virtual-one, hold: true}, {name: asking, hold: true}]'
+mgmt plan /srv/site &>/tmp/out || true
+shows 'name library instead' 'would be put on hold'
 packages='pkg: [{name: fixed, state: "1.0"}, {name: manual}]'
 graph "$packages" 'pkg_upgrade: [{name: all, autoremove: true, meta: {removals: 0}}]'
 plan 'to upgrade: free; to remove: library'
@@ -12,6 +17,12 @@ apply 'lists refreshed' 'removed library'
 is "$(version fixed free library manual)" '1.0 2.0 1.0'
 plan '4 ok'
 
+# A package that fails leaves no other one unfinished.
+apt-get install -qy --allow-downgrades free=1.0 &>/tmp/out
+graph 'pkg_upgrade: [{name: all}]'
+fails 'fixed: '
+is "$(version fixed free)" '1.0 2.0'
+
 # A source that is down is a failure, which blocks no package.
 echo "deb [signed-by=$WWW/maker.asc] $SERVER/debian stable main" >/etc/apt/sources.list.d/maker.list
 systemctl stop www.socket
@@ -19,3 +30,10 @@ graph 'pkg_lists: [{name: daily}]' 'pkg: [{name: library, state: "1.0"}]'
 fails 'cannot refresh all package lists'
 is "$(version library)" 1.0
 fails 'cannot refresh all package lists'
+
+# A source that is renamed names the pin that it leaves.
+systemctl start www.socket
+graph "pkg_source: [{name: old, $SIGNED, pin_priority: 900}]"
+apply
+graph "pkg_source: [{name: new, $SIGNED}]"
+plan '00-mgmt-old.pref stays in force'

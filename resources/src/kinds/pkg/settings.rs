@@ -95,6 +95,9 @@ impl PackageSettings {
         let mut found = Vec::new();
         if self.purge || package.hold.is_some() {
             let state = tool.state(&package.name).await?;
+            if let (Some(true), Some(provider)) = (package.hold, &state.provided_by) {
+                return Err(Fault::new(format!("a virtual package cannot be put on hold: name {provider} instead")));
+            }
             found.extend(
                 package.hold.filter(|wanted| *wanted != state.held).map(|wanted| SettingDifference::Hold { wanted }),
             );

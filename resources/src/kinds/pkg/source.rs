@@ -60,6 +60,7 @@ key of the resource where apt requires that. With dnf, a section with the same n
 `key_url` is fetched only while the host lacks the key. When its maker has extended it, delete the key on the host.
 
 `state: absent` removes the three files. With `url`, it also disables the source in other files. Packages stay installed.
+After a rename, add the old name with `state: absent` and without `url`, or its pin stays in force.
 
 Watches its files, `key_file`, and the other sources. A refresh does nothing.",
     example: "\
@@ -220,6 +221,8 @@ impl Resource for PkgSource {
         }
         for OtherFile { path, .. } in others.duplicates {
             drift.differences.push(format!("{} has the same source, wanted disabled there", path.display()));
+            let pin = source.pin_of_other(&path).filter(|pin| pin.exists());
+            drift.differences.extend(pin.map(|pin| format!("its pin {} stays in force", pin.display())));
             drift.effects.push((path, PlannedEffect::File));
         }
         if drift.differences.is_empty() {

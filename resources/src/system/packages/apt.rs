@@ -224,6 +224,15 @@ impl AptBackend {
         result
     }
 
+    /// After one package has failed, apt leaves the others unpacked, with their services stopped. They are finished here.
+    pub(super) async fn run_upgrade(&self, preview: &UpgradePreview) -> Result<(), TransactionError> {
+        let result = self.run_apt_get(&preview.arguments).await;
+        if result.as_ref().is_err_and(|error| !error.by_package.is_empty()) {
+            self.dpkg.configure_pending().await;
+        }
+        result
+    }
+
     /// Runs `apt-mark`.
     pub(super) async fn mark(mark: &str, names: &[&str]) -> Result<(), Fault> {
         if names.is_empty() {

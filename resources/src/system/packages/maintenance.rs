@@ -13,7 +13,7 @@ use crate::system::packages::change::{PackageChange, StatesByPackage, UpgradePre
 use crate::system::packages::dnf::{self, DnfBackend};
 use crate::system::packages::dpkg::debconf;
 use crate::system::packages::file_cache::FileSetVersion;
-use crate::system::packages::model::{CurrentPackageState, Provider, WatchedPath, list_packages};
+use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, Provider, WatchedPath, list_packages};
 use crate::system::packages::watchers::ActiveProvider;
 use crate::system::watches::{FileWatchGuard, FileWatches};
 
@@ -90,13 +90,14 @@ impl<'a> PackageMaintenance<'a> {
     /// What a step would do, without the changes that other resources would undo. Cancel safe.
     pub(crate) async fn preview(&self, step: UpgradeStep) -> Result<UpgradePreview, Fault> {
         let mut kept = StatesByPackage::new();
+        let providers = self.wanted_providers().await?;
         loop {
             let preview = match self.provider {
                 Provider::Apt => apt::simulate_upgrade(step, &kept).await,
                 _ => dnf::simulate_upgrade(step, &kept).await,
             };
             let preview = preview.map_err(|error| Fault::new(error.message))?;
-            let contested = self.contested(&preview);
+            let contested = self.contested(&preview, &providers);
             if contested.is_empty() {
                 return Ok(preview);
             }
@@ -111,13 +112,22 @@ impl<'a> PackageMaintenance<'a> {
         }
     }
 
+    /// The installed packages that stand for the virtual ones which resources want.
+    async fn wanted_providers(&self) -> Result<Vec<String>, Fault> {
+        let wanted = self.active.wanted.of_provider(self.provider);
+        let installed = wanted.iter().filter(|change| change.wanted != DesiredPackageState::Uninstalled);
+        let names: Vec<_> = installed.map(|change| change.name.as_str()).collect();
+        Ok(self.active.backend.current_states(&names).await?.into_values().filter_map(|it| it.provided_by).collect())
+    }
+
     /// The packages of a preview that a resource wants otherwise.
-    fn contested(&self, preview: &UpgradePreview) -> Vec<String> {
+    fn contested(&self, preview: &UpgradePreview, providers: &[String]) -> Vec<String> {
         let mut fixed = self.active.wanted.of_provider(self.provider);
         fixed.retain(PackageChange::has_fixed_version);
         let is_fixed =
             |name: &&String| fixed.iter().any(|other| other.name.split(':').next() == name.split(':').next());
-        let needed = preview.removed.iter().filter(|name| self.active.wanted.wants_installed(name));
+        let needed =
+            preview.removed.iter().filter(|name| providers.contains(name) || self.active.wanted.wants_installed(name));
         preview.upgraded.iter().filter(is_fixed).chain(needed).cloned().collect()
     }
 
@@ -134,7 +144,7 @@ impl<'a> PackageMaintenance<'a> {
         }
         allow(preview.removed.iter().filter(|name| !self.active.wanted.is_named(name)).cloned().collect())?;
         let result = match &*self.active.backend {
-            PackageBackend::Apt(apt) => apt.run_apt_get(&preview.arguments).await,
+            PackageBackend::Apt(apt) => apt.run_upgrade(&preview).await,
             _ => DnfBackend::run_upgrade(&preview).await,
         };
         result.map_err(|error| match error.by_package.first_key_value() {

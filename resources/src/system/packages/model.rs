@@ -121,8 +121,8 @@ impl fmt::Display for PackageResult {
         }
         match self.others {
             0 => {}
-            1 => f.write_str(", with one other package")?,
-            others => write!(f, ", with {others} other packages")?,
+            1 => f.write_str(", with one other package of the graph")?,
+            others => write!(f, ", with {others} other packages of the graph")?,
         }
         if self.removed.is_empty() { Ok(()) } else { write!(f, "; this removed {}", list_packages(&self.removed)) }
     }

@@ -44,6 +44,10 @@ pub(super) fn place_of(url: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).fold(host, |place, part| place + "/" + part)
 }
 
+fn pin_path_of(name: &str) -> PathBuf {
+    format!("/etc/apt/preferences.d/00-mgmt-{name}.pref").into()
+}
+
 impl SourceDefinition {
     fn is_dnf(&self) -> bool {
         self.provider == Provider::Dnf
@@ -84,7 +88,12 @@ impl SourceDefinition {
 
     /// Of two pins for a package, apt takes the first.
     pub(super) fn pin_path(&self) -> Option<PathBuf> {
-        (!self.is_dnf()).then(|| format!("/etc/apt/preferences.d/00-mgmt-{}.pref", self.name).into())
+        (!self.is_dnf()).then(|| pin_path_of(&self.name))
+    }
+
+    /// The pin of another file with sources, if mgmt has written that under another name.
+    pub(super) fn pin_of_other(&self, path: &Path) -> Option<PathBuf> {
+        path.file_stem()?.to_str()?.strip_prefix("mgmt-").filter(|_| !self.is_dnf()).map(pin_path_of)
     }
 
     /// The other files from which the tool reads sources.

@@ -168,14 +168,14 @@ async fn members_that_cannot_succeed_are_sorted_out_first() {
     assert_eq!(
         results,
         [
-            "installed 2, with one other package",
+            "installed 2, with one other package of the graph",
             "no package source has a package with this name (refreshing the package lists failed: no route)",
             "it is a virtual package: name one of those that provide it: one, two (refreshing the package lists failed: \
              no route)",
             "it is 1, the newest is 2, but is held at 1 (unhold held)",
             "nothing",
             "version 3 is not available, only 2, 1 (refreshing the package lists failed: no route)",
-            "installed 1, with one other package",
+            "installed 1, with one other package of the graph",
         ]
     );
 }

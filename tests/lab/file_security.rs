@@ -130,3 +130,12 @@ fn a_deploy_that_goes_back_restores_acls_capabilities_and_labels() {
     assert_eq!(host.read("/srv/during"), Some(after), "{output}");
     host.wait_for(&listing("own"), &before);
 }
+
+#[test]
+fn capabilities_that_a_new_group_clears_are_named() {
+    needs!(LIGHT, SYSTEMD_NEEDS, JUDGES);
+    let host = SystemdHost::boot();
+    host.sh("echo a >/srv/program; setcap cap_net_raw=ep /srv/program");
+    host.write("/srv/graph.yaml", "resources: {file: [{path: /srv/program, group: adm}]}");
+    host.run_any(&["mgmt", "apply", "/srv/graph.yaml"]).shows(0, &["loses cap_net_raw=ep"]);
+}

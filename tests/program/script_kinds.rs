@@ -85,6 +85,7 @@ fn a_mistyped_name_gets_a_suggestion() {
         ("sed -i s/banner/docker/ graph.yaml", 65, "use `docker_container`"),
         ("sed -i s/p_path/p_ptah/ kinds/banner/kind.yaml", 65, "did you mean $p_path?"),
         ("sed -i s/p_text/p_txet/ kinds/banner/run", 0, "has no such parameter (did you mean 'text'?)"),
+        (": >kinds/banner/kind.yaml", 65, "`mgmt explain kinds` lists its keys"),
         ("mv kinds/banner/kind.yaml kinds/banner/kind.yml", 65, "rename its kind.yml"),
     ] {
         let site = site("resources:\n  banner: [{path: a}]");

@@ -109,8 +109,8 @@ in plans.
 `acl`, `default_acl`, `capabilities` and `selinux` apply to the path itself, also with `recurse`, and a new version has
 them before it appears. With `acl`, the group bits of `mode` are the rights of the owning group, and the mask lets each
 entry have its full effect. `ls -l` shows that mask: `mode: '0640'` with `user:anna:rw` appears as `-rw-rw----+`. The
-kernel clears capabilities at each write and change of owner, and mgmt sets them again. So let only root write such a
-file and its directory, or manage its contents.
+kernel clears capabilities at each write and change of owner or group, and mgmt sets those of `capabilities` again. So
+let only root write such a file and its directory, or manage its contents.
 
 With `recurse`, the members of the directory `source` are copied: files, directories and symbolic links, at most 200
 levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to everything

@@ -197,6 +197,9 @@ fn set_attributes(
     let wanted_bits = desired_bits(&security.map_or(Ok(stat), |security| security.plain_stat(secured, stat))?);
     let differing_ids = ids.differing_from(&stat);
     if !differing_ids.is_empty() {
+        if !security.is_some_and(WantedSecurity::manages_capabilities) {
+            secured.warn_of_lost_capabilities();
+        }
         chownat(&fd, c"", differing_ids.uid(), differing_ids.gid(), AtFlags::EMPTY_PATH)
             .map_err(|error| Fault::path("set the owner of", entry.path, error))?;
     }

@@ -163,6 +163,17 @@ fn label_text(attribute: &[u8]) -> String {
 }
 
 impl SecuredEntry<'_> {
+    /// For a change of the owner or group, at which the kernel clears them.
+    pub(super) fn warn_of_lost_capabilities(self) {
+        if self.file_type == FileType::RegularFile
+            && let Ok(attribute) = SecurityAttribute::Capabilities.read(self.fd)
+            && !attribute.is_empty()
+        {
+            let (path, lost) = (self.path, capabilities::describe(&attribute));
+            tracing::warn!("{path:?} loses {lost} with its owner or group: to keep that, write it in `capabilities`");
+        }
+    }
+
     /// A file system without the attribute is an error only if it `is_needed`.
     fn read(self, attribute: SecurityAttribute, is_needed: bool) -> Result<Vec<u8>, Fault> {
         match attribute.read(self.fd) {
@@ -181,6 +192,10 @@ impl SecuredEntry<'_> {
 }
 
 impl WantedSecurity {
+    pub(super) fn manages_capabilities(&self) -> bool {
+        self.spec.capabilities.is_some()
+    }
+
     /// `stat` with the rights of the owning group in place of the mask, if the ACL is managed.
     pub(super) fn plain_stat(&self, entry: SecuredEntry<'_>, mut stat: Stat) -> Result<Stat, Fault> {
         if self.acl.is_some()

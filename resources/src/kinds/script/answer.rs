@@ -169,7 +169,8 @@ impl Answer {
             }
             let is_same = present == wanted;
             let (present, wanted) = (shown(present), shown(wanted));
-            let words = (format!("{name} is {present}, wanted {wanted}"), format!("set {name}"));
+            let change = if argument.wants_absence() { "removed".to_owned() } else { format!("set {name}") };
+            let words = (format!("{name} is {present}, wanted {wanted}"), change);
             return Ok((!is_same).then_some(words));
         }
         let fragment = match (present.as_str(), present.strip_prefix("differs:")) {

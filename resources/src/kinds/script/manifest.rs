@@ -180,7 +180,9 @@ impl Parameter {
         } else if value.contains('\n') && !is_set && matches!(self.comparison, Comparison::Key | Comparison::Value) {
             "has a line break, and has to be one line".to_owned()
         } else if let Some((written, _)) = mismatch {
-            format!("{}has to match {written}", if is_set { "each member " } else { "" })
+            let doc = self.doc.split_whitespace().collect::<Vec<_>>().join(" ");
+            let doc = if doc.is_empty() { doc } else { format!(" ({doc})") };
+            format!("{}has to match {written}{doc}", if is_set { "each member " } else { "" })
         } else {
             return Ok(());
         })

@@ -240,7 +240,9 @@ impl RebootTask {
         }
         // The turn stays after a failure too: the shutdown itself may have ended the command.
         let failure = Tool::new("systemctl").arg("reboot").run_successfully().await.err();
-        self.control.set_warning(TOPIC, failure.map(|fault| format!("cannot reboot, and will try again: {fault}")));
+        let remedy = "`systemd-inhibit --list` shows the programs that block a shutdown";
+        self.control
+            .set_warning(TOPIC, failure.map(|fault| format!("cannot reboot, and will try again: {fault}. {remedy}")));
         sleep(SHUTDOWN_WAIT).await;
         Ok(())
     }

@@ -89,6 +89,9 @@ pub(in crate::assemble) fn read_folder(name: &str, folder: &Path, site: &SiteFil
     site.get(&folder.join(RUN_FILE));
     for (path, is_executable) in site.kind_listing(folder)? {
         let bytes = site.get(&path).bytes.clone().map_err(|it| format!("{} {}", path.display(), it.message))?;
+        if path == folder.join(KIND_MANIFEST) && bytes.trim_ascii().is_empty() {
+            return Err(format!("{} is empty: `mgmt explain kinds` lists its keys", path.display()));
+        }
         files.insert(path.strip_prefix(folder).unwrap_or(&path).to_owned(), ScriptFile { bytes, is_executable });
     }
     Ok(ScriptFolder { name: name.to_owned(), is_shipped: false, files })

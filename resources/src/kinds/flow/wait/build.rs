@@ -65,7 +65,7 @@ resources:
         field("path", ParamType::Path, "", "A path that has to exist, such as a socket. Symbolic links are followed."),
         field("command", ParamType::Text, "", "A line for `sh` that has to exit with 0, such as `pg_isready`."),
         field("user", ParamType::Text, "the user of mgmt", "With `command`: the user that it runs as."),
-        field("timeout", ParamType::Seconds, "60", "The seconds until it fails. With 0, the first test decides."),
+        field("timeout", ParamType::Seconds, "60", "The seconds after which a failed test is final. With 0, the first test decides."),
         field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test, in seconds."),
         field("interval", ParamType::Seconds, "10", "The seconds between the health checks of an agent. 0: none."),
     ],

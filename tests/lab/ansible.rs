@@ -5,7 +5,7 @@ mod collections;
 
 use mgmt_testkit::process::ProgramOutput;
 
-use crate::tools::one_host_site::DEPLOY_POLICY;
+use crate::tools::one_host_site::{DEPLOY_NEEDS, DEPLOY_POLICY};
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
 
@@ -56,7 +56,7 @@ fn write_playbook(host: &SystemdHost, tasks: &str) {
 
 #[test]
 fn modules_of_ansible_core_are_run_or_refused() {
-    needs!(MEDIUM.long(), SYSTEMD_NEEDS, REPOSITORY_NEEDS);
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, REPOSITORY_NEEDS, DEPLOY_NEEDS);
     let (directory, host) = (tempfile::tempdir().unwrap(), SystemdHost::boot());
     let repository = directory.path().to_str().unwrap();
     script("packagekit-repo", &["new", repository]);

@@ -3,9 +3,9 @@
 use mgmt_testkit::wait::wait_until;
 
 use crate::tools::network::{LabNetwork, NETWORK_NEEDS};
+use crate::tools::one_host_site::{DEPLOY_NEEDS, deploy, deploying_host};
 use crate::tools::slots::{LIGHT, MEDIUM};
 use crate::tools::systemd_host::{REPOSITORY_NEEDS, SYSTEMD_NEEDS, SystemdHost, script};
-use crate::waits::{DEPLOY_NEEDS, deploy, deploying_host};
 
 const GRAPH_FILE: &str = "/etc/mgmt/graph.d/a.yaml";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";

@@ -1,7 +1,7 @@
 //! A kind of the site under the service: planned, deployed, repaired, paused and taken back.
 
 use crate::debian_releases::RELEASE_NEEDS;
-use crate::tools::one_host_site::DEPLOY_POLICY;
+use crate::tools::one_host_site::{DEPLOY_NEEDS, DEPLOY_POLICY};
 use crate::tools::slots::MEDIUM;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
@@ -54,7 +54,7 @@ fn check_deploys(host: &SystemdHost) {
 
 #[test]
 fn a_kind_of_the_site_is_deployed_and_fails_alone() {
-    needs!(MEDIUM, SYSTEMD_NEEDS);
+    needs!(MEDIUM, SYSTEMD_NEEDS, DEPLOY_NEEDS);
     let host = SystemdHost::boot();
     check_bad_kinds(&host);
     check_deploys(&host);

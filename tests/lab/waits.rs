@@ -1,14 +1,12 @@
 //! The kind `wait`: in single runs, as a health check, and during a deploy.
 
-use mgmt_testkit::process::ProgramOutput;
-
+use crate::tools::one_host_site::{DEPLOY_NEEDS, deploy, deploying_host};
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::LIGHT;
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
 const SERVER_NEEDS: &[Requirement] =
     &[Requirement::Program("python3", "python3"), Requirement::Program("openssl", "openssl")];
-pub(crate) const DEPLOY_NEEDS: &[Requirement] = &[Requirement::Program("ssh-keygen", "openssh-client")];
 const CONDITIONS: &str = "resources:
   wait:
   - {name: port, port: 8000, timeout: TIME, interval: 0.5}
@@ -22,21 +20,6 @@ const CONDITIONS: &str = "resources:
 const START: &str = "systemd-run -u plain python3 /srv/web-server 8000 /srv
     systemd-run -u tls python3 /srv/web-server 8443 /srv /srv/pem";
 const MAKE_READY: &str = "install -o daemon /dev/null /srv/private";
-
-/// A host that is a mesh of its own, and obeys the key of its root.
-pub(crate) fn deploying_host() -> SystemdHost {
-    let settings = "mkdir /etc/mgmt; echo 'mesh: {new_cluster: true, listen: 127.0.0.1}' >/etc/mgmt/agent.yaml";
-    let host = SystemdHost::with_service(settings, "resources: {noop: [{name: own}]}\n");
-    host.wait_for("mgmt members", "leads");
-    host.sh("mkdir /srv/anna; export HOME=/srv/anna; ssh-keygen -qt ed25519 -N '' -C anna -f ~/key
-        mgmt obey $(mgmt deploy keys init prod --key ~/key.pub)");
-    host
-}
-
-pub(crate) fn deploy(host: &SystemdHost, resources: &str) -> ProgramOutput {
-    host.write("/srv/anna/site/graph.yaml", &format!("deploy: {{site: prod, soak: 1}}\nresources:\n{resources}"));
-    host.run_any(&["env", "HOME=/srv/anna", "mgmt", "deploy", "-i", "/srv/anna/key", "/srv/anna/site"])
-}
 
 #[test]
 fn later_resources_wait_and_an_agent_keeps_testing() {

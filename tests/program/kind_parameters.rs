@@ -1,5 +1,7 @@
 //! Parameters of built-in kinds that can lose data, change their meaning or show a password.
 
+use std::process::Stdio;
+
 use mgmt_testkit::process::TestProcess;
 
 use crate::site::{assert_has, site};
@@ -36,7 +38,7 @@ fn an_edit_waits_for_a_program_that_still_writes_the_file() {
     let script = "exec >f; echo old 1; until [ -e go ]; do touch f; sleep 0.1; done; echo old 2";
     let _writer = TestProcess::spawn(&mut site.command_of(&["sh"], ["-c", script]));
     site.wait_for_file("f", "old 1\n");
-    let mut apply = TestProcess::spawn_logged(&mut site.command(["apply", "."]));
+    let mut apply = TestProcess::spawn_logged(site.command(["apply", "."]).stdout(Stdio::null()));
     apply.wait_for_log("the edit waits", 1);
     site.write("go", "");
     assert_eq!((apply.wait_for_exit(), site.read("f")), (0, "new 1\nnew 2\n".to_owned()));

@@ -1,4 +1,4 @@
-//! A module with all that decides what it does. Calls it, and words its failures.
+//! A module with its arguments and settings. Calls it, and words its failures.
 
 use std::collections::BTreeMap;
 use std::fmt;

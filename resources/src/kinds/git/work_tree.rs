@@ -151,7 +151,7 @@ impl<'a> WorkTree<'a> {
         Ok((!commit.is_empty()).then_some((work, "Push it, keep it with `git branch NAME COMMIT`")))
     }
 
-    /// An edited file that the target changes, and that git was told to overlook. It does not yield to `force`.
+    /// An edited file that the target changes, and that a flag in the index hides. It does not yield to `force`.
     async fn hidden_edit(&self, target: &Target) -> Result<Option<String>, Fault> {
         if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
             return Ok(None);

@@ -48,6 +48,8 @@ pub(super) fn parse_keys(file: &[u8]) -> Result<Vec<PublicKey>, &'static str> {
 }
 
 fn dearmor(text: &str) -> Result<Vec<u8>, &'static str> {
+    // A key that was copied from a web page may have no-break spaces.
+    let text = text.replace('\u{a0}', " ").replace('\r', "\n");
     if text.contains("PRIVATE KEY BLOCK") {
         return Err(PRIVATE_KEY);
     }
@@ -115,6 +117,12 @@ mod tests {
         for (packet, why) in [(compressed, NO_KEY), (open_length, NO_KEY), (cut, NO_KEY), (private, PRIVATE_KEY)] {
             assert_eq!(parse_keys(&[&KEY[..], &packet].concat()).unwrap_err(), why);
         }
+    }
+
+    #[test]
+    fn other_spaces_and_line_ends_do_not_change_a_key() {
+        let text = parse_keys(&KEY).unwrap()[0].armored().replace(' ', "\u{a0}").replace('\n', "\r");
+        assert_eq!(parse_keys(text.as_bytes()).unwrap()[0].packets, KEY);
     }
 
     proptest! {

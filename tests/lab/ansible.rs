@@ -142,7 +142,7 @@ fn check_agent(host: &SystemdHost) {
         "module: probe, args: {act: hang, password: hunter-two}, timeout: 9999, watchfiles: [/srv/released]",
         "module: probe, args: {act: open, path: /srv/opened}",
     ]));
-    let kill_resident = "kill -KILL $(pgrep -oP $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
+    let kill_resident = "kill -KILL $(pgrep -P $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
     host.wait_for(COUNT_HANGING, "<1>");
     assert!(!host.sh("ps axeww").contains("hunter-two"));
     // The others are repaired while that module hangs.
@@ -150,7 +150,9 @@ fn check_agent(host: &SystemdHost) {
     host.sh("rm /srv/kept");
     host.wait_for("cat /srv/kept", "right");
     host.wait_for("cat /var/log/mgmt.log", "replace reports a change every time");
-    host.sh(&format!("touch /srv/released; {kill_resident}"));
+    host.sh(
+        "touch /srv/released; fork=$(ps -o ppid= -p $(pgrep -xf 'sleep 9876')); kill -KILL $(ps -o ppid= -p $fork)",
+    );
     host.wait_for(COUNT_HANGING, "<0>");
     host.sh(&format!("{kill_resident} || true; rm /srv/kept; touch /srv/growing"));
     host.wait_for("cat /srv/kept", "right");

@@ -275,7 +275,7 @@ edges:
             g:4:3: unknown kind 'flie' (did you mean 'file'? `mgmt explain` lists the kinds)
             g:5:3: the kind 'augeas' is not supported (use `file` or `line`)
             g:6:3: the kind 'aws:ec2' is not supported
-            g:7:3: the kind 'docker:container' is not supported (use `container`, or `ansible` with a module for Docker)
+            g:7:3: the kind 'docker:container' is not supported (use `docker_container`, or `ansible` with a module for Docker)
             g:8:3: unknown kind 'svc' (`mgmt explain` lists the kinds)
             g:9:3: the kind 'virt' is not supported
             g:10:3: unknown kind 'kaboom' (`mgmt explain` lists the kinds)

@@ -176,8 +176,9 @@ impl AnsibleTask {
         let (history, module) = (self.history(), &self.invocation.module);
         match (history.unsettled_at, &history.last_right) {
             (Some(_), None) => Err(Fault::new(format!(
-                "{module} reports a change every time, so this agent does not run it again: give it arguments that \
-                 describe a state, or {ACTION_REMEDY}"
+                "{module} reports a change every time. It has run once, and may have changed the host; so would each \
+                 further start of mgmt. Look for a resource that undoes its work, give it arguments that describe a \
+                 state, or {ACTION_REMEDY}"
             ))),
             (Some(at), Some(_)) if at.elapsed() < self.poll => Err(Fault::new(format!(
                 "{module} still reports a change after {ATTEMPTS_MAX} runs, and runs again after the next poll: look \

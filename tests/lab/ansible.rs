@@ -145,10 +145,11 @@ fn check_agent(host: &SystemdHost) {
     let kill_resident = "kill -KILL $(pgrep -P $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
     host.wait_for(COUNT_HANGING, "<1>");
     assert!(!host.sh("ps axeww").contains("hunter-two"));
-    // The others are repaired while that module hangs.
-    host.wait_for("cat /srv/kept", "right");
+    // The others are repaired while that module hangs. A damage before the end of the first repair would look like a
+    // module that never settles.
+    host.wait_for("grep -c 'ran lineinfile' /var/log/mgmt.log", "1");
     host.sh("rm /srv/kept");
-    host.wait_for("cat /srv/kept", "right");
+    host.wait_for("grep -c 'ran lineinfile' /var/log/mgmt.log", "2");
     host.wait_for("cat /var/log/mgmt.log", "replace reports a change every time");
     host.sh(
         "touch /srv/released; fork=$(ps -o ppid= -p $(pgrep -xf 'sleep 9876')); kill -KILL $(ps -o ppid= -p $fork)",

@@ -12,7 +12,7 @@ use mgmt_engine::resource::{CheckContext, Fault, Purpose, StopSignal, Urgency, W
 use super::installation::Installation;
 use super::modules::replacing_kind;
 use super::paths::CallPaths;
-use super::resident::{CallOutcome, ModuleCall, ModuleResult};
+use super::resident::{CallOutcome, CallTurn, ModuleCall, ModuleResult};
 use crate::host::HostRef;
 use crate::kinds::file::edited::lock_edits;
 use crate::system::blocking::run_blocking;
@@ -80,11 +80,16 @@ impl Invocation {
         }
     }
 
-    pub(super) async fn call(&self, mode: CallMode, stop: &StopSignal) -> Result<ModuleResult, Fault> {
+    pub(super) async fn call(
+        &self,
+        turn: &mut CallTurn,
+        mode: CallMode,
+        stop: &StopSignal,
+    ) -> Result<ModuleResult, Fault> {
         let (Self { module, args, env, .. }, check) = (self, mode == CallMode::Check);
         let time_max = self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX });
         let call = ModuleCall { module, args, env, user: self.user.as_deref(), check, time_max };
-        let result = result_of(module, mode, call.run(&self.installation().await?, stop).await?)?;
+        let result = result_of(module, mode, call.run(turn, &self.installation().await?, stop).await?)?;
         for warning in result.warnings.iter().filter(|_| !check && !self.sensitive) {
             tracing::warn!("{module} warns: {}", one_line(warning));
         }

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -111,19 +111,34 @@ enum PythonMessage {
     Ended(CallOutcome),
 }
 
+/// The right to call modules. The first call acquires it, and it lasts until it is dropped or a call is slow.
+#[derive(Default)]
+pub(super) struct CallTurn(Option<SemaphorePermit<'static>>);
+
 impl ModuleCall<'_> {
     /// Waits for its turn, and calls the module. If the future is dropped, the module and its children are killed.
-    pub(super) async fn run(&self, installation: &Installation, stop: &StopSignal) -> Result<CallOutcome, Fault> {
-        let (turn, _process) = tokio::select! {
+    pub(super) async fn run(
+        &self,
+        turn: &mut CallTurn,
+        installation: &Installation,
+        stop: &StopSignal,
+    ) -> Result<CallOutcome, Fault> {
+        let acquire = async {
+            if turn.0.is_none() {
+                turn.0 = Some(TURN.acquire().await.expect("the semaphore is never closed"));
+            }
+            PROCESSES.acquire().await
+        };
+        let _process = tokio::select! {
             biased;
             () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
-            permits = async { (TURN.acquire().await, PROCESSES.acquire().await) } => permits,
+            permit = acquire => permit,
         };
         let mut call = Box::pin(self.run_now(installation, stop));
         if let Ok(outcome) = timeout(TURN_TIME_MAX, &mut call).await {
             return outcome;
         }
-        drop(turn);
+        turn.0 = None;
         call.await
     }
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::invocation::{ACTION_REMEDY, CallMode, Invocation, differences_text};
 use super::paths::{PathVersions, planned_change};
-use super::resident::ModuleResult;
+use super::resident::{CallTurn, ModuleResult};
 use crate::system::blocking::run_blocking;
 use crate::system::watches::polls;
 
@@ -112,7 +112,7 @@ impl Resource for AnsibleTask {
             (Purpose::PlanWithoutGuards, None) if !trusted_calls().contains(&self.invocation.digest()) => {
                 return Ok(CheckResult::Unknown("its module was not asked, because that counts as a guard".to_owned()));
             }
-            _ => self.check_module(&StopSignal::never()).await,
+            _ => self.check_module(&mut CallTurn::default(), &StopSignal::never()).await,
         };
         self.history().planned_fault = result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
         let result = match (result, earlier_change) {
@@ -134,14 +134,16 @@ impl Resource for AnsibleTask {
 
     async fn apply(&self, _: ModuleDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let _locks = self.invocation.lock(&context.stop).await?;
+        // The check follows at once: a write in between would look like a module that never settles.
+        let mut turn = CallTurn::default();
         let attempts = if self.history().last_right.is_some() { ATTEMPTS_MAX } else { 1 };
         let mut applied = Applied::Unchanged;
         for _ in 0..attempts {
-            let result = self.invocation.call(CallMode::Change, &context.stop).await?;
+            let result = self.invocation.call(&mut turn, CallMode::Change, &context.stop).await?;
             if result.changed {
                 applied = Applied::changed(format!("ran {}{}", self.invocation.module, differences_text(&result)));
             }
-            if !self.check_module(&context.stop).await?.changed {
+            if !self.check_module(&mut turn, &context.stop).await?.changed {
                 return Ok(applied);
             }
         }
@@ -188,9 +190,9 @@ impl AnsibleTask {
         }
     }
 
-    async fn check_module(&self, stop: &StopSignal) -> Result<ModuleResult, Fault> {
+    async fn check_module(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<ModuleResult, Fault> {
         let versions = self.path_versions().await?;
-        let result = self.invocation.call(CallMode::Check, stop).await?;
+        let result = self.invocation.call(turn, CallMode::Check, stop).await?;
         if !result.changed {
             *self.history() = CallHistory { last_right: Some((Instant::now(), versions)), ..CallHistory::default() };
         }

@@ -1,6 +1,4 @@
 # The settings that most Debian servers get first.
-graph: base-system
-
 resources:
   pkg:
   - name: locales

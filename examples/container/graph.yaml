@@ -1,6 +1,4 @@
 # A web server in a container, as a service of systemd.
-graph: container
-
 resources:
   pkg:
   - name: podman

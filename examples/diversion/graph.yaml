@@ -1,6 +1,4 @@
 # Replaces a file of a package, so that upgrades leave it alone.
-graph: diversion
-
 resources:
   diversion:
   - name: issue

@@ -1,12 +1,11 @@
 # A web server in a container of Docker.
-graph: docker
-
 resources:
   pkg:
   - name: docker.io
     state: installed
-  # Leave this out on Debian 12, where docker.io has the client too.
+  # On Debian 12, docker.io has the client too.
   - name: docker-cli
+    when: facts.os.major >= 13
     state: installed
 
   svc:

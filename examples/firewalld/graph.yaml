@@ -1,6 +1,4 @@
 # A firewall for a web server, with firewalld. Entries without a zone are for the default zone.
-graph: firewalld
-
 resources:
   pkg:
   - name: firewalld

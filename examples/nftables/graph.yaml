@@ -1,6 +1,4 @@
 # A firewall for a web server. It drops every incoming connection that is not listed.
-graph: nftables
-
 resources:
   pkg:
   - name: nftables

@@ -1,7 +1,5 @@
 # A firewall for a web server, with ufw. No order is written: the rules come after the package, and the firewall
 # is enabled after all rules.
-graph: ufw
-
 resources:
   pkg:
   - name: ufw

@@ -25,7 +25,7 @@ parameters:
     key: true
   key:
     type: path
-    doc: The private key, in PEM format.
+    doc: The private key, in PEM format. Each certificate needs its own.
     required: true
     compare: script
   domains:

@@ -51,6 +51,7 @@ needs:
   units: [firewalld.service]
 writes: [/etc/firewalld/zones/]
 watch:
+  paths: [/etc/firewalld/zones/]
   units: [firewalld.service]
   command: busctl monitor --json=short --match=type=signal,path_namespace=/org/fedoraproject/FirewallD1
 serial: true

@@ -24,7 +24,7 @@ parameters:
     default: present
   default:
     type: boolean
-    doc: Whether it is `LANG` in /etc/default/locale, for new logins. Set it for only one locale of a host.
+    doc: Whether it is `LANG` in /etc/default/locale, for new logins. `LC_ALL` and other `LC_` lines there stay, and win. Set it for only one locale of a host.
 needs:
   programs: [locale-gen]
 writes: [/etc/locale.gen, /etc/default/locale, /etc/locale.conf, /usr/lib/locale/locale-archive]

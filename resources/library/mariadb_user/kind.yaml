@@ -7,10 +7,12 @@ notes: |
 
   `grants` only adds. An account loses rights only by `revoked` or `state: absent`. Both lists have entries such as
   `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`. An underscore in a name is no wildcard. `revoked`
-  fails if a wider grant gives the right, and does not cover narrower grants or roles.
+  fails if a wider grant gives the right, and does not cover narrower grants or roles. A grant on a database hides one on a pattern
+  such as `shop%`, so the rights of that pattern are granted on the database too.
 
   The server gets only the hash of a password, for `mysql_native_password`. A login by `unix_socket` beside it stays, and
   an account with another method is an error. A new account without a password is only for the system user of its name.
+  A lock or an expired password is not compared, and stays.
 
   The server reports no events, so it is asked every minute, and when `password_file` changes.
 example: |
@@ -42,7 +44,7 @@ parameters:
     default: exists
   password:
     type: secret
-    doc: The password in plain text, in one line.
+    doc: The password in plain text, in one line. A hash is refused.
   password_file:
     type: path
     doc: A file on the host with the password, instead of `password`. A newline at its end is ignored.

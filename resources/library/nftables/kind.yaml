@@ -13,7 +13,8 @@ notes: |
   At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
   which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
 
-  When a deploy goes back, a table that it has added is deleted. Changed rules come back only if the earlier version declares them.
+  Before a table is changed or deleted, it is copied to /var/backups/mgmt-nftables, under the version that the plan shows. A copy stays
+  for at least 30 days. A deploy that goes back loads it again, so rules that were made by hand come back too.
 example: |
   resources:
     nftables:
@@ -41,7 +42,7 @@ parameters:
   rules:
     type: text
     doc: The chains, sets and other objects, as between the braces of a table. Needed to load the table.
-    compare: script
+    compare: never   # `state` tells a difference, with the version that going back needs
   state:
     type: [present, absent]
     doc: With `absent`, the table is deleted and no longer loaded at boot.
@@ -54,6 +55,7 @@ owns:
 - /etc/systemd/system/mgmt-nftables-${p_family}-${p_table}.service
 - /etc/systemd/system/sysinit.target.wants/mgmt-nftables-${p_family}-${p_table}.service
 - /etc/systemd/system/nftables.service.wants/mgmt-nftables-${p_family}-${p_table}.service
+writes: ['/var/backups/mgmt-nftables/${p_family}-${p_table}/']
 watch:
   paths:
   - /etc/nftables/mgmt-${p_family}-${p_table}.nft

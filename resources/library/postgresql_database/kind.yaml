@@ -5,7 +5,8 @@ notes: |
   managed. It waits for the `postgresql_user` that is its owner.
 
   Only `state: absent` drops a database, and that fails while a client is connected. Extensions are never dropped. The
-  encoding and locale of a database cannot change, so a difference is an error.
+  encoding and locale of a database cannot change, so a difference is an error. The server may see a new locale only after a
+  restart, and a reload is not enough.
 
   The server reports no events, so it is asked every minute. A database that was dropped comes back empty: use
   `mgmt pause` while you restore one.

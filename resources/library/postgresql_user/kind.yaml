@@ -8,6 +8,9 @@ notes: |
   The password is compared with the stored hash, SCRAM or MD5, without a login. It is in no statement, so the server
   does not log it. A password that changes under Unicode normalization (NFKC) never compares as equal.
 
+  `VALID UNTIL`, `INHERIT` and pg_hba.conf are not compared. So a role counts as right although its password has expired, or
+  although it does not inherit from a role in `member_of`.
+
   The server reports no events, so it is asked every minute, and when `password_file` changes.
 example: |
   resources:
@@ -35,7 +38,7 @@ parameters:
     default: exists
   password:
     type: secret
-    doc: The password in plain text, in one line.
+    doc: The password in plain text, in one line. A hash is refused.
   password_file:
     type: path
     doc: A file on the host with the password, instead of `password`. A newline at its end is ignored.
@@ -57,7 +60,7 @@ parameters:
     doc: Whether it may copy the whole server, as a standby or a backup does.
   member_of:
     type: set
-    doc: Roles whose rights it gets. It stays in its other roles. Use `after` for a role that the graph creates.
+    doc: Roles of which it is a member. It stays in its other roles. Use `after` for a role that the graph creates.
     match: '[ -~]{1,63}'
     compare: subset
   not_member_of:

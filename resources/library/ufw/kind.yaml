@@ -9,6 +9,9 @@ notes: |
   With iptables-legacy, the kernel sends no events, and the next poll finds the damage.
 
   Rules of other programs in the built-in chains stay. The contents of before.rules and after.rules are not compared.
+
+  When a deploy goes back, a firewall that was stopped, or open by `iptables -P INPUT ACCEPT`, is so again. Other damage stays
+  repaired, and the deploy names it as not restored.
 example: |
   resources:
     ufw_rule:

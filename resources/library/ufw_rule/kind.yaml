@@ -6,12 +6,17 @@ notes: |
 
   In ufw the first matching rule decides, so mgmt puts the more specific rule first: the one with the smaller `from` network, then
   with the smaller `to` network, with an interface, with fewer ports, with one protocol. So a `deny` for one network comes before an
-  `allow` for all. A rule is moved up if a less specific one with another action hides it.
+  `allow` for all. A rule is moved up if a less specific one with another action hides it. A new or changed rule does not
+  overrule a more specific one of the host, such as a ban: if their order leaves no place for it, the resource fails and names them.
 
   `absent` deletes the rule. If another rule still opens the port to the same addresses, such as a range of ports, the resource fails
   and names it. Rules for other addresses do not count. To close a port in spite of wider rules, use `deny`.
 
-  This kind keeps the saved rules. Add a resource of the kind `ufw`, which keeps them loaded.
+  This kind keeps the saved rules. Add a resource of the kind `ufw`, which keeps them loaded. At a change, ufw may drop rules that
+  `iptables` has put into its chains.
+
+  When a deploy goes back, each rule gets its earlier action and place. A deleted one comes back without its comment, and with
+  the port in place of a profile.
 example: |
   resources:
     ufw_rule:
@@ -22,7 +27,7 @@ example: |
 parameters:
   port:
     type: text
-    doc: The destination port, a range such as `6000:6007`, several of these with commas, or `any`.
+    doc: The number of the destination port, a range such as `6000:6007`, several of these with commas, or `any`. For `53/udp`, use `protocol`.
     required: true
     key: true
     match: 'any|[1-9][0-9]{0,4}(:[1-9][0-9]{0,4})?(,[1-9][0-9]{0,4}(:[1-9][0-9]{0,4})?)*'
@@ -59,10 +64,11 @@ parameters:
     default: allow
   comment:
     type: text
-    doc: Shown by `ufw status`. It is written together with the rule, and not compared.
+    doc: Shown by `ufw status`. It is written together with a rule that has none, and not compared. ufw allows no apostrophe.
+    match: '[^''\n]*'
     compare: never
 needs:
-  programs: [ufw]
+  programs: [ufw, unshare]
   paths: [/etc/default/ufw]
 writes: [/etc/ufw/user.rules, /etc/ufw/user6.rules]
 watch:

@@ -10,6 +10,8 @@ notes: |
   changes or its package is removed, and not when the code behind it changes. mgmt records these in `.mgmt-sources` in
   the environment. Put a proxy, or an index with a password, into /etc/pip.conf.
 
+  An environment is neither created nor removed in a directory that has other entries than its own, such as a checkout.
+
   Python and pip run as the owner, also in checks. An environment of root is refused if another user can write to it, to
   `requirements` or to `wheels`, because that user could then run code as root.
 example: |
@@ -25,7 +27,7 @@ parameters:
     key: true
   state:
     type: [exists, absent]
-    doc: Whether a working environment exists. `absent` removes the directory with everything in it, if it has a pyvenv.cfg.
+    doc: Whether a working environment exists. `absent` removes the directory, if it has a pyvenv.cfg.
     default: exists
   packages:
     type: set

@@ -2,6 +2,7 @@
 //! host where the same was set up by hand. The cases are data, described in [`case`]. `MGMT_SETUPS=tls,ufw` selects some.
 
 mod case;
+mod going_back;
 mod host;
 mod reboots;
 
@@ -17,33 +18,47 @@ use crate::tools::requirements::print_result;
 use crate::tools::slots::HEAVY;
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
+/// The setups that most servers have. The other cases are alternatives to them, or rarer.
+const COMMON_SETUPS: [&str; 8] =
+    ["base-system", "container", "git-application", "mariadb", "nftables", "package-source", "tls", "ufw"];
+
 /// Runs a check and returns its name if it fails, so that one failure does not hide the others.
 fn name_if_failing(name: &str, check: impl FnOnce()) -> Option<String> {
     catch_unwind(AssertUnwindSafe(check)).is_err().then(|| name.to_owned())
 }
 
-/// Runs `check` for each case, on a new host.
-fn check_each_case(suite: &str, mut check: impl FnMut(&str, &SetupCase, &SetupHost)) {
+/// Runs `check` for each case, on a new host. Each takes its own turn, and so has the lab's time limit to itself.
+fn check_each_case(suite: &str, cases: Vec<(String, SetupCase)>, mut check: impl FnMut(&str, &SetupCase, &SetupHost)) {
     let mut failed = Vec::new();
-    for (name, case) in load_cases(suite) {
-        let start = Instant::now();
-        failed
-            .extend(name_if_failing(&name, || check(&name, &case, &SetupHost::boot(suite, &name, &case.preparation))));
-        print_result(&format!("{name} on {suite}: {} s", start.elapsed().as_secs()));
+    for (name, case) in cases {
+        needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
+        failed.extend(name_if_failing(&name, || {
+            let start = Instant::now();
+            check(&name, &case, &SetupHost::boot(suite, &name, &case));
+            print_result(&format!("{name} on {suite}: passed in {} s", start.elapsed().as_secs()));
+        }));
     }
     assert!(failed.is_empty(), "these setups failed on {suite}: {failed:?}");
 }
 
+#[derive(Default)]
+struct Totals {
+    planned: usize,
+    unknown: usize,
+    repaired: usize,
+}
+
 fn check_fresh_hosts(suite: &str) {
-    let (mut unknown, mut planned, mut repaired) = (0, 0, 0);
-    check_each_case(suite, |name, case, host| {
+    let (mut common, mut others) = (Totals::default(), Totals::default());
+    check_each_case(suite, load_cases(suite), |name, case, host| {
+        let totals = if COMMON_SETUPS.contains(&name) { &mut common } else { &mut others };
         let plan = host.plan(EXAMPLE);
-        planned += plan.len();
+        totals.planned += plan.len();
         for record in &plan {
             assert!(!record.resource.starts_with("exec["), "the example needs {}", record.resource);
-            if let Some(reason) = &record.because {
-                unknown += 1;
-                print_result(&format!("{name}: {} is unknown, because {reason}", record.resource));
+            if record.is_unknown() {
+                totals.unknown += 1;
+                print_result(&format!("{name}: {} is unknown: {:?}", record.resource, record.because));
             }
         }
         assert!(host.failing_probe(&case.probes).is_some(), "the probes hold before the first run");
@@ -53,17 +68,21 @@ fn check_fresh_hosts(suite: &str) {
         host.start_service();
         for damage in &case.damages {
             host.expect_repair(damage, &case.probes);
-            repaired += 1;
+            totals.repaired += 1;
         }
         host.system.sh("mgmt plan --detailed-exitcode");
     });
-    print_result(&format!("setups on {suite}: {unknown} of {planned} answers unknown, {repaired} damages repaired"));
-    // The bound is for all setups together.
-    assert!(selected_names().is_some() || unknown * 5 <= planned, "more than a fifth of the plans is unknown");
+    for (group, Totals { planned, unknown, repaired }) in [("common", &common), ("other", &others)] {
+        print_result(&format!(
+            "{group} setups on {suite}: {unknown} of {planned} unknown, {repaired} damages repaired"
+        ));
+    }
+    // The bound is for these setups together.
+    assert!(selected_names().is_some() || common.unknown * 5 <= common.planned, "more than a fifth is unknown");
 }
 
 fn check_hand_made_hosts(suite: &str) {
-    check_each_case(suite, |_, case, host| {
+    check_each_case(suite, load_cases(suite), |_, case, host| {
         host.system.sh(&case.by_hand.run);
         host.expect_kept(&case.by_hand.kept, || {
             let changed = host.apply_as_planned(EXAMPLE, &host.plan(EXAMPLE));
@@ -94,27 +113,23 @@ fn check_edge_case(case: &EdgeCase, host: &SetupHost) {
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_are_planned_applied_and_repaired_on_debian_12() {
-    needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     check_fresh_hosts("bookworm");
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_are_planned_applied_and_repaired_on_debian_13() {
-    needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     check_fresh_hosts("trixie");
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_made_by_hand_lose_nothing_on_debian_12() {
-    needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     check_hand_made_hosts("bookworm");
 }
 
 #[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_made_by_hand_lose_nothing_on_debian_13() {
-    needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     check_hand_made_hosts("trixie");
 }

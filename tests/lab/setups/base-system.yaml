@@ -42,7 +42,7 @@ edge_cases:
   probes: [{run: timedatectl show --value -p Timezone; cat /etc/timezone, prints: "Asia/Tokyo\nAsia/Tokyo"}]
 - name: a misspelled zone
   resources: {timezone: [{zone: Europe/Olso}]}
-  fails: Europe/Olso
+  fails: Europe/Olso is not a time zone
   kept: [readlink /etc/localtime]
 - name: a region is no zone
   resources: {timezone: [{zone: Europe}]}
@@ -50,6 +50,7 @@ edge_cases:
 - name: the default locale is not removed
   resources: {locale: [{name: en_US.UTF-8, state: absent}]}
   fails: make another locale the default first
+  probes: &foreseen [{run: mgmt plan /srv/site 2>&1 | grep -o '1 would fail', prints: 1 would fail}]
   kept: [locale -a]
 - name: further locales keep the others
   resources: {locale: [{name: de_DE@euro}, {name: C.utf8, default: true}]}
@@ -75,8 +76,43 @@ edge_cases:
   before: echo script >/usr/local/bin/show
   resources: {alternative: [{name: show, path: /usr/bin/cat, link: /usr/local/bin/show}]}
   fails: is not a link
+  probes: *foreseen
   kept: [cat /usr/local/bin/show]
 - name: a new group
   before: rm /usr/local/bin/show
   resources: {alternative: [{name: show, path: /usr/bin/cat, link: /usr/local/bin/show}]}
   probes: [{run: echo text | /usr/local/bin/show, prints: text}]
+- name: two spellings of a locale that disagree
+  resources: {locale: [{name: de_DE.ISO-8859-1}, {name: de_DE.iso88591, state: absent}]}
+  fails: contradict
+- name: two default locales
+  resources: {locale: [{name: C.UTF-8, default: true}, {name: nb_NO, default: true}]}
+  fails: contradict
+- name: a plan names the change of the default
+  before: mgmt plan /srv/site | grep 'default is false'
+  resources: {locale: [{name: en_GB, default: true}]}
+- name: a zone file of unknown origin is kept
+  before: rm /etc/localtime; { cat /usr/share/zoneinfo/Asia/Tokyo; echo own; } >/etc/localtime
+  resources: {timezone: [{zone: Europe/Oslo}]}
+  probes: [{run: tail -n 1 /etc/localtime.~1~, prints: own}]
+failed_deploys:
+- name: a linked zone and an automatic choice
+  before: apt-get install -qq vim-tiny; ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime; echo Asia/Tokyo >/etc/timezone
+  resources: &settings
+    timezone: [{name: zone, zone: Europe/Oslo}]
+    alternative: [{name: editor, path: /usr/bin/vim.tiny}]
+  restored: readlink /etc/localtime; cat /etc/timezone; update-alternatives --query editor
+- name: a copied zone and a choice by ln
+  before: |
+    cp --remove-destination /usr/share/zoneinfo/Asia/Kolkata /etc/localtime
+    update-alternatives --install /usr/bin/editor editor /usr/bin/tee 1; ln -sf /usr/bin/tee /etc/alternatives/editor
+  resources: *settings
+  restored: env -u TZ date -d @0; readlink -f /usr/bin/editor
+- name: no zone and a choice without its link
+  before: update-alternatives --set editor /usr/bin/vim.tiny; rm /etc/localtime /usr/bin/editor
+  resources: *settings
+  restored: env -u TZ date -d @0; update-alternatives --query editor
+- name: programs that the version has registered
+  resources:
+    alternative: [{name: editor, path: /usr/bin/cat, link: /usr/bin/editor}, {name: show, path: /usr/bin/cat, link: /usr/local/bin/show}]
+  restored: update-alternatives --query editor; update-alternatives --get-selections; ls /usr/local/bin

@@ -1,5 +1,6 @@
 //! The format of a case: `NAME.yaml` in this folder tests `examples/NAME`. All commands are shell lines on the host.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -10,6 +11,8 @@ use serde::Deserialize;
 pub(super) struct SetupCase {
     /// The only release on which the example works, such as `trixie`.
     pub(super) only_on: Option<String>,
+    /// A script of the lab that fills a directory on this machine. The host gets a copy as `/srv/made`.
+    pub(super) files_from: Option<String>,
     /// Runs first on every host. It stands in for the network, and may edit the copy of the example in `/srv/site`.
     #[serde(default)]
     pub(super) preparation: String,
@@ -20,6 +23,9 @@ pub(super) struct SetupCase {
     /// They run in order on the hand-made host, which has the packages by then.
     #[serde(default)]
     pub(super) edge_cases: Vec<EdgeCase>,
+    /// They run in order on a host of their own.
+    #[serde(default)]
+    pub(super) failed_deploys: Vec<FailedDeploy>,
 }
 
 /// Asks the managed tool, and not mgmt.
@@ -77,6 +83,21 @@ pub(super) struct EdgeCase {
     pub(super) kept: Vec<String>,
     #[serde(default)]
     pub(super) probes: Vec<Probe>,
+}
+
+/// A version that fails after these resources are applied. The version before it manages nothing.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FailedDeploy {
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) before: String,
+    /// By kind. Each needs a name.
+    pub(super) resources: BTreeMap<String, Vec<serde_json::Value>>,
+    /// A command whose output the version changes, and going back restores.
+    pub(super) restored: String,
+    /// What the deploy must name as not restored. Without it, it must name nothing.
+    pub(super) not_restored: Option<String>,
 }
 
 /// The names in `MGMT_SETUPS`, if only some cases are to run.

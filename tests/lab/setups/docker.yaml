@@ -1,4 +1,3 @@
-only_on: trixie
 preparation: |
   # The root of a test host is an overlay.
   mkdir -p /etc/docker
@@ -41,7 +40,7 @@ damages:
 - run: docker rm --force web; docker image prune --all --force
 by_hand:
   run: |
-    apt-get install -qq --no-install-recommends docker.io docker-cli
+    apt-get install -qq --no-install-recommends docker.io $(apt-cache pkgnames docker-cli)
     systemctl start docker
     mkdir -p /srv/www; echo hello >/srv/www/index.html
     docker run -d --name web --restart always -p 0.0.0.0:8080:80/tcp -e TZ=UTC -e MORE=1 \

@@ -1,19 +1,3 @@
-preparation: |
-  # `reachable FROM PORT...` prints the ports at which a client gets through. No server listens, so it is refused there.
-  cat >/usr/local/bin/reachable <<'END'
-  #!/bin/sh -e
-  from=$1; shift
-  if [ ! -e /run/netns/$from ]; then
-    ip netns add $from
-    ip link add $from up type veth peer name wire netns $from
-    ip route add $from dev $from
-    printf 'link set wire up\naddr add %s dev wire\nroute add default dev wire\n' $from | ip -n $from -batch -
-  fi
-  for port; do
-    ip netns exec $from curl -sv --connect-timeout 1 192.0.2.1:$port 2>&1 | grep -q 'Connection refused' && echo $port &
-  done | sort -n | xargs
-  END
-  chmod +x /usr/local/bin/reachable
 probes:
 - {run: reachable 198.51.100.7 23 80 5432 8080, prints: 80 5432}
 - {run: reachable 203.0.113.7 80 5432, prints: '80'}
@@ -59,3 +43,38 @@ edge_cases:
 - name: two entries in one resource
   resources: {firewalld_rule: [{service: http, port: 81/tcp}]}
   fails: give exactly one
+- name: a network that another zone has in another spelling
+  before: firewall-cmd --zone=drop --add-source=203.0.113.0/255.255.255.0
+  resources: {firewalld_rule: [{zone: internal, source: 203.0.113.0/24}]}
+  fails: the zone drop has 203.0.113.0/255.255.255.0
+  kept: [firewall-cmd --get-active-zones]
+- name: a plan finds a misspelled service
+  before: mgmt plan /srv/site 2>&1 | grep '1 would fail'
+  resources: {firewalld_rule: [{service: htps}]}
+  fails: INVALID_SERVICE
+- name: two spellings of a zone that disagree
+  resources: {firewalld_rule: [{port: 82/tcp}, {zone: public, port: 82/tcp, state: absent}]}
+  fails: contradict
+failed_deploys:
+- name: entries of one configuration, and a port that a service opens
+  before: |
+    apt-get install -qq --no-install-recommends firewalld nftables netbase
+    sed -i 's/^NftablesTableOwner=.*/NftablesTableOwner=no/' /etc/firewalld/firewalld.conf
+    systemctl restart firewalld; until firewall-cmd --state; do systemctl is-active firewalld; done
+    firewall-cmd --add-service=http; firewall-cmd --permanent --add-source=203.0.113.0/24
+  resources:
+    firewalld_rule: [{name: web, service: http}, {name: office, source: 203.0.113.0/24, state: absent}, {name: ssh, port: 22/tcp}]
+  restored: &state |
+    reachable 198.51.100.7 22 23 80
+    for scope in '' --permanent; do firewall-cmd $scope --list-all | xargs -n 1 | sort | xargs; done
+- name: parts of ranges
+  before: firewall-cmd --add-port=8000-8100/tcp --add-port=9050/tcp; firewall-cmd --runtime-to-permanent
+  resources:
+    firewalld_rule: [{name: closed, port: 8050-8200/tcp, state: absent}, {name: opened, port: 9000-9100/tcp}]
+  # The range comes back in two pieces.
+  restored: |
+    for scope in '' --permanent; do firewall-cmd $scope $(printf -- '--query-port=%s/tcp ' 8049 8050 8100 8101 9049 9050 9051); done
+- name: a flushed table
+  before: firewall-cmd --reload; nft delete table inet firewalld
+  resources: {firewalld_rule: [{name: new, port: 81/tcp}]}
+  restored: *state

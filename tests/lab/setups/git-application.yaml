@@ -110,3 +110,19 @@ edge_cases:
     venv: [{path: /opt/tools, packages: [extra], wheels: /srv/moved}]
   probes:
   - {run: /opt/tools/bin/pip freeze, prints: extra==1.0}
+- name: an environment with other files is not removed
+  before: echo 7 >/opt/tools/orders
+  resources:
+    venv: [{path: /opt/tools, state: absent}]
+  fails: /opt/tools/orders
+  kept: [ls -R /opt/tools | cksum]
+- name: a checkout does not become an environment
+  resources:
+    venv: [{path: /srv/shop/code}]
+  fails: a directory of its own
+  kept: [ls -A /srv/shop/code]
+- name: a copied environment does not count as working
+  before: cp -a /opt/tools /opt/copy
+  resources:
+    venv: [{path: /opt/copy}]
+  fails: copied or moved from /opt/tools

@@ -8,16 +8,17 @@ use std::time::Duration;
 use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_within};
 use serde::Deserialize;
 
-use super::case::{Damage, Probe, Trigger};
-use crate::tools::systemd_host::SystemdHost;
+use super::case::{Damage, Probe, SetupCase, Trigger};
+use crate::tools::systemd_host::{SystemdHost, script};
 
 pub(super) const EXAMPLE: &str = "/srv/site";
 
 /// All setups share one root for each release, because it takes minutes to make.
 const PACKAGES: &str = "curl iproute2 --offer ca-certificates git python3-venv mariadb-server postgresql nginx openssl \
-                        nftables ufw firewalld iptables locales tzdata kmod busybox-static nano vim-tiny";
-/// The podman of Debian 12 has no quadlets.
-const CONTAINER_PACKAGES: [&str; 4] = ["podman", "crun", "docker.io", "docker-cli"];
+                        nftables ufw firewalld iptables locales tzdata kmod busybox-static nano vim-tiny \
+                        openssh-client docker.io";
+/// The podman of Debian 12 has no quadlets, and its docker.io includes the client.
+const CONTAINER_PACKAGES: [&str; 3] = ["podman", "crun", "docker-cli"];
 
 /// Probes start clients of databases and firewalls, which would otherwise keep a core busy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,20 +40,35 @@ pub(super) struct ResourceRecord {
     pub(super) because: Option<String>,
 }
 
+impl ResourceRecord {
+    pub(super) fn is_unknown(&self) -> bool {
+        self.answer == "unknown"
+    }
+}
+
 pub(super) struct SetupHost {
     pub(super) system: SystemdHost,
 }
 
 impl SetupHost {
-    pub(super) fn boot(suite: &str, example: &str, preparation: &str) -> Self {
+    pub(super) fn boot(suite: &str, example: &str, case: &SetupCase) -> Self {
         let mut root: Vec<_> = [suite].into_iter().chain(PACKAGES.split(' ')).collect();
         if suite != "bookworm" {
             root.extend(CONTAINER_PACKAGES);
         }
         let system = SystemdHost::boot_release(&root);
-        let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(example);
-        assert!(Command::new("cp").arg("-rL").arg(example).arg(system.path(EXAMPLE)).status().unwrap().success());
-        system.sh(&format!("apt-get update -qq\n{preparation}"));
+        let copy = |from: &Path, to| {
+            assert!(Command::new("cp").arg("-rL").arg(from).arg(system.path(to)).status().unwrap().success());
+        };
+        let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+        copy(&project.join("examples").join(example), EXAMPLE);
+        copy(&project.join("tests/lab/setups/reachable"), "/usr/local/bin");
+        if let Some(maker) = &case.files_from {
+            let files = tempfile::tempdir().unwrap();
+            script(maker, &[files.path().to_str().unwrap()]);
+            copy(files.path(), "/srv/made");
+        }
+        system.sh(&format!("apt-get update -qq\n{}", case.preparation));
         Self { system }
     }
 
@@ -72,7 +88,7 @@ impl SetupHost {
             records.filter(|record| record.answer == "changed").map(|record| record.resource).collect()
         };
         let changed = apply();
-        for ResourceRecord { resource, answer, .. } in plan.iter().filter(|record| record.answer != "unknown") {
+        for ResourceRecord { resource, answer, .. } in plan.iter().filter(|record| !record.is_unknown()) {
             let truth = if changed.contains(resource) { "would change" } else { "ok" };
             assert_eq!(answer, truth, "the plan of {resource} was false");
         }

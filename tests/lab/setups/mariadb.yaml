@@ -127,3 +127,9 @@ edge_cases:
     password: [{path: /srv/link, mode: '0644'}]
   fails: not a regular file
   kept: [stat -c %a /srv/empty]
+- name: a hash does not become the password
+  before: mariadb -Ne "SELECT password FROM mysql.user WHERE user = 'shop'" >/srv/hash
+  resources:
+    mariadb_user: [{user: shop, password_file: /srv/hash}]
+  fails: is a hash
+  kept: [*rights]

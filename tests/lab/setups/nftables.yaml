@@ -1,19 +1,3 @@
-preparation: |
-  # `reachable FROM PORT...` prints the ports at which a client gets through. No server listens, so it is refused there.
-  cat >/usr/local/bin/reachable <<'END'
-  #!/bin/sh -e
-  from=$1; shift
-  if [ ! -e /run/netns/$from ]; then
-    ip netns add $from
-    ip link add $from up type veth peer name wire netns $from
-    ip route add $from dev $from
-    printf 'link set wire up\naddr add %s dev wire\nroute add default dev wire\n' $from | ip -n $from -batch -
-  fi
-  for port; do
-    ip netns exec $from curl -sv --connect-timeout 1 192.0.2.1:$port 2>&1 | grep -q 'Connection refused' && echo $port &
-  done | sort -n | xargs
-  END
-  chmod +x /usr/local/bin/reachable
 probes:
 - {run: reachable 198.51.100.7 22 23 80 5432, prints: 22 80 5432}
 - {run: reachable 203.0.113.7 22 5432, prints: '22'}
@@ -60,6 +44,9 @@ edge_cases:
   resources: {nftables: [{table: filter, rules: 'chain input { tcp dport 99999 accept; }'}]}
   fails: Service out of range
   kept: [nft -s -a list ruleset, cat /etc/nftables/*.nft]
+- name: a whole file as rules
+  resources: {nftables: [{table: filter, rules: 'table inet filter { chain input { }; }'}]}
+  fails: give only what is between the braces
 - name: a table without rules is neither emptied nor created
   resources: {nftables: [{table: filter}, {table: other}]}
   fails: has no rules
@@ -109,8 +96,44 @@ edge_cases:
   - {run: reachable 203.0.113.7 22, prints: ''}
   - {run: reachable 198.51.100.7 22, prints: '22'}
   - {run: mgmt plan --detailed-exitcode /srv/site >/dev/null 2>&1 && echo no drift, prints: no drift}
+- name: a plan names what is deleted, and a copy keeps it
+  before: nft add chain inet filter hand; mgmt plan /srv/site | grep 'add chain new, .*delete chain hand, .*replace chain input'
+  resources: {nftables: [{table: filter, rules: "chain input { }\nchain new { }"}]}
+  probes: [{run: grep -rh hand /var/backups/mgmt-nftables, prints: 'chain hand {'}]
 - name: absent deletes one table
   resources: {nftables: [{table: filter, state: absent}]}
   probes:
   - {run: nft list tables, prints: table inet f2b-table}
   - {run: find /etc/nftables /etc/systemd -name 'mgmt-*filter*', prints: ''}
+failed_deploys:
+- name: a new table
+  before: apt-get install -qq --no-install-recommends nftables
+  resources: &closed
+    nftables: [{name: firewall, table: filter, rules: 'chain input { type filter hook input priority 0; policy drop; iif lo accept; }'}]
+  restored: &state |
+    reachable 198.51.100.7 22 23; nft --stateless list ruleset
+    find /etc/nftables* /etc/systemd -name 'mgmt-*filter*' -exec cksum {} + | sort
+- name: a table that was made by hand
+  before: |
+    nft -f - <<END
+    table inet filter {
+      set banned { type ipv4_addr; flags timeout; elements = { 203.0.113.99 timeout 1h }; }
+      chain input { type filter hook input priority 0; ip saddr @banned counter drop; tcp dport 23 drop comment "it's old"; }
+    }
+    END
+  resources: *closed
+  restored: *state
+- name: a dormant table
+  before: nft 'add table inet filter { flags dormant; }'
+  resources: *closed
+  restored: *state
+- name: a table of mgmt that the version deletes
+  before: |
+    echo 'resources: {nftables: [{table: filter, rules: "chain input { type filter hook input priority 0; tcp dport 22 drop; }"}]}' >/srv/site/graph.old
+    mgmt apply /srv/site/graph.old; rm /srv/site/graph.old
+  resources: {nftables: [{name: firewall, table: filter, state: absent}]}
+  restored: *state
+- name: a table that is saved and not loaded
+  before: nft flush ruleset
+  resources: *closed
+  restored: *state

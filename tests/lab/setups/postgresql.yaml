@@ -103,3 +103,13 @@ edge_cases:
   probes:
   - run: sql -c "SELECT datname, to_regrole('old') FROM pg_database WHERE datname ILIKE 'shop'"
     prints: shop|
+- name: a hash does not become the password
+  before: sql -c "SELECT rolpassword FROM pg_authid WHERE rolname = 'shop'" >/srv/hash
+  resources:
+    postgresql_user: [{name: shop, password_file: /srv/hash}, {name: long, password: md5a3556571e93b0d20722ba62be61e8c2d}]
+  fails: is a hash
+  kept: [*rights]
+- name: a locale that the server does not know
+  resources:
+    postgresql_database: [{name: german, locale: de_DE.UTF-8}]
+  fails: and then restart the server

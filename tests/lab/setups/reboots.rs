@@ -24,7 +24,7 @@ const MACHINE_NEEDS: &[Requirement] = &[Requirement::Program("mke2fs", "e2fsprog
 fn firewalls_and_containers_come_back_after_a_reboot() {
     needs!(HEAVY.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
     for (name, case) in load_cases("trixie").iter().filter(|(name, _)| REBOOTED_SETUPS.contains(&name.as_str())) {
-        let host = SetupHost::boot("trixie", name, &case.preparation);
+        let host = SetupHost::boot("trixie", name, case);
         host.system.sh(&format!("mgmt apply {EXAMPLE}"));
         if name == "nftables" {
             // The file of this service begins with `flush ruleset`.

@@ -1,19 +1,3 @@
-preparation: |
-  # `reachable FROM PORT...` prints the ports at which a client gets through. No server listens, so it is refused there.
-  cat >/usr/local/bin/reachable <<'END'
-  #!/bin/sh -e
-  from=$1; shift
-  if [ ! -e /run/netns/$from ]; then
-    ip netns add $from
-    ip link add $from up type veth peer name wire netns $from
-    ip route add $from dev $from
-    printf 'link set wire up\naddr add %s dev wire\nroute add default dev wire\n' $from | ip -n $from -batch -
-  fi
-  for port; do
-    ip netns exec $from curl -sv --connect-timeout 1 192.0.2.1:$port 2>&1 | grep -q 'Connection refused' && echo $port &
-  done | sort -n | xargs
-  END
-  chmod +x /usr/local/bin/reachable
 probes:
 - {run: reachable 198.51.100.7 22 23 443 5432 8080, prints: 22 443 5432}
 - {run: reachable 203.0.113.7 22 443, prints: ''}
@@ -91,3 +75,86 @@ edge_cases:
   resources: {ufw: [{state: enabled}], ufw_rule: [{port: 99999}]}
   fails: Bad port
   probes: [{run: ufw status, prints: 'Status: inactive'}]
+- name: two spellings of a rule that disagree
+  resources: {ufw_rule: [{port: '81,82', from: 198.51.100.0/24}, {port: '82,81', from: 198.51.100.9/24, action: deny}]}
+  fails: contradict
+- name: a rule that changes or moves keeps its comment and its logging
+  before: ufw allow log 83/tcp comment 'für * "us"'; ufw deny log 8090/tcp comment moved
+  resources: {ufw_rule: [{port: 83, action: limit}, {port: 8090, action: deny}]}
+  probes:
+  - run: ufw show added | grep -E '83|8090|8000'
+    prints: |
+      ufw deny log 8090/tcp comment 'moved'
+      ufw allow 8000:8100/tcp
+      ufw limit log 83/tcp comment 'für * "us"'
+- name: a comment that ufw would refuse
+  resources: {ufw_rule: [{port: 83, comment: "it's"}]}
+  fails: comment
+  kept: [ufw show added]
+- name: a rule does not start a firewall that was stopped
+  before: ufw --force enable; /lib/ufw/ufw-init stop
+  resources: {ufw_rule: [{port: 84}, {port: 83, action: absent}]}
+  kept: [iptables -S]
+  probes: [{run: "ufw show added | grep ' 8[34]/'", prints: ufw allow 84/tcp}]
+- name: a new rule lifts no ban and locks no network out
+  before: |
+    ufw --force reset; ufw allow 80,443/tcp; ufw allow 24/tcp; ufw deny 25/tcp
+    ufw deny from 203.0.113.7; ufw allow from 198.51.100.0/24; ufw --force enable
+  resources: {ufw_rule: [{port: 22}, {port: 23, action: deny}]}
+  kept: &exceptions [reachable 203.0.113.7 22 23 25 26 80, reachable 198.51.100.7 22 23 24]
+  probes: [{run: reachable 203.0.113.8 22 23 24 25, prints: 22 24}]
+- name: nor does a changed one
+  resources: {ufw_rule: [{port: 24, action: deny}, {port: 25}]}
+  kept: *exceptions
+  probes: [{run: reachable 203.0.113.8 22 23 24 25, prints: 22 25}]
+- name: a rule that could only work by lifting a ban
+  before: ufw prepend deny 26
+  resources: {ufw_rule: [{port: 26}]}
+  fails: before "deny 26 from 0.0.0.0/0" and after "deny any from 203.0.113.7"
+  kept: [ufw status]
+failed_deploys:
+- name: a new firewall
+  before: apt-get install -qq --no-install-recommends ufw
+  resources: &firewall
+    ufw_rule: [{name: ssh, port: 22}]
+    ufw: [{name: firewall, incoming: deny, routed: reject, logging: medium}]
+  restored: &state |
+    reachable 198.51.100.7 22 23 25 8080 8090; grep -h tuple /etc/ufw/user*.rules; ufw status verbose
+    grep -h ^[A-Z] /etc/default/ufw /etc/ufw/ufw.conf; systemctl is-enabled ufw
+- name: rules for one family, within a range, hidden and deleted
+  before: |
+    ufw allow from ::/0 to any port 22 proto tcp; ufw allow 8000:8100/tcp; ufw deny 8090/tcp comment hidden
+    ufw allow log 25/tcp; ufw deny from 198.51.100.0/24; ufw allow WWW comment web; ufw --force enable
+  resources:
+    ufw_rule:
+    - {name: family, port: 22}
+    - {name: range, port: 8080, action: deny}
+    - {name: hidden, port: 8090, action: deny}
+    - {name: logged, port: 25, action: absent}
+    - {name: last, port: any, protocol: any, from: 198.51.100.0/24, action: absent}
+    - {name: profile, port: 80, action: limit}
+  restored: *state
+- name: a firewall that the version disables
+  resources: {ufw: [{name: firewall, state: disabled}]}
+  restored: *state
+- name: a stopped firewall
+  before: ufw delete deny from 198.51.100.0/24; /lib/ufw/ufw-init stop
+  resources: *firewall
+  restored: *state
+- name: a firewall that was opened by hand
+  before: ufw reload; iptables -P INPUT ACCEPT
+  resources: *firewall
+  restored: *state
+- name: a firewall without its unit
+  before: ufw reload; systemctl disable ufw
+  resources: *firewall
+  restored: *state
+- name: a firewall that is off after the next boot
+  before: systemctl enable ufw; sed -i s/^ENABLED=yes/ENABLED=no/ /etc/ufw/ufw.conf
+  resources: *firewall
+  restored: *state
+- name: other damage is named
+  before: ufw --force enable; ufw reload; iptables -F FORWARD
+  resources: *firewall
+  restored: *state
+  not_restored: was damaged

@@ -13,17 +13,10 @@ fn write_version(host: &SetupHost, resources: &serde_json::Value) {
 
 /// Makes the host a mesh of its own, with a good version that manages nothing.
 fn deploy_first_version(host: &SetupHost) {
-    host.system.write("/etc/mgmt/agent.yaml", "mesh: {new_cluster: true, listen: 192.0.2.1}\n");
-    host.system.write("/etc/mgmt/graph.d/site.yaml", "resources: {noop: [{name: first}]}\n");
-    host.system.sh("apt-get install -qq --no-install-recommends openssh-client; mgmt setup");
-    host.system.wait_until_right();
+    host.system.sh("apt-get install -qq --no-install-recommends openssh-client");
+    host.system.become_site();
     write_version(host, &json!({"noop": [{"name": "first"}]}));
-    host.system.sh(&format!(
-        r#"export HOME=/root; mkdir -p ~/.ssh; ssh-keygen -qt ed25519 -N '' -C anna -f ~/.ssh/id_ed25519
-        mgmt obey "$(mgmt deploy keys init prod --key ~/.ssh/id_ed25519.pub)"
-        until mgmt deploy status 2>&1 | grep -q '1 host'; do systemctl is-active mgmt; done
-        mgmt deploy {EXAMPLE}"#
-    ));
+    host.system.deploy_site("").expect_code(0);
 }
 
 fn check_failed_deploy(case: &FailedDeploy, host: &SetupHost) {
@@ -41,7 +34,7 @@ fn check_failed_deploy(case: &FailedDeploy, host: &SetupHost) {
 
     let state = || host.system.shell("sh /srv/state.sh 2>&1");
     let before = state();
-    let output = host.system.shell(&format!("HOME=/root mgmt deploy {EXAMPLE}"));
+    let output = host.system.deploy_site("").out;
     assert!(output.contains("went back to 1"), "{name}: {output}");
     assert!(host.system.read("/srv/during").is_some_and(|during| during != before), "{name}: no change: {output}");
     assert_eq!(state(), before, "{name}: {output}");

@@ -111,6 +111,14 @@ pub enum Mutant {
     GoodWithoutSecret,
     /// A host that joins with a token without labels loses its own.
     LabelsEndWithIdentity,
+    /// The etcd API answers a write with the revision that its host has reached afterwards.
+    WriteHeaderIsLater,
+    /// A watch of the etcd API ends an answer in the middle of a revision, and resumes after that revision.
+    RevisionSplit,
+    /// A watch of the etcd API leaves out the revision at which it starts.
+    StartRevisionSkipped,
+    /// The etcd API reports a lease as ended when the leader does not answer.
+    SilenceEndsLease,
 }
 
 impl Mutant {

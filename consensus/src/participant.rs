@@ -181,6 +181,16 @@ impl<G: Platform, M: StateMachine> Participant<G, M> {
         }
     }
 
+    /// The term of the last entry that it has applied. Unlike that of a candidate, all members reach it.
+    #[must_use]
+    pub fn applied_term(&self) -> u64 {
+        let applied = match self.role() {
+            ParticipantRole::Member(replica) => replica.applied_id(),
+            ParticipantRole::Attached(attachment) => attachment.state().meta.last_log_id,
+        };
+        applied.map_or(0, |id| id.leader_id.term)
+    }
+
     /// The term in which it is the leader; `None` if it is not.
     #[must_use]
     pub fn leading_term(&self) -> Option<u64> {

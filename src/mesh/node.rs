@@ -165,6 +165,8 @@ pub struct Node {
     pub store: Arc<StoreHandle>,
     /// A client of the replicated store.
     pub client: StoreClient,
+    /// The client for other programs on this host. They cannot take the sessions that the agent needs.
+    pub shared_client: StoreClient,
     /// Watches of the store on this host.
     pub watches: StoreWatches,
     /// This host in its cluster.
@@ -246,6 +248,7 @@ impl Node {
             host,
             replica,
             store: setup.store.clone(),
+            shared_client: client.with_more_sessions(),
             client,
             watches,
             role,

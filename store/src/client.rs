@@ -131,6 +131,30 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         self.inner.sessions.call(&self.inner.proposer, body, deadline).await
     }
 
+    /// As [`ReplicatedStoreClient::call`], but returns only when local reads include the command.
+    ///
+    /// # Errors
+    /// As [`ReplicatedStoreClient::call`].
+    pub async fn call_and_apply(
+        &self,
+        body: CommandBody,
+        limit: Duration,
+    ) -> Result<(Revision, CommandEffect), StoreCallError> {
+        let deadline = CallDeadline::after(&self.inner.proposer, limit);
+        let (revision, effect) = self.inner.sessions.call(&self.inner.proposer, body, deadline).await?;
+        if self.wait_for_revision(revision, deadline).await {
+            Ok((revision, effect))
+        } else {
+            Err(StoreCallError::Unknown)
+        }
+    }
+
+    /// This host's state.
+    #[must_use]
+    pub fn local_state(&self) -> &StoreHandle {
+        &self.inner.shared
+    }
+
     /// Writes a key of `k/`, or this host's entry of a map.
     ///
     /// # Errors

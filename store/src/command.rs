@@ -8,8 +8,12 @@
 //! how bytes are made.
 
 pub(crate) mod codec;
+pub(crate) mod entry_v1;
 pub(crate) mod outcome_v1;
+pub mod range_txn;
+mod range_v1;
 pub(crate) mod record_v1;
+mod relation;
 pub(crate) mod v1;
 
 use std::sync::Arc;
@@ -21,12 +25,13 @@ use mgmt_consensus::PeerId;
 use crate::model::event::{LeaseId, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_SHARES};
-use crate::model::outcome::{CommandOutcome, PeerRole, numbered};
+use crate::model::limits::{LEVEL_ATTACHED, LEVEL_DEPLOYS, LEVEL_RANGES, LEVEL_SHARES};
+use crate::model::outcome::{CommandOutcome, PeerRole};
 use crate::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use crate::model::revision::Revision;
 
 pub use codec::DecodeError;
+pub use relation::Relation;
 
 pub(crate) use record_v1::StoredRecord;
 
@@ -144,6 +149,10 @@ pub enum CommandBody {
     TokenGrant { id: Arc<str>, token: TokenRecord },
     /// Records that a host is absent, or that it is back. Only the leader sends it.
     PeerAbsent { host: HostName, absence: Option<PeerAbsence> },
+    /// Compares, reads and writes ranges of `k/` in one step.
+    RangeTxn(range_txn::RangeTxn),
+    /// Opens a lease for such transactions. Every host that may write all its keys can use, renew and end it.
+    SharedLeaseGrant { ttl_s: u32 },
 }
 
 impl CommandBody {
@@ -178,6 +187,7 @@ impl CommandBody {
             | Self::SessionClose { .. } => 0,
             Self::PeerJoin { .. } | Self::TokenGrant { .. } => LEVEL_SHARES,
             Self::PeerAbsent { .. } => LEVEL_ATTACHED,
+            Self::RangeTxn(_) | Self::SharedLeaseGrant { .. } => LEVEL_RANGES,
         }
     }
 
@@ -267,33 +277,6 @@ pub enum Test {
     Lease(Relation, u64),
     /// Whether it exists.
     Present(bool),
-}
-
-numbered! {
-    /// How the present number must compare to the given one.
-    Relation {
-        /// Equal.
-        Equal = 1 "=",
-        /// Not equal.
-        NotEqual = 2 "!=",
-        /// Less than the given one.
-        Less = 3 "<",
-        /// Greater than the given one.
-        Greater = 4 ">",
-    }
-}
-
-impl Relation {
-    /// Whether the comparison holds.
-    #[must_use]
-    pub fn holds(self, present: u64, given: u64) -> bool {
-        match self {
-            Self::Equal => present == given,
-            Self::NotEqual => present != given,
-            Self::Less => present < given,
-            Self::Greater => present > given,
-        }
-    }
 }
 
 /// One change of a transaction. Changes are applied in their order.

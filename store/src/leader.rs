@@ -188,8 +188,7 @@ impl LeaderService {
     /// The request does not enter the log.
     pub fn authorize(&self, from: &RaftMember, request: &[u8], time: LeaderTime) -> Result<Bytes, Rejected> {
         let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
-        let origin =
-            Origin { host, peer: from.peer, role: if from.is_relayed() { PeerRole::Agent } else { (self.role)(from) } };
+        let origin = Origin { host, peer: from.peer, role: self.role_of(from) };
         let at_ms = self.at_ms(time);
         let command = Command::attest(request, &origin, at_ms);
         let command = command.map_err(|refusal| Rejected::Refused(refusal.to_string()))?;
@@ -213,10 +212,30 @@ impl LeaderService {
     /// Renews a lease of a member, and returns whether it still existed. `None`: this member has not taken over the
     /// leases from the last leader yet.
     pub fn renew(&self, from: &RaftMember, lease: LeaseId, time: LeaderTime) -> Option<bool> {
-        let is_own =
-            self.shared.read(|keyspace| keyspace.lease(lease).is_some_and(|held| held.host.as_str() == from.host));
-        let mut presence = self.presence();
-        presence.leads().then(|| is_own && presence.renew(time.now_ms, lease))
+        let role = self.role_of(from);
+        let may_renew = self.shared.read(|keyspace| keyspace.may_renew(&from.host, role, lease));
+        self.tracker_with(lease, time).map(|mut tracker| may_renew && tracker.renew(time.now_ms, lease))
+    }
+
+    /// Milliseconds until a lease ends; 0 if it has. `None` as for [`LeaderService::renew`].
+    pub fn time_left_ms(&self, lease: LeaseId, time: LeaderTime) -> Option<u64> {
+        Some(self.tracker_with(lease, time)?.time_left_ms(time.now_ms, lease).unwrap_or(0))
+    }
+
+    /// The tracker while this member leads. It knows the lease even if that was granted after the last check.
+    fn tracker_with(&self, lease: LeaseId, time: LeaderTime) -> Option<MutexGuard<'_, LeaseTracker>> {
+        let mut tracker = Some(self.presence()).filter(|tracker| tracker.leads())?;
+        if tracker.time_left_ms(time.now_ms, lease).is_none()
+            && let Some(ttl_s) = self.shared.read(|keyspace| keyspace.lease(lease).map(|record| record.ttl_s))
+        {
+            tracker.grant(time.now_ms, lease, u64::from(ttl_s) * 1000);
+        }
+        Some(tracker)
+    }
+
+    /// A feeder could forge the sender of a request that it relays.
+    fn role_of(&self, from: &RaftMember) -> PeerRole {
+        if from.is_relayed() { PeerRole::Agent } else { (self.role)(from) }
     }
 
     /// The refusal that the state machine would return, as far as the leader can foresee it.

@@ -5,5 +5,6 @@ pub mod host;
 pub mod key;
 pub mod limits;
 pub mod outcome;
+pub mod range;
 pub mod record;
 pub mod revision;

@@ -224,7 +224,7 @@ type Map = BTreeMap<Key, KeyEntry>;
 
 /// Applies the events of one command to a map.
 fn apply_events(map: &mut Map, index: u64, events: &[KeyEvent]) {
-    for KeyEvent { revision, key, change } in events {
+    for KeyEvent { revision, key, change, .. } in events {
         assert_eq!(revision.0, index, "an event has the revision of its command");
         match change {
             KeyChange::Put(entry) => {

@@ -17,6 +17,8 @@ use crate::quic::throttled_log::ThrottledLog;
 
 /// State that all tasks of one transport share.
 pub(crate) struct QuicTransportInner {
+    /// Runs the connections, also those that a call from another runtime has opened. That one may be busy, or end.
+    pub(super) runtime: tokio::runtime::Handle,
     pub(super) quinn: quinn::Endpoint,
     pub(crate) cluster: ClusterId,
     pub(crate) me: PeerId,

@@ -161,6 +161,7 @@ impl QuicTransport {
             quiet: Mutex::default(),
             is_closed: AtomicBool::new(false),
             closed: Notify::new(),
+            runtime: tokio::runtime::Handle::current(),
         };
         let shared = Arc::new(shared);
         tokio::spawn(recheck_periodically(Arc::downgrade(&shared), endpoint.recheck()));
@@ -250,7 +251,7 @@ impl QuicTransportInner {
         }
         let made = Arc::new(PeerConnection::new(peer));
         peers.insert(peer, made.clone());
-        tokio::spawn(made.clone().maintain(self.clone()));
+        self.runtime.spawn(made.clone().maintain(self.clone()));
         Some(made)
     }
 }

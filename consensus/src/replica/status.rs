@@ -80,6 +80,10 @@ impl<G: Platform, M: StateMachine> Replica<G, M> {
         *self.0.applied.meta().last_membership.log_id()
     }
 
+    pub(crate) fn applied_id(&self) -> Option<crate::types::LogId> {
+        self.0.applied.meta().last_log_id
+    }
+
     /// Whether its disk is full.
     pub(crate) fn is_full(&self) -> bool {
         self.0.disk_full.load(Ordering::Relaxed)

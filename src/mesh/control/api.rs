@@ -282,7 +282,7 @@ impl MeshControl {
         );
         let store = Arc::new(pipe::PipeStore {
             watches,
-            client: node.client.with_more_sessions(),
+            client: node.shared_client.clone(),
             local_state: node.store.clone(),
             leader,
         });

@@ -69,7 +69,7 @@ impl ChangePage {
                 }),
                 None => KeyChange::Delete,
             };
-            Some(KeyEvent { revision: Revision(revision), key: Key::parse(&key).ok()?, change })
+            Some(KeyEvent { revision: Revision(revision), key: Key::parse(&key).ok()?, change, previous: None })
         };
         let position = WatchPosition { revision: Revision(self.revision), part: self.part };
         Some(WatchBatch { events: self.changes.into_iter().map(event).collect::<Option<_>>()?, position })

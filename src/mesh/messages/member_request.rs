@@ -35,7 +35,7 @@ const MEMBER_VIEWS_START: &[u8] = br#"{"v":2,"response":{"leader":{"seen":"#;
 pub enum MemberRequest {
     /// To the leader, about the members → [`MemberResponse::Leader`]
     Leader(LeaderRequest),
-    /// To the leader: renews a lease of the sender → [`MemberResponse::Lease`]
+    /// To the leader: renews a lease → [`MemberResponse::Lease`]
     RenewLease {
         /// The id of the lease.
         lease: u64,
@@ -44,6 +44,11 @@ pub enum MemberRequest {
     Ca(CaRequest),
     /// About the state of the host → [`MemberResponse::Query`]
     Query(PeerQuery),
+    /// To the leader → [`MemberResponse::LeaseTimeLeft`]
+    LeaseTimeLeft {
+        /// The id of the lease.
+        lease: u64,
+    },
 }
 
 /// The answer to a [`MemberRequest`].
@@ -56,6 +61,11 @@ pub enum MemberResponse {
     Lease {
         /// It is renewed.
         renewed: bool,
+    },
+    /// The time until a lease ends.
+    LeaseTimeLeft {
+        /// Milliseconds; 0 if it has ended.
+        ms: u64,
     },
     /// The answer to a CA request.
     Ca(CaResponse),

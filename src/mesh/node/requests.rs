@@ -46,13 +46,14 @@ impl MemberRequestRouter {
     async fn answer_request(&self, from: &RaftMember, request: MemberRequest, time: LeaderTime) -> MemberResponse {
         match request {
             MemberRequest::Leader(request) => MemberResponse::Leader(self.member_health.answer_request(from, request)),
-            MemberRequest::RenewLease { lease } => match self.leader_service.renew(from, LeaseId(lease), time) {
-                Some(renewed) => MemberResponse::Lease { renewed },
-                None => {
-                    let why = "this leader does not know the leases yet".to_owned();
-                    MemberResponse::Refused { why, kind: RejectionKind::TryAgain }
-                }
-            },
+            MemberRequest::RenewLease { lease } => {
+                let renewed = self.leader_service.renew(from, LeaseId(lease), time);
+                renewed.map_or_else(leases_unknown, |renewed| MemberResponse::Lease { renewed })
+            }
+            MemberRequest::LeaseTimeLeft { lease } => {
+                let time_left = self.leader_service.time_left_ms(LeaseId(lease), time);
+                time_left.map_or_else(leases_unknown, |ms| MemberResponse::LeaseTimeLeft { ms })
+            }
             MemberRequest::Ca(_) | MemberRequest::Query(_) if from.is_relayed() => {
                 MemberResponse::Refused { why: "this request cannot be relayed".to_owned(), kind: RejectionKind::Other }
             }
@@ -60,6 +61,13 @@ impl MemberRequestRouter {
             MemberRequest::Ca(request) => MemberResponse::Ca(self.ca_keys.request(from, request).await),
             MemberRequest::Query(query) => MemberResponse::Query(self.query_server.answer(from, query).await),
         }
+    }
+}
+
+fn leases_unknown() -> MemberResponse {
+    MemberResponse::Refused {
+        why: "this leader does not know the leases yet".to_owned(),
+        kind: RejectionKind::TryAgain,
     }
 }
 
@@ -222,7 +230,7 @@ mod tests {
             {"v":2,"response":{"refused":{"why":"this leader does not know the leases yet","kind":"try-again"}}}
             {"v":2,"response":{"query":{"noted":{}}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `status`, `standing`, `events`, `collected`, `farewell`, `digests`, `facts`, `fleet`, `changes` at line 1 column 38","kind":"malformed"}}}
-            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query` at line 1 column 29","kind":"malformed"}}}
+            {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `leader`, `renew-lease`, `ca`, `query`, `lease-time-left` at line 1 column 29","kind":"malformed"}}}
             {"v":2,"response":{"refused":{"why":"a message that this version of mgmt does not support: its version is 3, not 2 at line 1 column 6","kind":"malformed"}}}
             {"no":"the members are not checked yet"}
             {"no":"a message that this version of mgmt does not support: unknown variant `horoscope`, expected one of `health`, `may-leave`, `transfer`, `look` at line 1 column 12"}

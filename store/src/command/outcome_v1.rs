@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::codec::{DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_frame, open_frame};
+use crate::command::range_v1::TxnAnswerV1;
 use crate::model::event::LeaseId;
 use crate::model::outcome::{
     Clash, CommandEffect, CommandError, CommandOutcome, Denied, Large, Missing, PeerRole, Quota,
@@ -12,14 +13,15 @@ use crate::model::revision::Revision;
 
 const VERSION: u8 = 1;
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct OutcomeV1 {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OutcomeV1<'a> {
     revision: u64,
-    result: ResultV1,
+    #[serde(borrow)]
+    result: ResultV1<'a>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-enum ResultV1 {
+#[derive(Serialize, Deserialize)]
+enum ResultV1<'a> {
     Applied,
     Unchanged,
     Put(u64),
@@ -33,10 +35,11 @@ enum ResultV1 {
     TokenUsed(u8, bool),
     Session(u64),
     Refused(RefusalV1),
+    RangeTxn(#[serde(borrow)] TxnAnswerV1<'a>),
 }
 
 /// The numbers are those of the enumerations in `outcome`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 enum RefusalV1 {
     Malformed,
     NotAllowed(u8),
@@ -53,11 +56,11 @@ pub(super) fn encode(outcome: &CommandOutcome) -> Bytes {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<CommandOutcome, DecodeError> {
-    decode_bare::<OutcomeV1>(open_frame(StoreFrameKind::Outcome, VERSION, bytes)?)?.to_outcome()
+    decode_bare::<OutcomeV1<'_>>(open_frame(StoreFrameKind::Outcome, VERSION, bytes)?)?.to_outcome()
 }
 
-impl OutcomeV1 {
-    pub(crate) fn of(outcome: &CommandOutcome) -> Self {
+impl<'a> OutcomeV1<'a> {
+    pub(crate) fn of(outcome: &'a CommandOutcome) -> Self {
         let result = match &outcome.result {
             Ok(CommandEffect::Applied) => ResultV1::Applied,
             Ok(CommandEffect::Unchanged) => ResultV1::Unchanged,
@@ -71,6 +74,7 @@ impl OutcomeV1 {
             Ok(CommandEffect::Staged { count }) => ResultV1::Staged(*count),
             Ok(CommandEffect::TokenUsed { role, replace }) => ResultV1::TokenUsed(role.number(), *replace),
             Ok(CommandEffect::Session { session }) => ResultV1::Session(*session),
+            Ok(CommandEffect::RangeTxn(answer)) => ResultV1::RangeTxn(TxnAnswerV1::of(answer)),
             Err(refusal) => ResultV1::Refused(RefusalV1::of(*refusal)),
         };
         Self { revision: outcome.revision.0, result }
@@ -92,6 +96,7 @@ impl OutcomeV1 {
                 CommandEffect::TokenUsed { role: PeerRole::from_number(*role).ok_or(MALFORMED)?, replace: *replace }
             }
             ResultV1::Session(session) => CommandEffect::Session { session: *session },
+            ResultV1::RangeTxn(answer) => CommandEffect::RangeTxn(answer.to_answer()?.into()),
             ResultV1::Refused(refusal) => {
                 let refusal = refusal.to_refusal().ok_or(MALFORMED)?;
                 return Ok(CommandOutcome { revision: Revision(self.revision), result: Err(refusal) });

@@ -15,6 +15,8 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_bare, encode_frame,
     open_frame,
 };
+use crate::command::entry_v1::{to_key, to_lease};
+use crate::command::range_v1::RangeTxnV1;
 use crate::command::record_v1::{AbsenceV1, PeerV1, TokenV1, texts, to_host, to_texts};
 use crate::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Prefix, Relation, StoreRequest, Test, Txn,
@@ -76,7 +78,7 @@ impl StoreRequest {
 /// The version of all formats in this file.
 const VERSION: u8 = 1;
 /// Number of variants of [`BodyV1`].
-const BODIES: u32 = 27;
+const BODIES: u32 = 29;
 
 #[derive(Serialize, Deserialize)]
 struct CommandV1<'a> {
@@ -126,6 +128,8 @@ enum BodyV1<'a> {
     PeerJoin(&'a str, &'a str, PeerV1<'a>, BorrowedBytes<'a>),
     TokenGrant(&'a str, TokenV1<'a>),
     PeerAbsent(&'a str, Option<AbsenceV1>),
+    RangeTxn(RangeTxnV1<'a>),
+    SharedLeaseGrant(u32),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -286,6 +290,8 @@ fn body_to_v1(body: &CommandBody) -> BodyV1<'_> {
         CommandBody::Allow { hosts, prefix } => BodyV1::Allow(hosts, prefix),
         CommandBody::Disallow { hosts, prefix } => BodyV1::Disallow(hosts, prefix),
         CommandBody::FeatureLevel { level } => BodyV1::FeatureLevel(*level),
+        CommandBody::RangeTxn(txn) => BodyV1::RangeTxn(RangeTxnV1::of(txn)),
+        CommandBody::SharedLeaseGrant { ttl_s } => BodyV1::SharedLeaseGrant(*ttl_s),
         CommandBody::SessionOpen => BodyV1::SessionOpen,
         CommandBody::SessionClose { session } => BodyV1::SessionClose(*session),
         CommandBody::PeerJoin { token, host, peer, proof } => {
@@ -342,6 +348,8 @@ fn body_from_v1(body: BodyV1<'_>) -> Result<CommandBody, DecodeError> {
         BodyV1::Allow(hosts, prefix) => CommandBody::Allow { hosts: hosts.into(), prefix: prefix.into() },
         BodyV1::Disallow(hosts, prefix) => CommandBody::Disallow { hosts: hosts.into(), prefix: prefix.into() },
         BodyV1::FeatureLevel(level) => CommandBody::FeatureLevel { level },
+        BodyV1::RangeTxn(txn) => CommandBody::RangeTxn(txn.into_txn()?),
+        BodyV1::SharedLeaseGrant(ttl_s) => CommandBody::SharedLeaseGrant { ttl_s },
         BodyV1::SessionOpen => CommandBody::SessionOpen,
         BodyV1::SessionClose(session) => CommandBody::SessionClose { session },
         BodyV1::PeerJoin(token, host, peer, proof) => {
@@ -427,16 +435,8 @@ fn exports_from_v1(changes: BoundedList<ExportV1<'_>, STAGED_MAX>) -> Vec<Export
     changes.0.into_iter().map(to_change).collect()
 }
 
-pub(crate) fn to_key(text: &str) -> Result<Key, DecodeError> {
-    Key::parse(text).map_err(|_| MALFORMED)
-}
-
 fn to_prefix(text: &str) -> Result<Prefix, DecodeError> {
     Prefix::parse(text).ok_or(MALFORMED)
-}
-
-pub(crate) fn to_lease(lease: u64) -> Option<LeaseId> {
-    (lease != 0).then_some(LeaseId(lease))
 }
 
 #[cfg(test)]
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn an_unknown_command_differs_from_a_malformed_one() {
-        assert_eq!(encode_bare(&BodyV1::PeerAbsent("", None))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
+        assert_eq!(encode_bare(&BodyV1::SharedLeaseGrant(0))[..4], (BODIES - 1).to_le_bytes(), "the last variant");
         let frame = |body: &[u8]| {
             encode_frame(StoreFrameKind::Request, VERSION, &RequestV1 { ticket: None, body: BorrowedBytes(body) })
         };

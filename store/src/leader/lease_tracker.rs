@@ -119,6 +119,13 @@ impl LeaseTracker {
         }
     }
 
+    /// Milliseconds until a lease expires; `None` if it is unknown.
+    #[must_use]
+    pub fn time_left_ms(&mut self, now_ms: u64, id: LeaseId) -> Option<u64> {
+        let now_ms = self.advance_to(now_ms);
+        self.leases.get(&id).map(|lease| if lease.reported_expired { 0 } else { lease.due_ms.saturating_sub(now_ms) })
+    }
+
     /// The leases that have expired, to be ended with [`LeaseTracker::expire_command`]. Those that are overdue the
     /// longest come first.
     #[must_use]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::key::Key;
+use crate::model::limits::ENTRY_BYTES;
 use crate::model::revision::Revision;
 
 /// The bytes under a key. The state, the history and the watches share them.
@@ -27,6 +28,11 @@ pub struct KeyEntry {
     pub lease: Option<LeaseId>,
 }
 
+/// The size that an entry counts.
+pub(crate) fn entry_bytes(key: &Key, value: &[u8]) -> u64 {
+    ENTRY_BYTES + (key.as_str().len() + value.len()) as u64
+}
+
 /// One change of one key. Changes under the same revision are in the order in which they were made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEvent {
@@ -36,6 +42,8 @@ pub struct KeyEvent {
     pub key: Key,
     /// The new entry, or the deletion.
     pub change: KeyChange,
+    /// The entry before the change, on a host that [keeps them](crate::StoreHandle::keep_previous_entries).
+    pub previous: Option<Box<KeyEntry>>,
 }
 
 /// What happened to a key.
@@ -43,7 +51,7 @@ pub struct KeyEvent {
 pub enum KeyChange {
     /// It was written.
     Put(KeyEntry),
-    /// It was deleted. The old value is not included: the history would keep all deleted data in memory.
+    /// It was deleted.
     Delete,
 }
 
@@ -55,6 +63,7 @@ impl KeyEvent {
             KeyChange::Put(entry) => entry.value.len(),
             KeyChange::Delete => 0,
         };
-        self.key.as_str().len() + value + size_of::<Self>()
+        let previous = self.previous.as_ref().map_or(0, |entry| size_of::<KeyEntry>() + entry.value.len());
+        self.key.as_str().len() + value + previous + size_of::<Self>()
     }
 }

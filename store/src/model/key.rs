@@ -129,6 +129,12 @@ impl Key {
         Space::of(&self.0).expect("a valid key belongs to a space")
     }
 
+    /// The name of a key of `k/`, as users write it.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.0.strip_prefix(Space::Keys.prefix())
+    }
+
     /// The host that owns this map entry or export.
     #[must_use]
     pub fn host(&self) -> Option<&str> {

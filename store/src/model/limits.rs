@@ -46,6 +46,20 @@ pub const LEVEL_ANNOUNCEMENTS: u32 = 3;
 pub const LEVEL_ATTACHED: u32 = 4;
 /// From this feature level on, the store has the space of deploys, and tokens can give labels.
 pub const LEVEL_DEPLOYS: u32 = LEVEL_ATTACHED;
+/// The feature level that brings transactions on ranges, and shared leases.
+pub const LEVEL_RANGES: u32 = 5;
+
+/// Maximum nesting of transactions on ranges, the outermost included.
+pub const TXN_DEPTH_MAX: usize = 4;
+/// Maximum size of the entries in the answer of such a transaction, if it is in the log: its session keeps the answer.
+pub const TXN_ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of entries that it reads. Every host does that while no other command can be applied.
+pub const TXN_READS_MAX: usize = 65_536;
+/// Such transactions leave this much of the store and of a share free, so that other programs cannot stop deploys,
+/// exports and locks.
+pub const RESERVED_BYTES: u64 = 4 << 20;
+/// Shared leases leave this many of the leases of the mesh and of a host free, for the same reason.
+pub const RESERVED_LEASES: u32 = 1_000;
 
 /// Maximum size of the keys, map entries and locks that a host other than an admin has written last.
 pub const HOST_BYTES_MAX: u64 = STORE_BYTES_MAX / 4;
@@ -106,13 +120,17 @@ pub const RULE_BYTES_MAX: usize = 255;
 
 /// Target size of a section of a snapshot, before it is cut into the chunks that are stored and sent.
 pub const SECTION_BYTES: usize = 64 << 10;
-/// Maximum size of a section: one that is almost full, plus the largest value under the longest key.
-pub const SECTION_BYTES_MAX: usize = SECTION_BYTES + VALUE_BYTES_MAX + 2 * KEY_BYTES_MAX;
+/// Maximum size of a section: one that is almost full, plus the largest item, which is a session with an answer.
+pub const SECTION_BYTES_MAX: usize = SECTION_BYTES + mgmt_consensus::limits::COMMAND_BYTES_MAX;
 /// Maximum number of items in a section.
 pub const SECTION_ITEMS_MAX: usize = 4_096;
 
 // The limits below concern one member or one client, not the meaning of the log. They may differ between versions.
 
+/// Maximum size of the entries in the answer of a transaction that only reads.
+pub const READ_ANSWER_BYTES_MAX: u64 = 32 << 20;
+/// Maximum number of entries that it reads: as many as the store can have.
+pub const READ_ENTRIES_MAX: usize = (STORE_BYTES_MAX / ENTRY_BYTES) as usize;
 /// Maximum number of watches of one member. A watch costs about 100 bytes, and a comparison for every change.
 pub const WATCHES_MAX: usize = 10_000;
 /// Maximum size of one batch of a watch, unless a single event is larger.

@@ -1,6 +1,9 @@
 //! Outcomes of commands. They are the same on every host, and a repeated command gets the outcome of the first time.
 
+use std::sync::Arc;
+
 use crate::model::event::LeaseId;
+use crate::model::range::TxnAnswer;
 use crate::model::revision::Revision;
 
 pub use mgmt_consensus::pki::PeerRole;
@@ -78,6 +81,8 @@ pub enum CommandEffect {
         /// Its id.
         session: u64,
     },
+    /// A transaction on ranges was applied.
+    RangeTxn(Arc<TxnAnswer>),
 }
 
 /// Declares enumerations that are stored as one byte. The numbers never change.
@@ -179,6 +184,8 @@ numbered! {
         Staged = 7 "staged exports",
         /// Exports of this host.
         Exports = 8 "exports",
+        /// A key whose value or lease should be kept.
+        Key = 9 "key",
     }
 }
 
@@ -227,6 +234,8 @@ numbered! {
         Changes = 4 "too many keys at once",
         /// [`REQUEST_BYTES_MAX`](crate::model::limits::REQUEST_BYTES_MAX)
         Command = 5 "the command is too large",
+        /// [`TXN_ANSWER_BYTES_MAX`](crate::model::limits::TXN_ANSWER_BYTES_MAX)
+        Answer = 6 "the answer is too large",
     }
 }
 

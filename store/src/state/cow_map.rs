@@ -142,6 +142,13 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         head.iter().chain(rest).map(|(k, v)| (k, v))
     }
 
+    /// Entries in order, after all those that are before some point.
+    pub(crate) fn iter_after(&self, is_before: impl Fn(&K) -> bool) -> impl Iterator<Item = (&K, &V)> {
+        let pages = &self.pages[self.pages.partition_point(|(bound, _)| is_before(bound)).saturating_sub(1)..];
+        let skipped = pages.first().map_or(0, |(_, page)| page.partition_point(|(key, _)| is_before(key)));
+        pages.iter().flat_map(|(_, page)| page.iter()).skip(skipped).map(|(k, v)| (k, v))
+    }
+
     /// All entries in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.pages.iter().flat_map(|(_, page)| page.iter()).map(|(k, v)| (k, v))

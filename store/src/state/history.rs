@@ -124,7 +124,12 @@ mod tests {
     use crate::model::event::KeyChange;
 
     fn event(revision: u64) -> KeyEvent {
-        KeyEvent { revision: Revision(revision), key: "k/a".parse().unwrap(), change: KeyChange::Delete }
+        KeyEvent {
+            revision: Revision(revision),
+            key: "k/a".parse().unwrap(),
+            change: KeyChange::Delete,
+            previous: None,
+        }
     }
 
     fn revisions(events: &HistoryEvents) -> Vec<u64> {

@@ -11,6 +11,7 @@
 mod authority;
 mod derived;
 mod exports;
+mod ranges;
 mod read;
 mod registry;
 mod roles;
@@ -26,21 +27,21 @@ use mgmt_consensus::mutant::{self, Mutant};
 use crate::command::{
     Command, CommandBody, Compare, DecodeError, IdempotencyKey, Origin, StoreRequest, StoredRecord, Test, Txn, TxnOp,
 };
-use crate::model::event::{KeyChange, KeyEntry, KeyEvent, LeaseId, ValueBytes};
+use crate::model::event::{KeyChange, KeyEntry, KeyEvent, LeaseId, ValueBytes, entry_bytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::{
     CHANGES_MAX, LEASE_KEYS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_EXPIRED_MAX, LEASES_MAX, LEASES_PER_HOST_MAX,
-    LEVEL_ATTACHED, LEVEL_SHARES, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, PROPOSALS_BURST, PROPOSALS_PER_SECOND, RULES_MAX,
-    SESSION_AGE_MS_MAX, SESSIONS_MAX, SESSIONS_PER_HOST_MAX, SESSIONS_PER_HOST_MIN, STAGED_AGE_MS_MAX, STORE_BYTES_MAX,
-    TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
+    LEVEL_ATTACHED, LEVEL_SHARES, LOCK_HOLDERS_MAX, LOCK_WAITERS_MAX, PROPOSALS_BURST, PROPOSALS_PER_SECOND,
+    RESERVED_LEASES, RULES_MAX, SESSION_AGE_MS_MAX, SESSIONS_MAX, SESSIONS_PER_HOST_MAX, SESSIONS_PER_HOST_MIN,
+    STAGED_AGE_MS_MAX, STORE_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX,
 };
 use crate::model::outcome::{
     Clash, CommandEffect, CommandError, CommandOutcome, Denied, Large, Missing, PeerRole, Quota,
 };
 use crate::model::record::{LockClaim, LockRecord};
 use crate::model::revision::Revision;
-use crate::state::keyspace::derived::{Derived, entry_bytes};
+use crate::state::keyspace::derived::Derived;
 use crate::state::keyspace::tables::Tables;
 
 pub(crate) use tables::{RateBucket, Session, StagedExports};
@@ -92,6 +93,7 @@ impl Keyspace {
                 origin: &origin,
                 role,
                 level,
+                keeps_previous: self.keeps_previous,
             };
             context.execute(request.body)
         });
@@ -151,7 +153,9 @@ impl CommandContext<'_> {
             CommandBody::Delete { key } => self.delete(TxnOp::Delete { key }),
             CommandBody::DeletePrefix { prefix } => self.delete(TxnOp::DeletePrefix { prefix }),
             CommandBody::Txn(txn) => self.txn(txn),
-            CommandBody::LeaseGrant { ttl_s } => self.lease_grant(ttl_s),
+            CommandBody::LeaseGrant { ttl_s } => self.lease_grant(ttl_s, false),
+            CommandBody::SharedLeaseGrant { ttl_s } => self.lease_grant(ttl_s, true),
+            CommandBody::RangeTxn(txn) => self.range_txn(&txn),
             CommandBody::LeaseRevoke { lease } => self.lease_revoke(lease),
             CommandBody::LeaseExpire { leases } => Ok(self.lease_expire(&leases)),
             CommandBody::Acquire { lock, lease, count, wait } => self.acquire(&lock, lease, count, wait),
@@ -204,6 +208,8 @@ fn defect_clock() -> u64 {
 pub struct Keyspace {
     pub(crate) tables: Tables,
     pub(crate) derived: Derived,
+    /// Whether events of `k/` have the previous entry. It is no part of the state, and differs between hosts.
+    pub(crate) keeps_previous: bool,
 }
 
 /// One command while it is applied.
@@ -216,6 +222,7 @@ pub(crate) struct CommandContext<'a> {
     pub(crate) role: PeerRole,
     /// The feature level before this command.
     pub(crate) level: u32,
+    keeps_previous: bool,
 }
 
 /// Writes keys: put, delete and transactions. All other modules write through
@@ -307,9 +314,10 @@ impl CommandContext<'_> {
         self.check_space(ops.iter().map(growth).sum())
     }
 
-    /// Checks that a lease exists, belongs to the sender, and has room for this many more keys.
+    /// Checks that a lease exists, belongs to the sender alone, and has room for this many more keys.
     fn check_lease(&self, lease: LeaseId, more_keys: usize) -> Result<(), CommandError> {
-        let record = self.tables.leases.get(&lease.0).ok_or(CommandError::NotFound(Missing::Lease))?;
+        let record = self.tables.leases.get(&lease.0).filter(|record| !record.is_shared);
+        let record = record.ok_or(CommandError::NotFound(Missing::Lease))?;
         self.check_owner(record.host.as_str())?;
         let keys = self.derived.lease_keys.get(&lease).map_or(0, |keys| keys.len());
         if keys + more_keys > LEASE_KEYS_MAX {
@@ -356,18 +364,23 @@ impl CommandContext<'_> {
         let revision = self.revision();
         self.remove_from_share(&key);
         let mut entry = KeyEntry { value, create_revision: revision, mod_revision: revision, version: 1, lease };
-        if let Some(existing) = self.tables.keys.get_mut(key.as_str()) {
+        let previous = if let Some(existing) = self.tables.keys.get_mut(key.as_str()) {
             entry.create_revision = existing.create_revision;
             entry.version = existing.version.saturating_add(1);
             self.derived.remove_entry(&key, existing);
-            *existing = entry.clone();
+            Some(std::mem::replace(existing, entry.clone()))
         } else {
-            self.tables.keys.insert(key.clone(), entry.clone());
-        }
+            self.tables.keys.insert(key.clone(), entry.clone())
+        };
         self.derived.add_entry(&key, &entry);
         let version = entry.version;
-        self.events.push(KeyEvent { revision, key, change: KeyChange::Put(entry) });
+        self.add_event(key, KeyChange::Put(entry), previous);
         version
+    }
+
+    fn add_event(&mut self, key: Key, change: KeyChange, previous: Option<KeyEntry>) {
+        let previous = previous.filter(|_| self.keeps_previous && key.name().is_some()).map(Box::new);
+        self.events.push(KeyEvent { revision: self.tables.revision, key, change, previous });
     }
 
     /// Writes a record.
@@ -380,11 +393,8 @@ impl CommandContext<'_> {
         let found = self.tables.keys.iter_from(key).next().filter(|(found, _)| found.as_str() == key);
         let Some(key) = found.map(|(key, _)| key.clone()) else { return false };
         self.remove_from_share(&key);
-        if let Some(entry) = self.tables.keys.remove(key.as_str()) {
-            self.derived.remove_entry(&key, &entry);
-        }
-        let revision: Revision = self.revision();
-        self.events.push(KeyEvent { revision, key, change: KeyChange::Delete });
+        let previous = self.tables.keys.remove(key.as_str()).inspect(|entry| self.derived.remove_entry(&key, entry));
+        self.add_event(key, KeyChange::Delete, previous);
         true
     }
 
@@ -419,21 +429,22 @@ fn compare_bytes(compare: &Compare) -> usize {
 /// Leases. The end of a lease deletes the keys on it. Renewals are not part of this state: the leader keeps them in
 /// memory, and only proposes the end of expired leases.
 impl CommandContext<'_> {
-    fn lease_grant(&mut self, ttl_s: u32) -> Result<CommandEffect, CommandError> {
+    fn lease_grant(&mut self, ttl_s: u32, is_shared: bool) -> Result<CommandEffect, CommandError> {
         let host = &self.origin.host;
         let host_leases = self.derived.usage.get(host).map_or(0, |usage| usage.leases);
-        if self.tables.leases.len() >= LEASES_MAX || host_leases >= LEASES_PER_HOST_MAX {
+        let reserved = if is_shared { RESERVED_LEASES } else { 0 };
+        if self.tables.leases.len() + reserved as usize >= LEASES_MAX || host_leases + reserved >= LEASES_PER_HOST_MAX {
             return Err(CommandError::QuotaExceeded(Quota::Leases));
         }
         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
         let lease = LeaseId(self.revision().0);
-        self.tables.leases.insert(lease.0, LeaseRecord { host: host.clone(), ttl_s });
+        self.tables.leases.insert(lease.0, LeaseRecord { host: host.clone(), ttl_s, is_shared });
         self.derived.update_usage(host, |usage| usage.leases += 1);
         Ok(CommandEffect::Leased { lease, ttl_s })
     }
 
     fn lease_revoke(&mut self, lease: LeaseId) -> Result<CommandEffect, CommandError> {
-        self.check_lease(lease, 0)?;
+        self.check_lease_user(lease)?;
         self.end_lease(lease);
         Ok(CommandEffect::Applied)
     }
@@ -578,7 +589,9 @@ impl Keyspace {
     fn store_outcome(&mut self, key: IdempotencyKey, outcome: &CommandOutcome) {
         let used_ms = self.tables.now_ms;
         if let Some(session) = self.tables.sessions.get_mut(&key.session) {
+            let old_bytes = session.answer_bytes();
             (session.used_ms, session.last) = (used_ms, Some((key.sequence, outcome.clone())));
+            self.derived.replace_answer(&session.host, old_bytes, session.answer_bytes());
         }
     }
 }
@@ -612,9 +625,10 @@ impl CommandContext<'_> {
     fn close_oldest(&mut self) {
         let host = &self.origin.host;
         let host_sessions = self.tables.sessions.iter().filter(|(_, session)| session.host == *host);
-        if let Some(oldest) = host_sessions.min_by_key(|(id, session)| (session.used_ms, **id)).map(|(id, _)| *id) {
-            self.tables.sessions.remove(&oldest);
-            self.derived.update_usage(host, |usage| usage.sessions -= 1);
+        if let Some(oldest) = host_sessions.min_by_key(|(id, session)| (session.used_ms, **id)).map(|(id, _)| *id)
+            && let Some(closed) = self.tables.sessions.remove(&oldest)
+        {
+            self.derived.remove_session(&closed);
         }
     }
 
@@ -622,7 +636,7 @@ impl CommandContext<'_> {
         let open_session = self.tables.sessions.get(&session).ok_or(CommandError::NotFound(Missing::Session))?;
         self.check_owner(open_session.host.as_str())?;
         if let Some(closed) = self.tables.sessions.remove(&session) {
-            self.derived.update_usage(&closed.host, |usage| usage.sessions -= 1);
+            self.derived.remove_session(&closed);
         }
         Ok(CommandEffect::Applied)
     }
@@ -675,10 +689,9 @@ impl Keyspace {
         let is_expired = |at_ms: u64, age_max: u64| now_ms.saturating_sub(at_ms) > age_max;
         let sessions =
             self.tables.sessions.iter().filter(|(_, session)| is_expired(session.used_ms, SESSION_AGE_MS_MAX));
-        let sessions: Vec<(u64, HostName)> = sessions.map(|(id, session)| (*id, session.host.clone())).collect();
-        for (id, host) in sessions {
-            self.tables.sessions.remove(&id);
-            self.derived.update_usage(&host, |usage| usage.sessions -= 1);
+        let sessions: Vec<u64> = sessions.map(|(id, _)| *id).collect();
+        for closed in sessions.iter().filter_map(|id| self.tables.sessions.remove(id)) {
+            self.derived.remove_session(&closed);
         }
         self.tables.staged.retain(|_, staged| {
             let is_kept = !is_expired(staged.at_ms, STAGED_AGE_MS_MAX);

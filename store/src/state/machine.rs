@@ -46,9 +46,33 @@ struct State {
     unknown_data: Option<String>,
     /// Earlier revisions with their digests.
     digests: VecDeque<(u64, u64)>,
+    keeps_previous: bool,
+}
+
+/// The state and its history at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct StoreView<'a> {
+    /// The state.
+    pub keyspace: &'a Keyspace,
+    /// The latest events that have led to it.
+    pub history: &'a History,
+    /// The last log entry in both. It is later than that of the last command after an entry of Raft itself, and later
+    /// than [`StoreHandle::revision`] in the middle of a batch.
+    pub revision: Revision,
 }
 
 impl StoreHandle {
+    /// As [`StoreHandle::read`], with the history.
+    pub fn view<T>(&self, reader: impl FnOnce(StoreView<'_>) -> T) -> T {
+        let State { keyspace, history, settled, .. } = &*self.read_state();
+        reader(StoreView { keyspace, history, revision: keyspace.revision().max(*settled) })
+    }
+
+    /// Sets whether further events of `k/` have the previous entry, which takes room in the history.
+    pub fn keep_previous_entries(&self, keeps: bool) {
+        self.write_state().keeps_previous = keeps;
+    }
+
     /// Reads the state between two commands. Commands wait meanwhile, so copy what you need and return quickly.
     pub fn read<T>(&self, reader: impl FnOnce(&Keyspace) -> T) -> T {
         reader(&self.read_state().keyspace)
@@ -196,6 +220,7 @@ impl StateMachine for StoreMachine {
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let mut state = self.shared.write_state();
         let before = state.keyspace.revision().0;
+        state.keyspace.keeps_previous = state.keeps_previous;
         let outcome = state.keyspace.apply_bytes(index, command, &mut self.events);
         let outcome = outcome.inspect_err(|error| state.unknown_data = (index > before).then(|| error.to_string()))?;
         if before / DIGEST_STRIDE != index / DIGEST_STRIDE {

@@ -39,7 +39,7 @@ fn event(revision: u64, key: &str, value: Option<u8>) -> KeyEvent {
             lease: None,
         }),
     };
-    KeyEvent { revision: Revision(revision), key: key.parse().unwrap(), change }
+    KeyEvent { revision: Revision(revision), key: key.parse().unwrap(), change, previous: None }
 }
 
 proptest! {

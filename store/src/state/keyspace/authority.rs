@@ -1,11 +1,14 @@
 //! Permissions: which sender may change which keys.
 
+use std::collections::BTreeSet;
+
 use crate::command::{Origin, TxnOp};
+use crate::model::event::LeaseId;
 use crate::model::host::pattern_matches;
 use crate::model::key::{Key, Space};
-use crate::model::outcome::{CommandError, Denied, PeerRole};
-use crate::state::keyspace::CommandContext;
+use crate::model::outcome::{CommandError, Denied, Missing, PeerRole};
 use crate::state::keyspace::tables::Tables;
+use crate::state::keyspace::{CommandContext, Keyspace};
 
 impl CommandContext<'_> {
     /// Checks that the sender may make this change.
@@ -45,6 +48,16 @@ impl CommandContext<'_> {
         }
     }
 
+    /// Checks that a lease exists, and that the sender owns it or may share it.
+    pub(super) fn check_lease_user(&self, lease: LeaseId) -> Result<(), CommandError> {
+        let record = self.tables.leases.get(&lease.0).ok_or(CommandError::NotFound(Missing::Lease))?;
+        let keys = self.derived.lease_keys.get(&lease);
+        match self.check_owner(record.host.as_str()) {
+            Err(_) if record.is_shared && self.tables.allows_all(self.origin.host.as_str(), keys) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Checks that the sender may change an object of this host.
     pub(super) fn check_owner(&self, host: &str) -> Result<(), CommandError> {
         if self.role == PeerRole::Admin || host == self.origin.host.as_str() {
@@ -58,11 +71,32 @@ impl CommandContext<'_> {
 impl Tables {
     /// Whether a rule allows the host to write this key, or all keys with this prefix.
     fn allows(&self, origin: &Origin, key: &str) -> bool {
-        let rules = Key::RULES;
-        let mut rules =
-            self.keys.iter_from(rules).map_while(|(key, _)| key.as_str().strip_prefix(rules)?.split_once('/'));
-        rules.any(|(hosts, prefix)| {
-            pattern_matches(hosts, origin.host.as_str()) && key[Space::Keys.prefix().len()..].starts_with(prefix)
-        })
+        self.allowed_prefixes(origin.host.as_str()).any(|prefix| key[Space::Keys.prefix().len()..].starts_with(prefix))
+    }
+
+    /// The prefixes of the rules for a host.
+    pub(super) fn allowed_prefixes<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a str> {
+        let rules = self
+            .keys
+            .iter_from(Key::RULES)
+            .map_while(|(key, _)| key.as_str().strip_prefix(Key::RULES)?.split_once('/'));
+        rules.filter(move |(hosts, _)| pattern_matches(hosts, host)).map(|(_, prefix)| prefix)
+    }
+
+    /// Whether the rules allow a host to write at all, and to write each of these keys.
+    fn allows_all(&self, host: &str, keys: Option<&BTreeSet<Key>>) -> bool {
+        let prefixes: Vec<_> = self.allowed_prefixes(host).collect();
+        let is_allowed =
+            |key: &Key| key.name().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        !prefixes.is_empty() && keys.into_iter().flatten().all(is_allowed)
+    }
+}
+
+impl Keyspace {
+    /// Whether a lease exists, and a host may renew it.
+    #[must_use]
+    pub fn may_renew(&self, host: &str, role: PeerRole, lease: LeaseId) -> bool {
+        let may_share = || role == PeerRole::Admin || self.tables.allows_all(host, self.derived.lease_keys.get(&lease));
+        self.lease(lease).is_some_and(|record| record.host.as_str() == host || (record.is_shared && may_share()))
     }
 }

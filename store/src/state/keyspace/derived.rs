@@ -6,14 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use mgmt_consensus::PeerId;
 
 use crate::command::{DecodeError, Origin, StoredRecord};
-use crate::model::event::{KeyEntry, LeaseId};
+use crate::model::event::{KeyEntry, LeaseId, entry_bytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::limits::ENTRY_BYTES;
 use crate::model::outcome::{CommandError, Denied, PeerRole};
 use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::state::digest::StateDigest;
-use crate::state::keyspace::tables::Tables;
+use crate::state::keyspace::tables::{Session, Tables};
 
 impl StateDigest {
     /// The hash of the whole state. `keys` is the hash of all keys.
@@ -24,7 +23,7 @@ impl StateDigest {
         for (id, lease) in leases.iter() {
             digest.word(*id);
             digest.bytes(lease.host.as_str().as_bytes());
-            digest.word(u64::from(lease.ttl_s));
+            digest.word(u64::from(lease.ttl_s) | u64::from(lease.is_shared) << 32);
         }
         for (id, session) in sessions.iter() {
             digest.word(*id);
@@ -50,7 +49,7 @@ impl StateDigest {
 /// The derived data.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Derived {
-    /// Size of all entries and staged exports.
+    /// Size of all entries, staged exports and the answers that sessions keep.
     pub(super) bytes: u64,
     /// The sum of the hashes of all entries, and of their writers.
     pub(super) digest: u64,
@@ -73,11 +72,6 @@ pub(super) struct HostUsage {
     pub(super) bytes: u64,
 }
 
-/// The size that an entry counts.
-pub(super) fn entry_bytes(key: &Key, value: &[u8]) -> u64 {
-    ENTRY_BYTES + (key.as_str().len() + value.len()) as u64
-}
-
 impl Derived {
     /// Derives everything from the tables.
     ///
@@ -94,6 +88,7 @@ impl Derived {
         }
         for (_, session) in tables.sessions.iter() {
             derived.usage.entry(session.host.clone()).or_default().sessions += 1;
+            derived.replace_answer(&session.host, 0, session.answer_bytes());
         }
         for (key, host) in tables.writers.iter() {
             let entry = tables.keys.get(key.as_str()).ok_or(CommandError::Malformed)?;
@@ -165,6 +160,20 @@ impl Derived {
     pub(super) fn remove_writer(&mut self, key: &Key, entry: &KeyEntry, host: &HostName) {
         self.update_usage(host, |usage| usage.bytes -= entry_bytes(key, &entry.value));
         self.digest = self.digest.wrapping_sub(StateDigest::change(key, Some(host.as_str().as_bytes())));
+    }
+
+    /// Records that a session of a host keeps an answer of another size.
+    pub(super) fn replace_answer(&mut self, host: &HostName, old_bytes: u64, new_bytes: u64) {
+        if old_bytes != new_bytes {
+            self.bytes = self.bytes + new_bytes - old_bytes;
+            self.update_usage(host, |usage| usage.bytes = usage.bytes + new_bytes - old_bytes);
+        }
+    }
+
+    /// Records that a session was closed.
+    pub(super) fn remove_session(&mut self, session: &Session) {
+        self.replace_answer(&session.host, session.answer_bytes(), 0);
+        self.update_usage(&session.host, |usage| usage.sessions -= 1);
     }
 
     pub(super) fn attach(&mut self, lease: LeaseId, key: &Key) {

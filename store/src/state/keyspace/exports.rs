@@ -3,6 +3,7 @@
 
 use crate::command::{ExportChange, StoredRecord};
 use crate::model::event::ValueBytes;
+use crate::model::event::entry_bytes;
 use crate::model::host::HostName;
 use crate::model::key::{Key, is_name};
 use crate::model::limits::{EXPORT_BYTES_MAX, EXPORTS_MAX, STAGED_MAX, TXN_BYTES_MAX, VALUE_BYTES_MAX};
@@ -11,7 +12,6 @@ use crate::model::record::ExportManifest;
 use crate::model::revision::Revision;
 use crate::state::digest::StateDigest;
 use crate::state::keyspace::CommandContext;
-use crate::state::keyspace::derived::entry_bytes;
 use crate::state::keyspace::tables::{StagedChanges, StagedExports};
 
 impl StagedExports {

@@ -152,6 +152,11 @@ impl Keyspace {
         self.tables.leases.get(&lease.0)
     }
 
+    /// The keys on a lease, in their order.
+    pub fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.derived.lease_keys.get(&lease).into_iter().flatten()
+    }
+
     /// All leases that have not ended.
     pub fn leases(&self) -> impl Iterator<Item = (LeaseId, &LeaseRecord)> {
         self.tables.leases.iter().map(|(id, lease)| (LeaseId(*id), lease))
@@ -189,7 +194,7 @@ impl Keyspace {
     /// If a record is not valid.
     pub(crate) fn from_tables(tables: Tables) -> Result<Self, DecodeError> {
         let derived = Derived::from_tables(&tables)?;
-        Ok(Self { tables, derived })
+        Ok(Self { tables, derived, keeps_previous: false })
     }
 }
 
@@ -207,7 +212,7 @@ impl Tables {
         size.and_then(|size| u8::try_from(size).ok()).unwrap_or(IDEAL_SIZE)
     }
 
-    pub(super) fn feature_level(&self) -> u32 {
+    pub(crate) fn feature_level(&self) -> u32 {
         self.keys.get(Key::feature_level().as_str()).map_or(FEATURE_LEVEL, decode_record)
     }
 }

@@ -29,6 +29,8 @@ pub(super) fn check_role(level: u32, role: PeerRole, origin: &Origin, body: &Com
         | CommandBody::Delete { .. }
         | CommandBody::DeletePrefix { .. }
         | CommandBody::Txn(_)
+        | CommandBody::RangeTxn(_)
+        | CommandBody::SharedLeaseGrant { .. }
         | CommandBody::LeaseGrant { .. }
         | CommandBody::LeaseRevoke { .. }
         | CommandBody::Acquire { .. }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_consensus::pki::PeerRole;
 
+use crate::model::event::entry_bytes;
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
 use crate::model::limits::{HOST_BYTES_MAX, HOST_WAITERS_MAX, LEVEL_SHARES};
 use crate::model::outcome::{CommandError, Quota};
 use crate::model::record::LockRecord;
-use crate::state::keyspace::derived::entry_bytes;
 use crate::state::keyspace::{CommandContext, Keyspace};
 
 /// What one host uses of the store.
@@ -58,13 +58,21 @@ impl CommandContext<'_> {
         if !self.has_share() {
             return Ok(());
         }
-        let host = &self.origin.host;
-        let growth = |(key, value): (&Key, &[u8])| match self.tables.writers.get(key.as_str()) == Some(host) {
+        self.check_share_growth(values.map(|(key, value)| self.share_growth(key, value)).sum())
+    }
+
+    /// How much the sender's share grows with this value.
+    pub(super) fn share_growth(&self, key: &Key, value: &[u8]) -> u64 {
+        match self.tables.writers.get(key.as_str()) == Some(&self.origin.host) {
             true => self.growth(key, value),
             false => entry_bytes(key, value),
-        };
-        let used = self.derived.usage.get(host).map_or(0, |usage| usage.bytes);
-        if used + values.map(growth).sum::<u64>() > HOST_BYTES_MAX {
+        }
+    }
+
+    /// Checks that the sender's share may grow by this much.
+    pub(super) fn check_share_growth(&self, growth: u64) -> Result<(), CommandError> {
+        let used = self.derived.usage.get(&self.origin.host).map_or(0, |usage| usage.bytes);
+        if self.has_share() && used + growth > HOST_BYTES_MAX {
             return Err(CommandError::QuotaExceeded(Quota::HostBytes));
         }
         Ok(())

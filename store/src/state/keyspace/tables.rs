@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::model::event::{KeyEntry, ValueBytes};
 use crate::model::host::HostName;
 use crate::model::key::Key;
-use crate::model::outcome::CommandOutcome;
+use crate::model::outcome::{CommandEffect, CommandOutcome};
 use crate::model::revision::Revision;
 use crate::state::cow_map::CowMap;
 
@@ -55,6 +55,8 @@ pub struct LeaseRecord {
     pub host: HostName,
     /// How long it lasts without renewal.
     pub ttl_s: u32,
+    /// See [`CommandBody::SharedLeaseGrant`](crate::CommandBody::SharedLeaseGrant).
+    pub is_shared: bool,
 }
 
 /// How many commands a host may still propose, as a token bucket.
@@ -73,4 +75,14 @@ pub(crate) struct Session {
     /// Number and outcome of its last command. A refusal is kept too: a command that was reported as refused must not
     /// be applied later.
     pub(crate) last: Option<(u64, CommandOutcome)>,
+}
+
+impl Session {
+    /// Size of the entries in the outcome that it keeps.
+    pub(crate) fn answer_bytes(&self) -> u64 {
+        match &self.last {
+            Some((_, CommandOutcome { result: Ok(CommandEffect::RangeTxn(answer)), .. })) => answer.bytes(),
+            _ => 0,
+        }
+    }
 }

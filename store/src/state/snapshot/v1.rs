@@ -13,19 +13,23 @@ use crate::command::codec::{
     BorrowedBytes, BoundedList, DecodeError, MALFORMED, StoreFrameKind, decode_bare, encode_frame, frame_len,
     open_frame,
 };
+use crate::command::entry_v1::{EntryV1, to_key};
 use crate::command::outcome_v1::OutcomeV1;
 use crate::command::record_v1::to_host;
-use crate::command::v1::{to_key, to_lease};
-use crate::model::event::{KeyEntry, ValueBytes};
+use crate::model::event::ValueBytes;
 use crate::model::key::Key;
-use crate::model::limits::{SECTION_BYTES, SECTION_BYTES_MAX, SECTION_ITEMS_MAX};
+use crate::model::limits::{LEVEL_RANGES, SECTION_BYTES, SECTION_BYTES_MAX, SECTION_ITEMS_MAX};
+use crate::model::outcome::CommandEffect;
 use crate::model::revision::Revision;
 use crate::state::keyspace::tables::Tables;
 use crate::state::keyspace::{Keyspace, LeaseRecord, RateBucket, Session, StagedExports};
 
 const VERSION: u8 = 1;
+/// The version of the first section from [`LEVEL_RANGES`] on. An older program then rejects the snapshot as too new; it
+/// would take the answers that sessions keep for damage.
+const RANGES_VERSION: u8 = 2;
 /// Number of variants of [`SectionV1`].
-const SECTIONS: u32 = 9;
+const SECTIONS: u32 = 10;
 /// The number of the section that comes last.
 const FOOT: u32 = 7;
 
@@ -50,17 +54,8 @@ enum SectionV1<'a> {
     },
     /// Keys, and the hosts to whose shares they count. Since feature level 2.
     Writers(Items<(&'a str, &'a str)>),
-}
-
-#[derive(Serialize, Deserialize)]
-struct EntryV1<'a> {
-    #[serde(borrow)]
-    key: &'a str,
-    value: BorrowedBytes<'a>,
-    create: u64,
-    modify: u64,
-    version: u64,
-    lease: u64,
+    /// The leases that are shared. Since feature level 5.
+    SharedLeases(Items<u64>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,7 +70,7 @@ struct SessionV1<'a> {
     session: u64,
     host: &'a str,
     used_ms: u64,
-    last: Option<(u64, OutcomeV1)>,
+    last: Option<(u64, OutcomeV1<'a>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -119,6 +114,7 @@ enum SectionCursor {
     Changes(Option<Key>),
     Rates(usize),
     Writers(Option<Key>),
+    SharedLeases(u64),
     Foot,
     End,
 }
@@ -151,10 +147,9 @@ impl SectionWriter {
             let (section, cursor) = match &self.cursor {
                 SectionCursor::Head => {
                     let Tables { revision, now_ms, swept_ms, .. } = self.tables;
-                    (
-                        Some(seal_section(&SectionV1::Head { revision: revision.0, now_ms, swept_ms })),
-                        SectionCursor::Keys(None),
-                    )
+                    let version = if self.tables.feature_level() >= LEVEL_RANGES { RANGES_VERSION } else { VERSION };
+                    let head = SectionV1::Head { revision: revision.0, now_ms, swept_ms };
+                    (Some(encode_frame(StoreFrameKind::Section, version, &head)), SectionCursor::Keys(None))
                 }
                 SectionCursor::Keys(after) => self.keys(after.as_ref()),
                 SectionCursor::Leases(after) => self.leases(*after),
@@ -168,6 +163,7 @@ impl SectionWriter {
                 SectionCursor::Changes(after) => self.changes(after.as_ref()),
                 SectionCursor::Rates(skip) => self.rates(*skip),
                 SectionCursor::Writers(after) => self.writers(after.as_ref()),
+                SectionCursor::SharedLeases(first) => self.shared_leases(*first),
                 SectionCursor::Foot => {
                     (Some(seal_section(&SectionV1::Foot { digest: self.digest })), SectionCursor::End)
                 }
@@ -185,17 +181,8 @@ impl SectionWriter {
             self.tables.keys.iter_from(after.map_or("", |key| key.as_str())).skip_while(|(key, _)| Some(*key) == after);
         let mut last = None;
         let (items, has_more) = take_items(keys, |(key, entry)| {
-            let KeyEntry { value, create_revision: create, mod_revision: modify, version, lease } = entry;
             last = Some(key.clone());
-            let item = EntryV1 {
-                key: key.as_str(),
-                value: BorrowedBytes(value),
-                create: create.0,
-                modify: modify.0,
-                version: *version,
-                lease: lease.map_or(0, |lease| lease.0),
-            };
-            (key.as_str().len() + value.len() + 48, item)
+            (key.as_str().len() + entry.value.len() + 48, EntryV1::of(key, entry))
         });
         (
             encode_section(items, SectionV1::Keys),
@@ -206,7 +193,7 @@ impl SectionWriter {
     fn leases(&self, first: u64) -> (Option<Vec<u8>>, SectionCursor) {
         let mut next = 0;
         let (items, has_more) =
-            take_items(self.tables.leases.iter_from(&first), |(lease, LeaseRecord { host, ttl_s })| {
+            take_items(self.tables.leases.iter_from(&first), |(lease, LeaseRecord { host, ttl_s, .. })| {
                 next = lease + 1;
                 (host.as_str().len() + 20, LeaseV1 { lease: *lease, host: host.as_str(), ttl_s: *ttl_s })
             });
@@ -221,9 +208,15 @@ impl SectionWriter {
         let (items, has_more) =
             take_items(self.tables.sessions.iter_from(&first), |(session, Session { host, used_ms, last })| {
                 next = session + 1;
+                let answer_bytes = match last {
+                    Some((_, outcome)) if matches!(outcome.result, Ok(CommandEffect::RangeTxn(_))) => {
+                        outcome.encode().len()
+                    }
+                    _ => 0,
+                };
                 let last = last.as_ref().map(|(sequence, outcome)| (*sequence, OutcomeV1::of(outcome)));
                 (
-                    host.as_str().len() + 64,
+                    host.as_str().len() + 64 + answer_bytes,
                     SessionV1 { session: *session, host: host.as_str(), used_ms: *used_ms, last },
                 )
             });
@@ -283,8 +276,16 @@ impl SectionWriter {
             last = Some(key.clone());
             (key.as_str().len() + host.as_str().len() + 16, (key.as_str(), host.as_str()))
         });
-        let cursor = if has_more { SectionCursor::Writers(last) } else { SectionCursor::Foot };
+        let cursor = if has_more { SectionCursor::Writers(last) } else { SectionCursor::SharedLeases(0) };
         (encode_section(items, SectionV1::Writers), cursor)
+    }
+
+    fn shared_leases(&self, first: u64) -> (Option<Vec<u8>>, SectionCursor) {
+        let shared = self.tables.leases.iter_from(&first).filter(|(_, lease)| lease.is_shared);
+        let (items, has_more) = take_items(shared, |(id, _)| (8, *id));
+        let cursor =
+            items.0.last().filter(|_| has_more).map_or(SectionCursor::Foot, |id| SectionCursor::SharedLeases(id + 1));
+        (encode_section(items, SectionV1::SharedLeases), cursor)
     }
 }
 
@@ -336,7 +337,7 @@ impl SectionReader {
     }
 
     fn read_section(&mut self, frame: &[u8]) -> Result<(), DecodeError> {
-        let payload = open_frame(StoreFrameKind::Section, VERSION, frame)?;
+        let payload = open_frame(StoreFrameKind::Section, RANGES_VERSION, frame)?;
         let number = payload.first_chunk().copied().map(u32::from_le_bytes).ok_or(MALFORMED)?;
         if number >= SECTIONS {
             return Err(DecodeError::Unknown(format!("section {number} of a snapshot is unknown")));
@@ -358,7 +359,8 @@ impl SectionReader {
             SectionV1::Keys(items) => items.0.iter().try_for_each(|item| read_entry(tables, item))?,
             SectionV1::Leases(items) => {
                 for LeaseV1 { lease, host, ttl_s } in items.0 {
-                    reject_duplicate(tables.leases.insert(lease, LeaseRecord { host: to_host(host)?, ttl_s }))?;
+                    let record = LeaseRecord { host: to_host(host)?, ttl_s, is_shared: false };
+                    reject_duplicate(tables.leases.insert(lease, record))?;
                 }
             }
             SectionV1::Sessions(items) => {
@@ -384,6 +386,11 @@ impl SectionReader {
                     reject_duplicate(tables.writers.insert(to_key(key)?, to_host(host)?))?;
                 }
             }
+            SectionV1::SharedLeases(items) => {
+                for id in items.0 {
+                    tables.leases.get_mut(&id).ok_or(MALFORMED)?.is_shared = true;
+                }
+            }
             SectionV1::Foot { digest } => self.digest = Some(digest),
         }
         Ok(())
@@ -391,10 +398,8 @@ impl SectionReader {
 }
 
 fn read_entry(tables: &mut Tables, item: &EntryV1<'_>) -> Result<(), DecodeError> {
-    let EntryV1 { key, value, create, modify, version, lease } = *item;
-    let (create, modify, lease) = (Revision(create), Revision(modify), to_lease(lease));
-    let entry = KeyEntry { value: value.0.into(), create_revision: create, mod_revision: modify, version, lease };
-    reject_duplicate(tables.keys.insert(to_key(key)?, entry))
+    let (key, entry) = item.to_entry()?;
+    reject_duplicate(tables.keys.insert(key, entry))
 }
 
 fn read_change(tables: &mut Tables, item: &ChangeV1<'_>) -> Result<(), DecodeError> {

@@ -1,0 +1,68 @@
+//! Answers transactions on ranges that only read, from this host's state and history. They stay out of the log.
+
+use crate::command::range_txn::{RangeOp, RangeRead, RangeTxn};
+use crate::model::event::{KeyChange, KeyEvent};
+use crate::model::limits::{READ_ANSWER_BYTES_MAX, READ_ENTRIES_MAX};
+use crate::model::outcome::CommandError;
+use crate::model::range::{KeyRange, TxnAnswer};
+use crate::model::revision::Revision;
+use crate::state::evaluation::{Evaluation, TOO_MANY_READS};
+use crate::state::machine::{StoreHandle, StoreView};
+
+/// A transaction that reads more entries works on a copy of the state, so that commands do not wait for it.
+const LOCKED_READS_MAX: usize = 1024;
+
+/// Why a transaction that only reads has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RangeReadError {
+    /// It exceeds a limit.
+    #[error("{0}")]
+    Refused(#[from] CommandError),
+    /// It names a revision that this host has not reached.
+    #[error("the revision is in the future")]
+    Future,
+    /// It names a revision whose entries this host no longer knows.
+    #[error("the revision is no longer in the history")]
+    Compacted,
+}
+
+/// Answers a transaction without writes, and returns the revision of the state.
+///
+/// # Errors
+/// [`RangeReadError`]. Past revisions are checked in both lists.
+pub fn read_ranges(store: &StoreHandle, txn: &RangeTxn) -> Result<(Revision, TxnAnswer), RangeReadError> {
+    let past: Vec<_> = txn
+        .all_ops()
+        .filter_map(|op| if let RangeOp::Read(RangeRead { range, at, .. }) = op { Some((range, (*at)?)) } else { None })
+        .collect();
+    let run = |mut evaluation: Evaluation<'_>, revision| Ok((revision, evaluation.run(txn, &|_| false)?));
+    if past.is_empty() {
+        let quick = store.view(|StoreView { keyspace, revision, .. }| {
+            run(Evaluation::new(&keyspace.tables().keys, revision, LOCKED_READS_MAX, READ_ANSWER_BYTES_MAX), revision)
+        });
+        if !matches!(quick, Err(RangeReadError::Refused(TOO_MANY_READS))) {
+            return quick;
+        }
+    }
+    let (keys, revision, events) =
+        store.view(|view| (view.keyspace.tables().keys.clone(), view.revision, later_events(&view, &past)));
+    let events = events?;
+    let is_creation = |event: &KeyEvent| matches!(&event.change, KeyChange::Put(entry) if entry.version == 1);
+    let is_needed =
+        |event: &KeyEvent| past.iter().any(|(range, at)| event.revision > *at && range.contains(&event.key));
+    if events.iter().any(|event| event.previous.is_none() && !is_creation(event) && is_needed(event)) {
+        return Err(RangeReadError::Compacted);
+    }
+    run(Evaluation::new(&keys, revision, READ_ENTRIES_MAX, READ_ANSWER_BYTES_MAX).with_history(&events), revision)
+}
+
+/// Copies at least the events that have changed these ranges after their revisions.
+fn later_events(view: &StoreView<'_>, past: &[(&KeyRange, Revision)]) -> Result<Vec<KeyEvent>, RangeReadError> {
+    if past.iter().any(|(_, at)| *at > view.revision) {
+        return Err(RangeReadError::Future);
+    }
+    let Some(oldest) = past.iter().map(|(_, at)| *at).min() else { return Ok(Vec::new()) };
+    let events = view.history.iter_after(oldest, view.revision).map_err(|_| RangeReadError::Compacted)?;
+    // Commands wait meanwhile, and copying an event is quicker than comparing it with many ranges.
+    Ok(events.filter(|event| past.len() > 1 || past[0].0.contains(&event.key)).cloned().collect())
+}

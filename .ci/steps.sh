@@ -72,6 +72,9 @@ install_packages() {
     openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr libcap2-bin rpm lintian chromium \
     chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}
   command -v promtool >/dev/null || unpack_program prometheus promtool
+  command -v etcd >/dev/null || unpack_program etcd-server etcd
+  command -v etcdctl >/dev/null || unpack_program etcd-client etcdctl
+  command -v traefik >/dev/null || conda_program traefik || die "Debian has no traefik: install it, or micromamba"
 }
 
 install_missing() {
@@ -91,4 +94,11 @@ unpack_program() {
   (cd "$work" && apt-get download -qq "$1" && dpkg-deb --extract ./*.deb .)
   install -D "$work/usr/bin/$2" "$CACHE/tools/bin/$2"
   rm -r "$work"
+}
+
+# conda_program NAME: installs a program from conda-forge. Fails without micromamba.
+conda_program() {
+  command -v micromamba >/dev/null && mkdir -p "$CACHE/tools/bin" &&
+    micromamba create --yes --quiet --prefix "$CACHE/conda-$1" --channel conda-forge "$1" &&
+    ln -sf "$CACHE/conda-$1/bin/$1" "$CACHE/tools/bin"
 }

@@ -82,6 +82,8 @@ pub struct RunSettings {
     pub mesh: Option<MeshSettings>,
     /// The address for metrics.
     pub metrics: Option<std::net::SocketAddr>,
+    /// The etcd API.
+    pub etcd: mgmt_etcd::access::EtcdSettings,
     /// Asks the operator whether a held removal may go ahead.
     pub consent: Option<ConsentPrompt>,
     /// The history names this operator for each event.
@@ -120,6 +122,7 @@ impl RunSettings {
             progress,
             mesh: None,
             metrics: None,
+            etcd: Default::default(),
             consent: None,
             operator: None,
             timer_divisor: TimerDivisor::NONE,

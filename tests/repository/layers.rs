@@ -17,11 +17,12 @@ use allowed_imports::TABLE;
 use modules::{Crate, Files, Import};
 use source::Source;
 
-/// The source folders of the program's crates. The first contains the next four.
-const CRATES: [&str; 9] = [
+/// The source folders of the program's crates. The first contains the next five.
+const CRATES: [&str; 10] = [
     "src",
     "src/agent",
     "src/base",
+    "src/etcd",
     "src/mesh",
     "src/site",
     "consensus/src",
@@ -51,7 +52,8 @@ const DOORS: &[(&str, &[&str])] = &[
     ("saphyr_parser", &["src/site/document"]),
     ("strsim", &["src/base/diagnostic"]),
     ("similar", &["src/base/diff"]),
-    ("httparse", &["src/agent/service/http"]),
+    ("hyper", &["src/agent/service/http", "src/etcd/server"]),
+    ("prost", &["src/etcd/codec", "src/etcd/messages"]),
     ("nix", &["src/agent/service/program"]),
     ("prometheus_client", &["src/agent/service/metrics"]),
     (
@@ -66,6 +68,7 @@ const DOORS: &[(&str, &[&str])] = &[
             "src/site/jinja/filters",
             "src/agent/exchange/cache_file",
             "src/site/export_record",
+            "src/etcd/json",
         ],
     ),
     ("tar", &["resources/src/kinds/archive/format/tarball", "resources/src/kinds/archive/tests"]),

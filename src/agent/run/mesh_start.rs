@@ -31,8 +31,8 @@ impl Agent {
             return Ok(());
         };
         // Settings that cannot be read may name the mesh to join, so this host must not found another one.
-        let graph_needs_mesh =
-            graph_needs_mesh && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
+        let graph_needs_mesh = (graph_needs_mesh || self.settings.etcd.listen.is_some())
+            && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
         settings.graph = match self.settings.source {
             GraphSource::Empty => GraphMeshUse::NoGraph,
             GraphSource::File(_) if graph_needs_mesh => GraphMeshUse::UsesMesh,
@@ -87,6 +87,7 @@ impl Agent {
         self.settings.mesh = None;
         let mesh = Mesh::start(settings, Some(decision))
             .map_err(|error| Failure::new(Exit::Unavailable, format!("cannot start threads: {error}")))?;
+        mesh.store().keep_previous_entries(self.settings.etcd.listen.is_some());
         mesh_handle.set(Some(&mesh));
         let status_provider = Arc::downgrade(&self.control);
         self.control.mesh.set_status_provider(status_provider);

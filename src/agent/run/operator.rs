@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use mgmt_engine::report::VertexState;
+use mgmt_etcd::server::EtcdServer;
 use mgmt_resources::safety::mounts::FSTAB;
 
 use super::control_handler::guards::GUARD_INTERVAL;
@@ -31,6 +32,7 @@ impl Agent {
         }
         self.control.pauses.review();
         self.listen_for_scrapes().await;
+        self.offer_etcd_api().await;
     }
 
     pub(super) fn ask_guards_regularly(&mut self) {
@@ -105,6 +107,26 @@ impl Agent {
             }
         }
         self.control.set_warning("metrics", problem);
+    }
+
+    /// Makes the listener of the etcd API match the settings.
+    async fn offer_etcd_api(&mut self) {
+        let (settings, mut problem) = (&self.settings.etcd, None);
+        if let Some((_, server)) = self.operator.etcd.take_if(|(address, _)| Some(*address) != settings.listen) {
+            server.stop().await;
+        }
+        match (&self.operator.etcd, settings.listen) {
+            (Some((_, server)), _) => server.set_users(&settings.users),
+            (None, Some(address)) => match EtcdServer::start(address, settings.users.clone(), Arc::clone(&self.host)) {
+                Ok(server) => {
+                    tracing::info!("etcd API: http://{}", server.address);
+                    self.operator.etcd = Some((address, server));
+                }
+                Err(error) => problem = Some(format!("no etcd API: cannot listen on {address}: {error}")),
+            },
+            (None, None) => {}
+        }
+        self.control.set_warning("etcd", problem);
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.

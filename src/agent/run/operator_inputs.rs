@@ -41,6 +41,8 @@ pub(in crate::run) struct OperatorInputs {
     pub(in crate::run) follows_fstab: bool,
     /// With the address as it is set.
     pub(in crate::run) metrics: Option<(SocketAddr, HttpServer)>,
+    /// With the address as it is set.
+    pub(in crate::run) etcd: Option<(SocketAddr, mgmt_etcd::server::EtcdServer)>,
     pub(in crate::run) tick_at: Option<Instant>,
     pub(in crate::run) restart: PendingRestart,
     pub(in crate::run) is_ready: bool,

@@ -39,6 +39,9 @@ impl Agent {
         let before = self.has_vertex(|state| state == VertexState::Retrying).then(|| self.engine.snapshot());
         self.drain_engine().await;
         self.settings.progress.hide();
+        if let Some((_, server)) = self.operator.etcd.take() {
+            server.stop().await;
+        }
         self.stop_mesh().await;
         let converged = converged && exchange.waiting.is_empty();
         let snapshot = merge_snapshots(before, self.engine.snapshot(), converged);

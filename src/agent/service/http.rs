@@ -1,13 +1,19 @@
-//! A small HTTP server for metrics and the page: GET and HEAD only, one request a connection, bounded in size, time and number.
+//! Serves the metrics and the page: GET and HEAD only, one request a connection, bounded in size, time and number.
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use hyper::body::Incoming;
+use hyper::header::HOST;
+use hyper::{Method, Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
+
+pub use hyper::StatusCode;
 
 /// Beyond this number the oldest connection is closed, so that idle clients cannot keep others out.
 const HTTP_CONNECTIONS_MAX: usize = 64;
@@ -26,8 +32,8 @@ pub struct HttpRequest {
 /// An answer.
 #[derive(Debug)]
 pub struct HttpAnswer {
-    /// The code and its name.
-    pub status: &'static str,
+    /// The code.
+    pub status: StatusCode,
     /// The media type.
     pub content_type: &'static str,
     /// The directives by which the Content-Security-Policy allows anything.
@@ -39,11 +45,11 @@ pub struct HttpAnswer {
 impl HttpAnswer {
     /// A success.
     pub const fn success(content_type: &'static str, body: String) -> Self {
-        Self { status: "200 OK", content_type, allows: String::new(), body }
+        Self { status: StatusCode::OK, content_type, allows: String::new(), body }
     }
 
     /// A line of text.
-    pub fn plain(status: &'static str, text: &str) -> Self {
+    pub fn plain(status: StatusCode, text: &str) -> Self {
         Self { status, ..Self::success("text/plain; charset=utf-8", format!("{text}\n")) }
     }
 }
@@ -78,7 +84,7 @@ impl HttpServer {
     /// Accepts the next connection, and answers it in a task. Cancel safe.
     pub async fn serve_next<A: Future<Output = HttpAnswer> + Send>(
         &mut self,
-        answer: impl FnOnce(HttpRequest) -> A + Send + 'static,
+        answer: impl FnOnce(HttpRequest) -> A + Clone + Send + 'static,
     ) {
         let stream = match self.listener.accept().await {
             Ok((stream, _)) => stream,
@@ -113,53 +119,46 @@ impl Drop for HttpServer {
 
 async fn respond<A: Future<Output = HttpAnswer>>(
     mut stream: TcpStream,
-    answer: impl FnOnce(HttpRequest) -> A,
+    answer: impl FnOnce(HttpRequest) -> A + Clone,
 ) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(1024);
-    let HttpAnswer { status, content_type, allows, body } = loop {
-        if stream.read_buf(&mut bytes).await? == 0 {
-            return Ok(());
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let answer =
+            [Method::GET, Method::HEAD].contains(request.method()).then(|| answer.clone()(read_request(&request)));
+        async move {
+            response(match answer {
+                Some(answer) => answer.await,
+                None => HttpAnswer::plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"),
+            })
         }
-        match parse_request(&bytes) {
-            Ok(None) => {}
-            Ok(Some(request)) => break answer(request).await,
-            Err(refusal) => break refusal,
-        }
-    };
-    let (length, body) = (body.len(), if bytes.starts_with(b"HEAD ") { "" } else { &body });
-    let text = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\nAllow: GET, HEAD\r\n\
-         Content-Security-Policy: default-src 'none'; frame-ancestors 'none'; base-uri 'none'{allows}\r\n\
-         Cache-Control: no-store\r\nReferrer-Policy: no-referrer\r\nX-Frame-Options: DENY\r\n\
-         X-Content-Type-Options: nosniff\r\n\r\n{body}"
-    );
-    stream.write_all(text.as_bytes()).await?;
-    stream.shutdown().await?;
+    });
+    let mut server = hyper::server::conn::http1::Builder::new();
+    server.keep_alive(false).half_close(true).title_case_headers(true).max_buf_size(HTTP_REQUEST_BYTES_MAX);
+    let result = server.serve_connection(TokioIo::new(&mut stream), service).await;
     // Closing with unread data would reset the connection before the client has the answer.
-    tokio::io::copy(&mut stream.take(1 << 20), &mut tokio::io::sink()).await.map(drop)
+    tokio::io::copy(&mut stream.take(1 << 20), &mut tokio::io::sink()).await?;
+    result.map_err(io::Error::other)
 }
 
-/// `None` if the request is not complete.
-fn parse_request(bytes: &[u8]) -> Result<Option<HttpRequest>, HttpAnswer> {
-    if bytes.len() > HTTP_REQUEST_BYTES_MAX {
-        return Err(HttpAnswer::plain("431 Request Header Fields Too Large", "a request has at most 16 KiB"));
-    }
-    let mut headers = [httparse::EMPTY_HEADER; 100];
-    let mut request = httparse::Request::new(&mut headers);
-    if request.parse(bytes).map_err(|error| HttpAnswer::plain("400 Bad Request", &error.to_string()))?.is_partial() {
-        return Ok(None);
-    }
-    let (Some("GET" | "HEAD"), Some(target)) = (request.method, request.path) else {
-        return Err(HttpAnswer::plain("405 Method Not Allowed", "only GET and HEAD are allowed"));
-    };
-    let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
-    let host =
-        hosts.next().filter(|_| hosts.next().is_none()).map(|host| String::from_utf8_lossy(host.value).into_owned());
-    // In this form, the target names the host, and the header does not count (RFC 9112, 3.2.2).
-    let (host, target) =
-        match target.strip_prefix("http://").map(|rest| rest.split_at(rest.find('/').unwrap_or(rest.len()))) {
-            Some((authority, path)) => (Some(authority.to_owned()), if path.is_empty() { "/" } else { path }),
-            None => (host, target),
-        };
-    Ok(Some(HttpRequest { path: target.split_once('?').map_or(target, |(path, _)| path).to_owned(), host }))
+fn read_request(request: &Request<Incoming>) -> HttpRequest {
+    let mut hosts = request.headers().get_all(HOST).iter();
+    let header = hosts.next().filter(|_| hosts.next().is_none()).and_then(|host| host.to_str().ok());
+    // If the target names the host, the header does not count (RFC 9112, 3.2.2).
+    let host = request.uri().authority().map(|authority| authority.as_str()).or(header);
+    HttpRequest { path: request.uri().path().to_owned(), host: host.map(str::to_owned) }
+}
+
+fn response(HttpAnswer { status, content_type, allows, body }: HttpAnswer) -> hyper::http::Result<Response<String>> {
+    Response::builder()
+        .status(status)
+        .header("Content-Type", content_type)
+        .header("Allow", "GET, HEAD")
+        .header(
+            "Content-Security-Policy",
+            format!("default-src 'none'; frame-ancestors 'none'; base-uri 'none'{allows}"),
+        )
+        .header("Cache-Control", "no-store")
+        .header("Referrer-Policy", "no-referrer")
+        .header("X-Frame-Options", "DENY")
+        .header("X-Content-Type-Options", "nosniff")
+        .body(body)
 }

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
+use mgmt_etcd::access::EtcdSettings;
 use mgmt_resources::safety::removals::DEFAULT_REMOVALS_MAX;
 use mgmt_resources::safety::undo::UndoLimits;
 use mgmt_resources::system::files::writers::find_writers;
@@ -25,6 +26,7 @@ use super::trust::untrusted_file;
 
 /// The settings file of the service.
 pub const SETTINGS_FILE: &str = "/etc/mgmt/agent.yaml";
+const ETCD_USERS: &str = "etcd.users";
 const SETTINGS_PROBLEMS_MAX: usize = 20;
 
 /// All settings. `docs/reference/service.md` describes them.
@@ -57,6 +59,9 @@ pub struct AgentSettings {
     pub history: HistoryLimits,
     /// The keys below `metrics`.
     pub metrics: MetricsKeys,
+    /// The keys below `etcd`.
+    #[serde(default)]
+    pub etcd: EtcdSettings,
     /// Runs when a resource fails.
     pub on_failure: HookCommand,
     /// Runs when a departure is repaired.
@@ -190,6 +195,10 @@ impl LoadedSettings {
                 None => rows.push((key.clone(), value)),
             }
         }
+        if let Some(at) = rows.iter().position(|(key, users)| key == ETCD_USERS && **users != json!({})) {
+            let users = rows[at].1.as_object().into_iter().flatten();
+            rows.splice(at..=at, users.map(|(name, rights)| (format!("{ETCD_USERS}.{name}"), rights)));
+        }
         let show = |(key, value): (String, &Value)| {
             let place = self.places.get(&key);
             let value = match &*key {
@@ -236,6 +245,24 @@ impl LoadedSettings {
         Ok(())
     }
 
+    /// Each user is a setting of its own, so that each application can have its file.
+    fn read_etcd_users(&mut self, file: &Path, node: YamlNode<'_>) {
+        let YamlValue::Map(users) = node.value() else {
+            let expected = "expected a map of users, such as {postgres: {write: [/service/]}}";
+            return self.report(file, &GraphProblem::error(node.place(), ETCD_USERS, expected));
+        };
+        for user in users {
+            let key = format!("{ETCD_USERS}.{}", user.key);
+            match values::etcd_rights(user.value) {
+                Ok(rights) => {
+                    self.values["etcd"]["users"][user.key] = json!(rights);
+                    self.places.insert(key, format!("{}:{}", file.display(), user.location.line));
+                }
+                Err(error) => self.report(file, &error.into_problem("", Printable(&key))),
+            }
+        }
+    }
+
     /// Reads the top level of a file if `section` is empty, and otherwise the map below that key.
     fn read_map(&mut self, file: &Path, section: &str, node: YamlNode<'_>) {
         let YamlValue::Map(pairs) = node.value() else {
@@ -268,6 +295,7 @@ impl LoadedSettings {
                     );
                 }
                 _ if pair.value.is_null() => {}
+                _ if key == ETCD_USERS => self.read_etcd_users(file, pair.value),
                 Some(Value::Object(_)) => self.read_map(file, &key, pair.value),
                 _ => match values::convert_setting(&key, pair.value, file.parent().unwrap_or(file)) {
                     Ok(value) => self.set(&key, value, format!("{}:{}", file.display(), pair.location.line)),

@@ -67,6 +67,9 @@ pub struct AgentArgs {
     /// Values and labels.
     #[command(flatten)]
     pub site: SiteArgs,
+    /// Offer etcd's v3 API on a loopback ADDRESS, such as 127.0.0.1:2379
+    #[arg(long, value_name = "ADDRESS", value_parser = mgmt_etcd::access::parse_listen_address)]
+    pub etcd_listen: Option<SocketAddr>,
     /// Metrics.
     #[command(flatten)]
     pub metrics: MetricsArgs,

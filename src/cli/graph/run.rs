@@ -56,6 +56,10 @@ pub fn run(
     prepare_process()?;
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
+    if args.etcd_listen.is_some() && (transient || args.no_network) {
+        let why = "--etcd-listen needs a member of a mesh that stays: leave out --converged-timeout, --max-runtime and --no-network";
+        return Err(Failure::new(Exit::Usage, why));
+    }
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
     let is_batch_founder = transient && mesh.flags.expect.is_some_and(|hosts| hosts > 1);
     let idle_time = if is_batch_founder { idle_time.max(BATCH_FOUNDER_IDLE_TIME) } else { idle_time };
@@ -83,6 +87,7 @@ pub fn run(
 
         status_file: args.converged_status_file,
         mesh_converged: args.mesh.mesh_converged,
+        etcd: mgmt_etcd::access::EtcdSettings { listen: args.etcd_listen, ..Default::default() },
         metrics: args.metrics.address().unwrap_or_else(|failure| {
             tracing::warn!("no metrics: {}", failure.message);
             None

@@ -18,7 +18,7 @@ use mgmt_agent::content_hash::ContentHash;
 use mgmt_agent::deploy::messages::{OperatorRequest, SiteSnapshot};
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::run::signals::ProcessSignals;
-use mgmt_agent::service::http::{HttpAnswer, HttpRequest, HttpServer};
+use mgmt_agent::service::http::{HttpAnswer, HttpRequest, HttpServer, StatusCode};
 use mgmt_base::control::ControlRequest;
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::control::host_report::HostDetails;
@@ -102,7 +102,10 @@ impl HostPage {
     fn answer(&self, request: &HttpRequest) -> HttpAnswer {
         if !["localhost", "127.0.0.1", "[::1]"].iter().any(|name| request.host == Some(format!("{name}:{}", self.port)))
         {
-            return HttpAnswer::plain("403 Forbidden", "use localhost, and the same port at both ends of a tunnel");
+            return HttpAnswer::plain(
+                StatusCode::FORBIDDEN,
+                "use localhost, and the same port at both ends of a tunnel",
+            );
         }
         let parts = request.path.strip_prefix('/').and_then(|path| path.split_once('/'));
         // Comparing hashes takes a time that tells nothing about the secret.
@@ -120,7 +123,7 @@ impl HostPage {
             },
             Some((_, "state")) => json_answer(self.fleet()),
             Some((_, path)) if let Some(host) = path.strip_prefix("hosts/") => json_answer(self.details(host)),
-            _ => HttpAnswer::plain("404 Not Found", "use the address that `mgmt page` has printed"),
+            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "use the address that `mgmt page` has printed"),
         }
     }
 
@@ -196,7 +199,7 @@ impl HostPage {
 fn json_answer(result: Result<impl serde::Serialize, Failure>) -> HttpAnswer {
     match result {
         Ok(value) => HttpAnswer::success("application/json", to_json(value).to_string()),
-        Err(failure) => HttpAnswer::plain("503 Service Unavailable", &failure.message),
+        Err(failure) => HttpAnswer::plain(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
     }
 }
 

@@ -114,6 +114,7 @@ fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
         ("graph", json!(args.graph.as_deref().map(absolute).transpose()?)),
         ("hostname", json!(args.host_dir.hostname)),
         ("noop", json!(args.noop)),
+        ("etcd.listen", json!(args.etcd_listen)),
         ("metrics.listen", json!(args.metrics.address()?)),
         ("puppet.only", json!(puppet.only)),
         ("puppet.except", json!(puppet.except)),

@@ -3,6 +3,8 @@
 /// Each program, with the Debian package that has it.
 pub(crate) const PROGRAMS: &[(&str, &str)] = &[
     ("age", "age"),
+    ("etcd", "etcd-server"),
+    ("etcdctl", "etcd-client"),
     ("script", "bsdutils"),
     ("ssh-keygen", "openssh-client"),
     ("strace", "strace"),

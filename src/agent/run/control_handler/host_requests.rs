@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
 use crate::run::plan::{PlannedResult, plan_vertex};
-use crate::service::http::{HttpAnswer, HttpRequest};
+use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
 use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;
 
@@ -161,13 +161,13 @@ impl AgentControlHandler {
         match &*request.path {
             "/metrics" => match self.metrics().await {
                 Ok(text) => HttpAnswer::success("text/plain; version=0.0.4; charset=utf-8", text),
-                Err(failure) => HttpAnswer::plain("500 Internal Server Error", &failure.message),
+                Err(failure) => HttpAnswer::plain(StatusCode::INTERNAL_SERVER_ERROR, &failure.message),
             },
             // The agent's loop has accepted the connection, and this takes the engine's lock.
             "/healthz" => {
-                HttpAnswer::plain("200 OK", if self.engine.convergence().1 { "ok: idle" } else { "ok: working" })
+                HttpAnswer::plain(StatusCode::OK, if self.engine.convergence().1 { "ok: idle" } else { "ok: working" })
             }
-            _ => HttpAnswer::plain("404 Not Found", "there are /metrics and /healthz"),
+            _ => HttpAnswer::plain(StatusCode::NOT_FOUND, "there are /metrics and /healthz"),
         }
     }
 }

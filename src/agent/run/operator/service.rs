@@ -43,7 +43,8 @@ impl Agent {
         self.reload_service().await;
         // A member takes part in its mesh even without a graph.
         let decision = self.settings.mesh.as_ref().map(mgmt_mesh::MeshSettings::decide_start);
-        if !matches!(decision, Some(Ok(mgmt_mesh::startup::start_decision::StartDecision::NoMesh { .. })))
+        let is_alone = matches!(decision, Some(Ok(mgmt_mesh::startup::start_decision::StartDecision::NoMesh { .. })));
+        if (!is_alone || self.settings.etcd.listen.is_some())
             && let Err(failure @ Failure { exit: Exit::Outdated, .. }) = self.try_mesh(false)
         {
             return Err(failure);
@@ -121,9 +122,9 @@ impl Agent {
         };
         if !loaded.problems.is_empty() {
             self.operator.restart.has_other_settings = false;
-            // The refusal should reach monitoring, as far as the keys for that could be read.
+            // The refusal should reach monitoring and stop no database, as far as the keys for that could be read.
             if start.settings.is_none() {
-                self.apply_reporting(&loaded.settings()).await;
+                self.apply_listeners(&loaded.settings()).await;
             }
             return self.control.pauses.set_settings_problem(Some(loaded.problems.join("; ")));
         }
@@ -131,11 +132,17 @@ impl Agent {
         self.operator.restart.has_other_settings = start.settings.as_ref().is_none_or(|old| old.need_restart_for(&new));
         let (had_problems, starts_noop) = (start.settings.is_none(), new.noop && !self.host.noop);
         self.apply_limits(&new);
-        self.apply_reporting(&new).await;
+        self.apply_listeners(&new).await;
         // After a start with problems, only the restart may end the pause: the graph may be the wrong one.
         self.control.pauses.state().awaits_restart = had_problems || starts_noop;
         self.control.pauses.set_settings_problem(None);
         self.control.pauses.recheck_held();
+        // With other settings, the restart may have another mesh to join.
+        let starts_mesh =
+            new.etcd.listen.is_some() && self.operator.is_ready && !self.operator.restart.has_other_settings;
+        if starts_mesh && self.mesh.is_none() && self.try_mesh(false).is_ok() {
+            self.update_requests();
+        }
     }
 
     fn apply_limits(&self, new: &AgentSettings) {
@@ -149,10 +156,13 @@ impl Agent {
         );
     }
 
-    async fn apply_reporting(&mut self, new: &AgentSettings) {
+    async fn apply_listeners(&mut self, new: &AgentSettings) {
         self.control.records.hooks.configure(&new.on_failure, &new.on_drift);
         self.settings.metrics = new.metrics.listen;
+        self.settings.etcd.clone_from(&new.etcd);
+        self.mesh.iter().for_each(|mesh| mesh.store().keep_previous_entries(new.etcd.listen.is_some()));
         self.listen_for_scrapes().await;
+        self.offer_etcd_api().await;
     }
 
     /// Tries again what may have become right without an event: permissions of directories, a port, a token file.
@@ -172,6 +182,7 @@ impl Agent {
             }
         }
         self.listen_for_scrapes().await;
+        self.offer_etcd_api().await;
     }
 
     /// Feeds the watchdog, and breaks if it is time for a restart.

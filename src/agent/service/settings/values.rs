@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use mgmt_base::host_name;
+use mgmt_etcd::access::{self, Rights};
 use mgmt_mesh::discovery::seeds::{parse_listen_address, parse_seeds};
 use mgmt_site::assemble::convert::{self, ValueError};
-use mgmt_site::document::YamlNode;
+use mgmt_site::document::{YamlNode, YamlValue};
 use serde_json::{Value, json};
 
 use crate::obeyed_site::ObeyedSite;
@@ -35,6 +36,7 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
             parse_size(text()?).ok_or_else(|| invalid("expected a size with its unit, such as 64MiB".to_owned()))?
         ),
         "metrics.listen" => json!(parse_metrics_address(text()?).map_err(invalid)?),
+        "etcd.listen" => json!(access::parse_listen_address(text()?).map_err(invalid)?),
         "mesh.expect" => {
             json!(u16::try_from(convert::count(node)?).map_err(|_| invalid("the number is too large".to_owned()))?)
         }
@@ -60,6 +62,30 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "on_failure.command" | "on_drift.command" => json!(texts()?),
         _ => json!(text()?),
     })
+}
+
+/// The prefixes of one user of the etcd API.
+pub(super) fn etcd_rights(node: YamlNode<'_>) -> Result<Rights, ValueError> {
+    let expected = |place| ValueError::new(place, "expected read or write with prefixes, such as {write: [/service/]}");
+    let YamlValue::Map(pairs) = node.value() else { return Err(expected(node.place())) };
+    let mut rights = Rights::default();
+    for pair in pairs {
+        let prefixes = match pair.key {
+            "read" => &mut rights.read,
+            "write" => &mut rights.write,
+            _ => return Err(expected(pair.location)),
+        };
+        for (prefix, place) in convert::texts(pair.value)? {
+            if prefix.ends_with('*') {
+                return Err(ValueError::new(
+                    place,
+                    "a prefix is no pattern: leave out the *, and write '' for all keys",
+                ));
+            }
+            prefixes.push(prefix.to_owned());
+        }
+    }
+    Ok(rights)
 }
 
 /// A bare number is refused, because it could mean bytes or MiB.

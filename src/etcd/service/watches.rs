@@ -1,0 +1,248 @@
+//! A stream with any number of watches. It reads the history when its client asks for the next answer, so a slow client
+//! costs no memory.
+//!
+//! The stream works in rounds: all watches advance to one revision, and only then the next request is answered. So
+//! each revision in an answer is one at which a client can resume without a gap or a repeat.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{BoxStream, Fuse, StreamExt as _};
+use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_store::model::limits::WATCH_SCAN_EVENTS_MAX;
+use mgmt_store::model::range::KeyRange;
+use mgmt_store::state::history::History;
+use mgmt_store::{HistoryCompacted, KeyChange, KeyEvent, Proposer, Revision};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::access::{Access, Caller, USER_WATCHES_MAX};
+use crate::messages::{DELETE, Event, KeyValue, PUT, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::service::Service;
+use crate::service::shown::{LeaseIds, key_range, name_bytes, signed, unsigned};
+use crate::status::Status;
+
+/// An answer ends with the revision that takes it above this size.
+const ANSWER_BYTES: usize = 128 << 10;
+/// How often a watch without events reports its progress, if its client has asked for that.
+const PROGRESS_INTERVAL_MS: u64 = 5_000;
+/// The id in an answer that belongs to no single watch.
+const NO_WATCH: i64 = -1;
+
+/// The watches of one call.
+pub struct WatchStream<P> {
+    service: Arc<Service<P>>,
+    caller: Arc<Caller>,
+    requests: Fuse<BoxStream<'static, Result<WatchRequest, Status>>>,
+    watches: BTreeMap<i64, Watch>,
+    next_id: i64,
+    /// The end of the present round.
+    target: Revision,
+    /// The watches that have something to do in it.
+    due: VecDeque<i64>,
+    /// To be answered after it.
+    request: Option<WatchRequest>,
+    /// The next moment for progress, while a watch wants that.
+    progress_at_ms: Option<u64>,
+}
+
+struct Watch {
+    range: KeyRange,
+    /// All events up to here were sent, or are before its start.
+    sent: Revision,
+    hidden_kinds: Vec<i32>,
+    wants_previous: bool,
+    wants_progress: bool,
+    /// It answers in this round even without events.
+    owes_progress: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<P: Proposer> WatchStream<P> {
+    /// The watches stay open after the last request.
+    pub fn new(
+        service: Arc<Service<P>>,
+        caller: Arc<Caller>,
+        requests: BoxStream<'static, Result<WatchRequest, Status>>,
+    ) -> Self {
+        Self {
+            service,
+            caller,
+            requests: requests.fuse(),
+            watches: BTreeMap::new(),
+            next_id: 0,
+            target: Revision::ZERO,
+            due: VecDeque::new(),
+            request: None,
+            progress_at_ms: None,
+        }
+    }
+
+    /// Waits for the next answer. Nothing is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// A request is malformed, or the member has stopped.
+    pub async fn next(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            tokio::task::consume_budget().await;
+            let answer = if let Some(id) = self.due.pop_front() {
+                self.advance(id)?
+            } else if let Some(request) = self.request.take() {
+                self.answer(request)
+            } else {
+                self.wait_for_round().await?;
+                None
+            };
+            if let Some(answer) = answer {
+                return Ok(answer);
+            }
+        }
+    }
+
+    async fn wait_for_round(&mut self) -> Result<(), Status> {
+        let client = &self.service.client;
+        let until_progress = Duration::from_millis(self.progress_at_ms.unwrap_or(0).saturating_sub(client.now_ms()));
+        tokio::select! {
+            biased;
+            Some(request) = self.requests.next() => self.request = Some(request?),
+            _ = client.local_state().changed_since(self.target) => {}
+            () = client.sleep(until_progress), if self.progress_at_ms.is_some() => {}
+        }
+        let (revision, now_ms) = (self.service.view(|view| view.revision)?, client.now_ms());
+        let reports = self.progress_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
+        if revision > self.target || reports {
+            self.target = self.target.max(revision);
+            for (id, watch) in &mut self.watches {
+                watch.owes_progress = reports && watch.wants_progress;
+                self.progress_at_ms =
+                    self.progress_at_ms.or(watch.wants_progress.then_some(now_ms + PROGRESS_INTERVAL_MS));
+                self.due.extend((watch.sent <= self.target).then_some(*id));
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
+        let watch = self.watches.get_mut(&id).expect("a watch ends in its own turn, or between rounds");
+        let events = match self.service.view(|view| watch.read(view.history, self.target))? {
+            Ok(events) => events,
+            Err(HistoryCompacted { oldest }) => {
+                self.watches.remove(&id);
+                let compact_revision = signed(oldest.0);
+                return Ok(Some(WatchResponse {
+                    canceled: true,
+                    compact_revision,
+                    ..self.response(id, Revision::ZERO)
+                }));
+            }
+        };
+        let events: Vec<_> = events.into_iter().map(|event| watch.shown(event, self.service.lease_ids)).collect();
+        let (sent, owes_progress) = (watch.sent, std::mem::take(&mut watch.owes_progress));
+        if sent < self.target {
+            self.due.push_back(id);
+        }
+        Ok((owes_progress || !events.is_empty()).then(|| WatchResponse { events, ..self.response(id, sent) }))
+    }
+
+    fn answer(&mut self, request: WatchRequest) -> Option<WatchResponse> {
+        if let Some(create) = request.create_request {
+            Some(match self.open(&create) {
+                Ok((id, sent)) => WatchResponse { created: true, ..self.response(id, sent.min(self.target)) },
+                Err(cancel_reason) => WatchResponse {
+                    created: true,
+                    canceled: true,
+                    cancel_reason,
+                    ..self.response(NO_WATCH, self.target)
+                },
+            })
+        } else if let Some(cancel) = request.cancel_request {
+            self.watches.remove(&cancel.watch_id)?;
+            Some(WatchResponse { canceled: true, ..self.response(cancel.watch_id, self.target) })
+        } else {
+            request.progress_request.map(|_| self.response(NO_WATCH, self.target))
+        }
+    }
+
+    /// Returns the id of the new watch, and the revision after which it starts.
+    fn open(&mut self, request: &WatchCreateRequest) -> Result<(i64, Revision), String> {
+        let range = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
+        if let Err(status) = self.caller.check(Access::Read, &range) {
+            self.caller.log_refusal(&status);
+            return Err(format!("rpc error: code = PermissionDenied desc = {}", status.message));
+        } else if range.end.as_ref().is_some_and(|end| *end <= range.start) {
+            return Err("mvcc: watcher range is empty".to_owned());
+        } else if request.watch_id != 0 && self.watches.contains_key(&request.watch_id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
+        }
+        let permit = Arc::clone(&self.caller.watches).try_acquire_owned();
+        let permit = permit.map_err(|_| format!("mgmt: a user has at most {USER_WATCHES_MAX} watches"))?;
+        let mut id = request.watch_id;
+        if id == 0 {
+            id = (self.next_id..)
+                .find(|id| !self.watches.contains_key(id))
+                .expect("there are more numbers than watches");
+            self.next_id = id + 1;
+        }
+        let sent = match request.start_revision {
+            0 => self.target,
+            start if mutant::is(Mutant::StartRevisionSkipped) => Revision(unsigned(start)),
+            start => Revision(unsigned(start).saturating_sub(1)),
+        };
+        let watch = Watch {
+            range,
+            sent,
+            hidden_kinds: [PUT, DELETE].into_iter().filter(|kind| request.filters.contains(kind)).collect(),
+            wants_previous: request.prev_kv,
+            wants_progress: request.progress_notify,
+            owes_progress: false,
+            _permit: permit,
+        };
+        if watch.wants_progress {
+            self.progress_at_ms.get_or_insert(self.service.client.now_ms() + PROGRESS_INTERVAL_MS);
+        }
+        self.watches.insert(id, watch);
+        self.due.extend((sent < self.target).then_some(id));
+        Ok((id, sent))
+    }
+
+    fn response(&self, watch_id: i64, revision: Revision) -> WatchResponse {
+        WatchResponse { header: self.service.header(revision), watch_id, ..WatchResponse::default() }
+    }
+}
+
+impl Watch {
+    /// Reads the next whole revisions. Clients resume after the last revision that they have seen, so they would lose the
+    /// rest of a split one.
+    fn read(&mut self, history: &History, target: Revision) -> Result<Vec<KeyEvent>, HistoryCompacted> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for (scanned, event) in history.iter_after(self.sent, target)?.enumerate() {
+            let is_full = bytes > ANSWER_BYTES || scanned > WATCH_SCAN_EVENTS_MAX;
+            if is_full && (event.revision > self.sent || mutant::is(Mutant::RevisionSplit)) {
+                return Ok(events);
+            }
+            self.sent = event.revision;
+            if self.range.contains(&event.key) && !self.hidden_kinds.contains(&kind_of(event)) {
+                bytes += event.bytes();
+                events.push(event.clone());
+            }
+        }
+        self.sent = target;
+        Ok(events)
+    }
+
+    fn shown(&self, event: KeyEvent, lease_ids: LeaseIds) -> Event {
+        let (kind, KeyEvent { revision, key, change, previous }) = (kind_of(&event), event);
+        let kv = match change {
+            KeyChange::Put(entry) => lease_ids.key_value(&key, entry),
+            KeyChange::Delete => {
+                KeyValue { key: name_bytes(&key), mod_revision: signed(revision.0), ..KeyValue::default() }
+            }
+        };
+        let prev_kv = previous.filter(|_| self.wants_previous).map(|entry| lease_ids.key_value(&key, *entry));
+        Event { kind, kv: Some(kv), prev_kv }
+    }
+}
+
+fn kind_of(event: &KeyEvent) -> i32 {
+    if event.change == KeyChange::Delete { DELETE } else { PUT }
+}

@@ -35,8 +35,6 @@ mod files;
 mod fleet;
 #[path = "host/floor.rs"]
 mod floor;
-#[path = "host/grpc.rs"]
-mod grpc;
 #[path = "host/kv_pipe.rs"]
 mod kv_pipe;
 #[path = "host/lost_events.rs"]
@@ -71,6 +69,7 @@ const ROWS: &[Row] = &[
     ("drift", drift::repairs),
     ("put", mesh::one_client),
     ("rate", mesh::many_clients),
+    ("etcd-api", mesh::etcd_api),
     ("idle", mesh::idle),
     ("failover", mesh::failover),
     ("memory", process_costs::memory),

@@ -44,17 +44,28 @@ pub(crate) struct BenchCluster<'a> {
 }
 
 enum StoreKind<'a> {
-    Mgmt(&'a MgmtBinary),
+    /// With the addresses of its etcd API, if clients use that.
+    Mgmt(&'a MgmtBinary, Vec<String>),
     /// With the addresses for clients.
     Etcd(Vec<String>),
 }
 
 /// Starts a cluster of each binary, then one of etcd if it is installed. Waits until each has three voters and a leader.
 pub(crate) fn start_clusters(bench: &BenchRun) -> Vec<BenchCluster<'_>> {
+    start_clusters_with(bench, 0)
+}
+
+/// The same, with clients that use the etcd API of each mesh.
+pub(crate) fn start_clusters_with_etcd_api(bench: &BenchRun) -> Vec<BenchCluster<'_>> {
+    start_clusters_with(bench, MEMBERS.len())
+}
+
+fn start_clusters_with(bench: &BenchRun, listeners: usize) -> Vec<BenchCluster<'_>> {
     let start_mesh = |binary| {
         let directory = bench.short_lived_directory();
-        let members = start_mesh(binary, directory.path());
-        BenchCluster { members, store: StoreKind::Mgmt(binary), leader: 0, directory }
+        let api = free_addresses(listeners);
+        let members = start_mesh(binary, directory.path(), &api);
+        BenchCluster { members, store: StoreKind::Mgmt(binary, api), leader: 0, directory }
     };
     let mut clusters: Vec<_> = bench.binaries.iter().map(start_mesh).collect();
     clusters.extend(find_etcd().map(|program| {
@@ -77,16 +88,16 @@ pub(crate) fn beside_etcd(bench: &BenchRun, what: impl Into<String>, unit: Figur
     }
 }
 
-fn start_mesh(binary: &MgmtBinary, directory: &Path) -> Vec<TestProcess> {
+fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<TestProcess> {
     let (addresses, secret) = (free_addresses(MEMBERS.len()), directory.join("secret"));
     // The random name of the directory keeps other programs out.
     fs::write(&secret, format!("secret-of-{}", text_of(directory))).expect("space");
-    let start = |(name, address): (&&str, &String)| {
+    let start = |(at, name): (usize, &&str)| {
         let mut command = binary.command_for(&["run", "empty", "--expect=3"], name, &directory.join(name));
-        command.args(["--listen", address, "--seeds", &addresses.join(","), "--token-file"]).arg(&secret);
-        TestProcess::spawn(&mut command)
+        command.args(["--listen", &addresses[at], "--seeds", &addresses.join(","), "--token-file"]).arg(&secret);
+        TestProcess::spawn(command.args(api.get(at).map(|address| format!("--etcd-listen={address}"))))
     };
-    MEMBERS.iter().zip(&addresses).map(start).collect()
+    MEMBERS.iter().enumerate().map(start).collect()
 }
 
 impl BenchCluster<'_> {
@@ -103,7 +114,7 @@ impl BenchCluster<'_> {
     fn is_leader(&self, member: usize) -> Option<bool> {
         match &self.store {
             StoreKind::Etcd(addresses) => is_etcd_leader(&addresses[member]),
-            StoreKind::Mgmt(binary) => {
+            StoreKind::Mgmt(binary, _) => {
                 let mesh = &json_output(self.command(binary, &["status", "--json"], member))?["mesh"];
                 let is_ready = mesh["masters"].as_array()?.len() == MEMBERS.len() && mesh["changing"] == false;
                 is_ready.then(|| mesh["leads"] == true)
@@ -120,7 +131,8 @@ impl BenchCluster<'_> {
         let member = (self.leader + after_leader) % MEMBERS.len();
         match &self.store {
             StoreKind::Etcd(addresses) => Box::new(EtcdClient::connect(&addresses[member])),
-            StoreKind::Mgmt(binary) => Box::new(PipeClient::start(self.command(binary, &["kv", "pipe"], member))),
+            StoreKind::Mgmt(_, api) if !api.is_empty() => Box::new(EtcdClient::connect(&api[member])),
+            StoreKind::Mgmt(binary, _) => Box::new(PipeClient::start(self.command(binary, &["kv", "pipe"], member))),
         }
     }
 

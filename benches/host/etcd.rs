@@ -1,13 +1,17 @@
-//! The peer of the mesh: etcd with its default settings, on loopback, and a client for it.
+//! The peer of the mesh: etcd with its default settings, on loopback, and a client for its API.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use mgmt_etcd::messages::{
+    PutRequest, PutResponse, RangeRequest, RangeResponse, StatusResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+use mgmt_testkit::grpc::{GrpcCall, GrpcClient};
 use mgmt_testkit::process::TestProcess;
 
 use crate::cluster::{MEMBERS, StoreConnection};
-use crate::grpc::{GrpcConnection, encode_field, find_field};
-use crate::tools::free_addresses;
+use crate::tools::{STEP_TIME_MAX, free_addresses};
 
 /// etcd forwards a put to a dead leader and waits for seconds. A client with this timeout soon tries again.
 const RETRY_TIMEOUT: &str = "50m";
@@ -43,59 +47,69 @@ pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<TestProcess>,
 
 /// Whether the member at this address leads. `None` while it does not listen, or knows no leader.
 pub(crate) fn is_etcd_leader(address: &str) -> Option<bool> {
-    let mut connection = GrpcConnection::open(address).ok()?;
-    connection.send("/etcdserverpb.Maintenance/Status", None, false, &[]);
-    let status = connection.receive()?;
-    // The fields are `leader` and `header.member_id`.
-    Some(find_field(&status, &[4])? == find_field(&status, &[1, 2])?)
+    let status: StatusResponse =
+        GrpcClient::connect(address).ok()?.call("/etcdserverpb.Maintenance/Status", &()).ok()?;
+    (status.leader != 0).then_some(status.leader == status.header?.member_id)
 }
 
-pub(crate) struct EtcdClient(GrpcConnection);
+pub(crate) struct EtcdClient {
+    client: GrpcClient,
+    /// The put that has no answer yet, or the watch.
+    open_call: Option<GrpcCall>,
+}
 
 impl EtcdClient {
     pub(crate) fn connect(address: &str) -> Self {
-        Self(GrpcConnection::open(address).expect("etcd listens"))
+        let mut client = GrpcClient::connect(address).expect("the member listens");
+        client.timeout = STEP_TIME_MAX;
+        Self { client, open_call: None }
     }
+}
 
-    fn send_put_within(&mut self, timeout: Option<&'static str>, key: &str, value: &str) {
-        let request = [encode_field(1, key.as_bytes()), encode_field(2, value.as_bytes())].concat();
-        self.0.send("/etcdserverpb.KV/Put", timeout, false, &request);
-    }
+const PUT: &str = "/etcdserverpb.KV/Put";
 
-    /// The text in the next message, at this path of field numbers.
-    fn receive_text(&mut self, path: &[usize]) -> String {
-        let message = self.0.receive().expect("etcd answers");
-        String::from_utf8_lossy(find_field(&message, path).expect("the answer has a value")).into_owned()
-    }
+fn put_request(key: &str, value: &str) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 impl StoreConnection for EtcdClient {
     fn send_put(&mut self, key: &str, value: &str) {
-        self.send_put_within(None, key, value);
+        let call = self.open_call.insert(self.client.open(PUT).expect("the connection is open"));
+        call.send_last(&put_request(key, value)).expect("the call is open");
+        call.flush();
     }
 
     fn finish_put(&mut self) {
-        self.0.receive().expect("etcd accepts the put");
+        self.open_call.take().expect("a put was sent").receive_last::<PutResponse>().expect("the put is accepted");
+    }
+
+    fn put(&mut self, key: &str, value: &str) {
+        self.client.call::<PutResponse>(PUT, &put_request(key, value)).expect("the put is accepted");
     }
 
     fn try_put(&mut self, key: &str, value: &str) -> bool {
-        self.send_put_within(Some(RETRY_TIMEOUT), key, value);
-        self.0.receive().is_some()
+        self.client.metadata.push(("grpc-timeout", RETRY_TIMEOUT));
+        let result = self.client.call::<PutResponse>(PUT, &put_request(key, value));
+        self.client.metadata.clear();
+        result.is_ok()
     }
 
     fn get(&mut self, key: &str) -> String {
-        self.0.send("/etcdserverpb.KV/Range", None, false, &encode_field(1, key.as_bytes()));
-        // `kvs.value`
-        self.receive_text(&[2, 5])
+        let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
+        let found: RangeResponse = self.client.call("/etcdserverpb.KV/Range", &request).expect("the member answers");
+        String::from_utf8_lossy(&found.kvs[0].value).into_owned()
     }
 
     fn watch(&mut self, key: &str) {
-        self.0.send("/etcdserverpb.Watch/Watch", None, true, &encode_field(1, &encode_field(1, key.as_bytes())));
-        self.0.receive().expect("etcd confirms the watch");
+        let create_request = Some(WatchCreateRequest { key: key.to_owned().into(), ..WatchCreateRequest::default() });
+        let call =
+            self.open_call.insert(self.client.open("/etcdserverpb.Watch/Watch").expect("the connection is open"));
+        call.send(&WatchRequest { create_request, ..WatchRequest::default() }).expect("the call is open");
+        call.receive::<WatchResponse>().expect("the watch is confirmed");
     }
 
     fn next_event(&mut self) -> String {
-        // `events.kv.value`
-        self.receive_text(&[11, 2, 5])
+        let answer: WatchResponse = self.open_call.as_mut().expect("a watch is open").receive().expect("an event");
+        String::from_utf8_lossy(&answer.events[0].kv.as_ref().expect("an event has a key").value).into_owned()
     }
 }

@@ -1,13 +1,16 @@
 //! A mesh of three beside an etcd of three: puts, watches, idle cost, memory, and the loss of the leader.
 
+use std::path::Path;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters};
+use crate::cluster::{
+    BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters, start_clusters_with_etcd_api,
+};
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::process::memory_mib;
 use crate::put_floor::PutFloor;
-use crate::tools::{BenchRun, in_turn, median, medians, millis_since, wait_until};
+use crate::tools::{BenchRun, MgmtBinary, in_turn, median, medians, millis_since, wait_until};
 
 const CLIENTS: usize = 64;
 /// The requests that one cluster gets before it is the next one's turn.
@@ -30,8 +33,30 @@ fn medians_of<const N: usize>(results: &[Vec<[f64; N]>], part: usize) -> Vec<f64
     results.iter().map(|rounds| median(&rounds.iter().map(|round| round[part]).collect::<Vec<_>>())).collect()
 }
 
+/// The same gRPC client for both.
+pub(crate) fn etcd_api(bench: &BenchRun) -> Vec<Figure> {
+    let has_api = |binary: &MgmtBinary| {
+        let help = binary.command_for(&["run", "--help"], "a", Path::new(".")).output().expect("it can be started");
+        String::from_utf8_lossy(&help.stdout).contains("--etcd-listen")
+    };
+    if !bench.binaries.iter().all(has_api) {
+        println!("etcd-api is left out, because a binary has no etcd API");
+        return Vec::new();
+    }
+    let clusters = start_clusters_with_etcd_api(bench);
+    let [rate, cpu] = put_rates(bench, &clusters);
+    [
+        single_requests(bench, &clusters, FigureTarget::RatioAtMost(1.0)),
+        vec![rate.target(FigureTarget::RatioAtLeast(2.0)), cpu],
+    ]
+    .concat()
+}
+
 pub(crate) fn one_client(bench: &BenchRun) -> Vec<Figure> {
-    let clusters = start_clusters(bench);
+    single_requests(bench, &start_clusters(bench), FigureTarget::RatioAtMost(0.6))
+}
+
+fn single_requests(bench: &BenchRun, clusters: &[BenchCluster<'_>], target: FigureTarget) -> Vec<Figure> {
     let (mut figures, mut floor, mut floor_times) = (Vec::new(), PutFloor::start(&bench.new_directory()), Vec::new());
     for (member, place) in ["the leader", "a follower"].into_iter().enumerate() {
         let mut clients: Vec<_> = clusters.iter().map(|cluster| SingleClient::connect(cluster, member)).collect();
@@ -49,9 +74,8 @@ pub(crate) fn one_client(bench: &BenchRun) -> Vec<Figure> {
         }
         let figure = |what, part| beside_etcd(bench, what, FigureUnit::Millis, &medians_of(&results, part));
         figures.extend([
-            figure(format!("put at {place}"), 0).target(FigureTarget::RatioAtMost(0.6)),
-            figure(format!("put at {place}, until a watch on another member has it"), 1)
-                .target(FigureTarget::RatioAtMost(0.6)),
+            figure(format!("put at {place}"), 0).target(target),
+            figure(format!("put at {place}, until a watch on another member has it"), 1).target(target),
             figure(format!("linearizable get at {place}"), 2),
         ]);
     }
@@ -103,9 +127,13 @@ impl SingleClient {
     }
 }
 
-/// Each client has its own connection and key, and waits for each answer. The clients are spread over the members.
 pub(crate) fn many_clients(bench: &BenchRun) -> Vec<Figure> {
-    let clusters = start_clusters(bench);
+    let [rate, cpu] = put_rates(bench, &start_clusters(bench));
+    vec![rate.target(FigureTarget::RatioAtLeast(3.0)), cpu.target(FigureTarget::RatioAtMost(0.5))]
+}
+
+/// Each client has its own connection and key, and waits for each answer. The clients are spread over the members.
+fn put_rates(bench: &BenchRun, clusters: &[BenchCluster<'_>]) -> [Figure; 2] {
     let period = Duration::from_millis(bench.size_for(2_000, 300));
     let results = in_turn(bench.size_for(5, 1), clusters.len(), |at| {
         let mut clients: Vec<_> = (0..CLIENTS).map(|n| (clusters[at].connect(n), format!("client/{n}"), 0)).collect();
@@ -127,10 +155,9 @@ pub(crate) fn many_clients(bench: &BenchRun) -> Vec<Figure> {
         [puts / seconds, work.cpu_millis / puts]
     });
     let cpu = format!("CPU of the three servers for a put, {CLIENTS} clients");
-    vec![
-        beside_etcd(bench, format!("puts, {CLIENTS} clients"), FigureUnit::PerSecond, &medians_of(&results, 0))
-            .target(FigureTarget::RatioAtLeast(3.0)),
-        beside_etcd(bench, cpu, FigureUnit::Millis, &medians_of(&results, 1)).target(FigureTarget::RatioAtMost(0.5)),
+    [
+        beside_etcd(bench, format!("puts, {CLIENTS} clients"), FigureUnit::PerSecond, &medians_of(&results, 0)),
+        beside_etcd(bench, cpu, FigureUnit::Millis, &medians_of(&results, 1)),
     ]
 }
 

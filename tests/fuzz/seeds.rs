@@ -15,7 +15,15 @@ use mgmt_consensus::types::{
     StoredMembership, Vote,
 };
 use mgmt_consensus::{Incarnation, PeerId, Platform, StateMachine};
+use mgmt_etcd::codec::{Codec, Message};
+use mgmt_etcd::messages;
+use mgmt_store::command::Relation;
+use mgmt_store::command::range_txn::{
+    EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn,
+};
+use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::model::outcome::{CommandEffect, CommandError};
+use mgmt_store::model::range::KeyRange;
 use mgmt_store::{
     Command, CommandBody, CommandOutcome, IdempotencyKey, Key, LeaseId, Origin, PeerRole, Revision, StoreMachine,
     StoreRequest,
@@ -44,6 +52,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
     seeds.extend(exports());
     seeds.extend(collected());
     seeds.extend(wrong_lengths());
+    seeds.extend(etcd_requests());
     seeds
 }
 
@@ -155,6 +164,23 @@ fn journals() -> Vec<Seed> {
     seeds
 }
 
+fn range_txn(lease: PutLease) -> CommandBody {
+    let range = || KeyRange::single(b"a");
+    let compare = |operand| RangeCompare { range: range(), relation: Relation::NotEqual, operand };
+    let (key, value) = (Key::parse("k/a").expect("a key"), Some(b"two".as_slice().into()));
+    CommandBody::RangeTxn(RangeTxn {
+        compare: vec![
+            compare(Operand::Number(EntryNumber::Create, 7)),
+            compare(Operand::Value(b"x".as_slice().into())),
+        ],
+        then: vec![
+            RangeOp::Put(RangePut { key, value, lease, wants_previous: true }),
+            RangeOp::Txn(RangeOp::Read(RangeRead::all_of(range())).into()),
+        ],
+        otherwise: vec![RangeOp::Delete { range: range(), wants_previous: true }],
+    })
+}
+
 fn commands() -> Vec<Command> {
     let origin = Origin { host: "boss".parse().expect("a name"), peer: PeerId(1), role: PeerRole::Admin };
     let key = |text: &str| Key::parse(text).expect("a key");
@@ -169,6 +195,10 @@ fn commands() -> Vec<Command> {
         CommandBody::IdealSize { masters: 3 },
         CommandBody::LeaseExpire { leases: vec![LeaseId(9), LeaseId(10)] },
         CommandBody::Delete { key: key("k/b") },
+        CommandBody::FeatureLevel { level: LEVEL_RANGES },
+        CommandBody::SharedLeaseGrant { ttl_s: 60 },
+        range_txn(PutLease::Kept),
+        range_txn(PutLease::Shared(LeaseId(12))),
     ];
     let command = |(nth, body): (usize, CommandBody)| {
         let ticket = (nth > 5).then_some(IdempotencyKey { session: 5, sequence: nth as u64 });
@@ -206,7 +236,9 @@ fn store() -> Vec<Seed> {
         let outcome = CommandOutcome { revision: Revision(7), result };
         seeds.push(("store_outcome", format!("outcome-{nth}"), outcome.encode().to_vec()));
     }
-    for count in [0, 1, 4, 10] {
+    let answer = machine(13).apply(14, &commands()[13].encode()).expect("this program knows its own commands");
+    seeds.push(("store_outcome", "range-answer".to_owned(), answer.to_vec()));
+    for count in [0, 1, 4, 10, 14] {
         seeds.push(("store_snapshot", format!("after-{count}"), snapshot_chunks(&machine(count)).concat()));
     }
     for (name, step) in [("counting", 1), ("sevens", 7), ("strides", 67), ("falling", 251)] {
@@ -299,6 +331,42 @@ fn collected() -> Vec<Seed> {
     files.iter().enumerate().map(seed).collect()
 }
 
+/// One request in both encodings.
+fn etcd_request<T: Message>(name: &str, json: &str) -> [Seed; 2] {
+    let request: T = Codec::Json.decode(&Bytes::from(json.to_owned())).expect("it is a request");
+    [("etcd_grpc", name.to_owned(), Codec::Grpc.encode(&request)), ("etcd_json", name.to_owned(), json.into())]
+}
+
+fn etcd_requests() -> Vec<Seed> {
+    let range = r#"{"key":"YQ==","rangeEnd":"AA==","limit":"2","revision":-1,"sort_order":"DESCEND","sort_target":9}"#;
+    let put = r#"{"key":"YQ==","value":"-_8=","lease":"9223372036854775807","prev_kv":true,"ignore_value":null}"#;
+    let delete = r#"{"key":"YQ==","range_end":"Yg==","prev_kv":true}"#;
+    let compare = r#"{"result":"LESS","target":"MOD","key":"YQ==","mod_revision":7,"range_end":"Yg=="}"#;
+    let ops = format!(r#"{{"request_range":{range}}},{{"request_put":{put}}},{{"request_delete_range":{delete}}}"#);
+    let txn = format!(r#"{{"compare":[{compare}],"success":[{ops}],"failure":[{{}}]}}"#);
+    let nested =
+        |depth: usize| (1..depth).fold(txn.clone(), |inner, _| format!(r#"{{"failure":[{{"request_txn":{inner}}}]}}"#));
+    let watch = r#"{"create_request":{"key":"YQ==","start_revision":3,"filters":["NOPUT",1],"progress_notify":true}}"#;
+    let renewals = etcd_request::<messages::Lease>("renewals", r#"{"ID":"7"}"#);
+    [
+        etcd_request::<messages::RangeRequest>("range", range),
+        etcd_request::<messages::PutRequest>("put", put),
+        etcd_request::<messages::DeleteRangeRequest>("delete", delete),
+        etcd_request::<messages::TxnRequest>("txn", &txn),
+        etcd_request::<messages::TxnRequest>("deepest", &nested(4)),
+        etcd_request::<messages::TxnRequest>("too-deep", &nested(5)),
+        etcd_request::<messages::CompactionRequest>("compact", r#"{"revision":"5","physical":true}"#),
+        etcd_request::<messages::WatchRequest>("watch", watch),
+        etcd_request::<messages::WatchRequest>("cancel", r#"{"cancel_request":{"watch_id":1},"progress_request":{}}"#),
+        etcd_request::<messages::LeaseGrantRequest>("grant", r#"{"TTL":30,"ID":0}"#),
+        etcd_request::<messages::LeaseTimeToLiveRequest>("time-left", r#"{"ID":7,"keys":true}"#),
+        etcd_request::<messages::AlarmRequest>("alarm", r#"{"action":"DEACTIVATE"}"#),
+        etcd_request::<messages::Empty>("empty", " {}\n"),
+        renewals.map(|(target, name, bytes)| (target, name, bytes.repeat(3))),
+    ]
+    .concat()
+}
+
 /// A frame of the store with a correct header: kind, version, payload.
 fn frame(kind: u8, version: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = [&[kind, version, 0, 0, 0, 0, 0, 0, 0, 0], payload].concat();
@@ -344,7 +412,7 @@ pub(crate) fn wrong_lengths() -> Vec<Seed> {
         add("record", "sets", entry(2, &[count32.as_slice(), &[0; 64]].concat()));
         add("record", "voters", entry(2, &[&1_u32.to_le_bytes(), count32.as_slice(), &[0; 64]].concat()));
         add("record", "members", entry(2, &[&0_u32.to_le_bytes(), count32.as_slice(), &[0; 64]].concat()));
-        for variant in [0_u32, 3, 6, 9, 10, 12, 13] {
+        for variant in [0_u32, 3, 6, 9, 10, 12, 13, 27] {
             let body = [variant.to_le_bytes().as_slice(), &count64, &count64, &count64, &count64, &[0; 64]].concat();
             let bare = [[0].as_slice(), &(body.len() as u64).to_le_bytes(), &body].concat();
             add("store_request", &format!("body-{variant}"), frame(2, 1, &bare));
@@ -352,6 +420,8 @@ pub(crate) fn wrong_lengths() -> Vec<Seed> {
         add("store_request", "bytes", frame(2, 1, &[[0].as_slice(), &count64, &[0; 64]].concat()));
         add("store_command", "host", frame(1, 1, &[count64.as_slice(), &[b'a'; 64]].concat()));
         add("store_outcome", "variant", frame(3, 1, &[count64, count64].concat()));
+        add("store_outcome", "answers", frame(3, 1, &[[0; 8].as_slice(), &[13, 0, 0, 0], &count64, &[0; 64]].concat()));
+        add("etcd_grpc", "message", [[0].as_slice(), &count32, &[0x12, 0xff, 0xff, 0xff, 0x7f]].concat());
         let head = frame(32, 1, &[[0; 4].as_slice(), &[0; 24]].concat());
         for variant in 1..7_u32 {
             let section = frame(32, 1, &[variant.to_le_bytes().as_slice(), &count64, &[0; 64]].concat());

@@ -7,9 +7,10 @@ use mgmt_consensus::wire::envelope::{checksum, continue_checksum};
 use mgmt_consensus::{PeerId, StateMachine};
 use mgmt_store::command::{DecodeError, Prefix};
 use mgmt_store::model::host::pattern_matches;
-use mgmt_store::model::limits::KEY_BYTES_MAX;
+use mgmt_store::model::limits::{KEY_BYTES_MAX, LEVEL_RANGES};
 use mgmt_store::{
-    Command, CommandOutcome, HostName, Key, Keyspace, Origin, PeerRole, Space, StoreMachine, StoreRequest,
+    Command, CommandBody, CommandOutcome, HostName, IdempotencyKey, Key, Keyspace, Origin, PeerRole, Space,
+    StoreMachine, StoreRequest,
 };
 
 /// Bytes of a frame before its payload: kind, version, length, checksum.
@@ -58,7 +59,22 @@ pub fn request(bytes: &[u8]) {
         assert_eq!(StoreRequest::decode(&request.encode()), Ok(request.clone()));
         let command = Command::decode(&attested.expect("it can be read")).expect("it was made by this program");
         assert_eq!(command, Command { origin: origin(), at_ms: 5, request });
+        apply_in_session(command.request.body);
     }
+}
+
+/// Applies a command at the feature level of ranges. A snapshot must be able to hold its outcome.
+fn apply_in_session(body: CommandBody) {
+    let put = CommandBody::Put { key: Key::parse("k/a").expect("a key"), value: b"one".as_slice().into(), lease: None };
+    let bodies = [CommandBody::SessionOpen, CommandBody::FeatureLevel { level: LEVEL_RANGES }, put, body];
+    let mut machine = StoreMachine::new();
+    for (index, body) in (1_u64..).zip(bodies) {
+        let idempotency_key = (index > 1).then_some(IdempotencyKey { session: 1, sequence: index });
+        let command = Command { origin: origin(), at_ms: 5, request: StoreRequest { idempotency_key, body } };
+        machine.apply(index, &command.encode()).expect("this program knows its own commands");
+    }
+    assert!(machine.shared().read(Keyspace::is_consistent));
+    assert!(restore_chunks(&snapshot_chunks(&machine)).is_some(), "a state can be restored from its own snapshot");
 }
 
 /// A readable command survives encoding. Applying any bytes succeeds, unless their version is unknown.

@@ -1,0 +1,5 @@
+//! See `etcd::grpc`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::etcd::grpc(bytes));

@@ -1,0 +1,5 @@
+//! See `etcd::json`.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| targets::etcd::json(bytes));

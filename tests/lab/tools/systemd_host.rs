@@ -58,6 +58,11 @@ impl SystemdHost {
         host
     }
 
+    /// Runs a command of `systemd-host` for this host, such as `freeze`.
+    pub(crate) fn control(&self, command: &str, options: &[&str]) {
+        script("systemd-host", &[&[command, &self.name], options].concat());
+    }
+
     /// Kills all processes, and boots again.
     pub(crate) fn reset(&self) {
         script("systemd-host", &["stop", &self.name, "--kill"]);

@@ -192,7 +192,9 @@ fn every_example_site_is_valid_for_its_fleet() {
     site.generate_key("key");
     site.shell("cp -r \"$EXAMPLES\"/. .; cp key.pub application/operators.pub");
     site.ok("secret encrypt application/secrets/staging.yaml application/secrets/production.yaml --mesh application/fleet.yaml");
-    for graph in ["site/site.yaml", "users", "prometheus", "wireguard", "application", "roles"] {
+    site.shell("cp key.pub patroni/operators.pub");
+    site.ok("secret encrypt patroni/secrets/passwords.yaml --mesh patroni/fleet.yaml");
+    for graph in ["site/site.yaml", "users", "prometheus", "wireguard", "application", "roles", "patroni"] {
         let ended = site.ends(
             0,
             &format!("validate --all-hosts -i key --mesh {}/fleet.yaml {graph}", graph.trim_end_matches("/site.yaml")),

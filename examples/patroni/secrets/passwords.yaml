@@ -1,0 +1,3 @@
+replication_password: example "replication" password
+rewind_password: example-rewind
+api_password: example-api

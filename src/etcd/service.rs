@@ -148,7 +148,7 @@ impl<P: Proposer> Service<P> {
         Some(ResponseHeader { cluster_id: *cluster, member_id: *id, revision: signed(revision.0), raft_term })
     }
 
-    /// Waits until the local state has everything that any client was told before.
+    /// Waits until the local state has everything that any client has received before.
     async fn catch_up(&self, limit: Duration) -> Result<(), Status> {
         let valid_until_ms = self.client.now_ms() + LEADER_CHECK_INTERVAL.as_millis() as u64;
         let read = self.client.read(ReadConsistency::Linearizable(limit), |_| ()).await?;

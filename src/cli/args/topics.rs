@@ -9,7 +9,7 @@ use mgmt_agent::kinds::KINDS;
 use mgmt_resources::kinds::script::LIBRARY;
 
 /// Topics besides the kinds, with a summary of each.
-pub const TOPICS: [(&str, &str); 18] = [
+pub const TOPICS: [(&str, &str); 19] = [
     ("meta", "meta parameters: how any resource is treated"),
     ("graph", "the graph file: its keys, edges, and the keys that every resource has"),
     ("edges", "automatic edges: which resources wait for which others"),
@@ -26,6 +26,7 @@ pub const TOPICS: [(&str, &str); 18] = [
     ("tests", "expectations that a site or module keeps, for `mgmt test`"),
     ("upgrade", "what an upgraded host holds, because earlier releases read its graph differently"),
     ("deploy", "how `mgmt deploy` tries a version"),
+    ("etcd", "let programs that need an etcd use the mesh"),
     ("settings", "the settings of the service, in /etc/mgmt/agent.yaml"),
     ("exit-codes", "what each exit code means, and what to do"),
 ];

@@ -46,7 +46,8 @@ fn explain(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let topic = args.topic.as_deref().map(str::to_lowercase);
-    let mut prose = authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS, &script_kinds::SCRIPT_KINDS]);
+    let mut prose =
+        authoring::PROSE_TOPICS.into_iter().chain([&settings::SETTINGS, &settings::ETCD, &script_kinds::SCRIPT_KINDS]);
     if let Some(topic) = topic.as_deref().and_then(|word| prose.find(|topic| topic.names.contains(&word))) {
         return match args.output.is_data() {
             true => args.output.print(&print::versioned(TopicRecord { topic }), out),

@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::StatusCode;
-use hyper::body::{Frame, Incoming};
+use hyper::body::{Body as _, Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde_json::json;
 
@@ -43,9 +43,8 @@ pub(super) struct Answers {
 }
 
 impl Requests {
-    pub(super) fn open(answers: Answers, body: Incoming) -> Result<Self, Status> {
-        answers.user.check_room()?;
-        Ok(Self { charge: answers.user.charge(CALL_BYTES), answers, body: Some(body), received: BytesMut::new() })
+    pub(super) fn open(answers: Answers, body: Incoming) -> Self {
+        Self { charge: answers.user.charge(CALL_BYTES), answers, body: Some(body), received: BytesMut::new() }
     }
 
     /// Answers the only request.
@@ -90,6 +89,19 @@ impl Requests {
             if self.received.len() > CALL_BYTES {
                 user.check_room()?;
             }
+        }
+    }
+}
+
+/// Reads the rest of a refused request. HTTP/1 would otherwise reset the connection, maybe before the client has the error.
+impl Drop for Requests {
+    fn drop(&mut self) {
+        if let Some(mut body) =
+            self.body.take().filter(|body| self.answers.codec == Codec::Json && !body.is_end_stream())
+        {
+            tokio::spawn(async move {
+                tokio::time::timeout(REQUEST_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await
+            });
         }
     }
 }
@@ -201,7 +213,8 @@ fn grpc_status(error: Option<&Status>) -> HeaderMap {
 
 fn http_status(code: Code) -> StatusCode {
     match code {
-        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
         Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::PermissionDenied => StatusCode::FORBIDDEN,

@@ -51,8 +51,8 @@ impl Router {
     }
 
     async fn route(&self, answers: &Answers, head: Parts, body: Incoming) -> Result<Response, Status> {
-        answers.user.caller.check_named()?;
-        let requests = Requests::open(answers.clone(), body)?;
+        let requests = Requests::open(answers.clone(), body);
+        answers.user.caller.check_named().and_then(|()| answers.user.check_room())?;
         if answers.codec == Codec::Json {
             refuse_web_pages(&head)?;
             match head.uri.path() {

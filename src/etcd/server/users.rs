@@ -16,7 +16,7 @@ use crate::status::Status;
 const USER_CONNECTIONS_MAX: usize = 256;
 /// Connections of all users without rights together.
 const REFUSED_CONNECTIONS_MAX: usize = 16;
-/// Users without rights whom the log tells apart. One account can have thousands of subordinate ids.
+/// Users without rights that the log tells apart. One account can have thousands of subordinate ids.
 const REFUSED_USERS_MAX: usize = 32;
 /// Memory of one user: running calls, their requests, and answers that it has not read.
 const USER_BYTES_MAX: usize = 64 << 20;

@@ -1,8 +1,7 @@
-//! The topic `settings`. A test compares its keys and defaults with those that the agent reads.
+//! The topics `settings` and `etcd`. A test compares the keys and defaults with those that the agent reads.
 
 use super::topics::{ProseTopic, key_doc};
 
-/// The topic.
 pub(super) const SETTINGS: ProseTopic = ProseTopic {
     names: &["settings", "agent.yaml", "config"],
     paragraphs: &[
@@ -63,6 +62,8 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
         key_doc("history.size", "64MiB", "The space for the history that `mgmt events --since` reads."),
         key_doc("history.days", "90", "How long the history is kept."),
         key_doc("metrics.listen", "", "Serve the metrics for Prometheus at this address, such as 127.0.0.1:9233."),
+        key_doc("etcd.listen", "", "Offer etcd's v3 API at this loopback address, such as 127.0.0.1:2379."),
+        key_doc("etcd.users", "", "The users besides root who may use it, with their prefixes: `mgmt explain etcd`."),
         key_doc(
             "on_failure.command",
             "",
@@ -79,4 +80,27 @@ labels:
 # Keep replaced files for a month, to cover a holiday.
 undo:
   days: 30",
+};
+
+pub(super) const ETCD: ProseTopic = ProseTopic {
+    names: &["etcd", "etcdctl"],
+    paragraphs: &[
+        "etcd: each agent can offer etcd's v3 API on loopback, by gRPC and JSON, on the keys of `mgmt kv`. Turn it on \
+         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. Join the mesh first: a host that \
+         is in none founds its own.",
+        "Keys, transactions, watches and leases are offered, and so `etcdctl lock` and `elect` work. Passwords, TLS, \
+         changes of members, snapshots, the Lock and Election services and the v2 API are not.",
+        "Root may use all keys, and other users the prefixes in `etcd.users`. To write, a host that is no admin also \
+         needs `mgmt cluster allow HOSTS PREFIX`. The agent logs each refusal with its remedy. Every member of the \
+         mesh can read these keys, so store no secrets in them.",
+    ],
+    keys: &[],
+    example: "\
+etcd:
+  listen: 127.0.0.1:2379
+  users:
+    postgres:
+      write: [/service/]
+    traefik:
+      read: [traefik]",
 };

@@ -62,6 +62,7 @@ fn the_list_names_kinds_and_topics() {
               upgrade     what an upgraded host holds, because earlier
                           releases read its graph differently
               deploy      how `mgmt deploy` tries a version
+              etcd        let programs that need an etcd use the mesh
               settings    the settings of the service, in
                           /etc/mgmt/agent.yaml
               exit-codes  what each exit code means, and what to do

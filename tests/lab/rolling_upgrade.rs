@@ -11,12 +11,14 @@ use mgmt::cli;
 use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_testkit::clients;
+use mgmt_testkit::grpc::GrpcError;
 use mgmt_testkit::host_process::HostRecipe;
 use mgmt_testkit::process::MGMT;
 use mgmt_testkit::site_operator::SiteOperator;
-use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_within};
+use mgmt_testkit::wait::{WAIT_MAX, delay_for, wait_until, wait_within};
 use rustix::process::Signal;
 
+use crate::etcd::endpoint::{self, UNAVAILABLE, when_available};
 use crate::tools::network::NETWORK_NEEDS;
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::slots::MEDIUM;
@@ -29,6 +31,8 @@ const OUTDATED_EXIT_CODE: i32 = 76;
 const NEXT_VERSION_VARIABLE: &str = "LAB_IS_NEXT_VERSION";
 const OLD: u32 = SUPPORTED_LEVELS.max;
 const NEXT: u32 = OLD + 1;
+/// The highest level of the last release.
+const LAST_RELEASE_LEVEL: u32 = 4;
 /// The time from the last upgrade to the rise of the level, with the real timers.
 const RISE_DELAY: Duration = Duration::from_millis(mgmt_store::state::feature_level::LEVEL_STABLE_MS);
 
@@ -220,7 +224,7 @@ fn first_release() -> impl Fn(HostRecipe) -> HostRecipe {
 }
 
 /// The names of the hosts that are attached.
-fn attached(peers: &[HostRecipe]) -> Vec<&str> {
+pub(crate) fn attached(peers: &[HostRecipe]) -> Vec<&str> {
     let is_attached =
         |peer: &&HostRecipe| peer.status().is_some_and(|status| status["mesh"]["feed"]["from"].is_string());
     peers.iter().filter(is_attached).map(|peer| peer.host.as_str()).collect()
@@ -261,12 +265,42 @@ fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
     }
 }
 
+/// Checks that the etcd API of these hosts names the upgrade that it waits for.
+fn expect_no_etcd_api(field: &TestMesh, hosts: &[usize]) {
+    let words = format!("the mesh has {LAST_RELEASE_LEVEL}: upgrade mgmt on all hosts");
+    for host in hosts {
+        let refused = |result: Result<(), GrpcError>| match result.expect_err("an old host remains") {
+            GrpcError::Status(UNAVAILABLE, text) if text.contains(&words) => Ok(()),
+            other => Err(other),
+        };
+        when_available(field.network(), *host, |api| {
+            refused(api.put("lab/refused", "early", 0).map(drop))?;
+            refused(api.grant(60).map(drop))?;
+            refused(api.get("lab/old").map(drop))
+        });
+    }
+}
+
+/// Checks that the etcd API of each host has the key that the last release wrote, and writes for the others.
+fn expect_etcd_api(field: &TestMesh) {
+    let get = |host, key| when_available(field.network(), host, |api| api.get(key)).kvs;
+    for host in 1..=5 {
+        assert_eq!(get(host, "lab/old")[0].value, "kept");
+        assert_eq!(get(host, "lab/refused"), []);
+        when_available(field.network(), host, |api| api.put("lab/new", &host.to_string(), 0));
+        assert_eq!(get(host % 5 + 1, "lab/new")[0].value, host.to_string());
+    }
+}
+
 #[test]
 fn the_last_release_is_upgraded_under_load_between_deploys() {
     needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
     let program = old_release("MGMT_LAST_RELEASE", "3a043d3b");
-    let last = |recipe| HostRecipe { program: program.clone(), ..recipe };
     let (mut field, mut anna) = site_of_release(&program);
+    let originals = field.recipes();
+    let last = |recipe: HostRecipe| originals.iter().find(|original| original.host == recipe.host).unwrap().clone();
+    let current = |recipe| old(recipe).with_args(&["--etcd-listen", endpoint::ADDRESS]);
+    expect_success(&originals[0].run_command(["kv", "put", "lab/old", "kept"]));
     deploy(&field, &anna, 1);
     let peers: Vec<_> = field.recipes().into_iter().map(old).collect();
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
@@ -285,25 +319,35 @@ fn the_last_release_is_upgraded_under_load_between_deploys() {
         // An old leader with new hosts, then a new leader with old hosts.
         let leader = field.leader();
         let follower = if leader == "p2" { "p3" } else { "p2" };
-        restart(&mut field, "p4", &old);
-        restart(&mut field, follower, &old);
+        restart(&mut field, "p4", &current);
+        restart(&mut field, follower, &current);
         let admin = field.admin();
         wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
         deploy(&field, &anna, 2);
         // The old program reads what the new one has stored.
         restart(&mut field, "p4", &last);
         restart(&mut field, follower, &last);
-        for host in ["p1", "p5", "p2", "p3", "p4"] {
-            restart(&mut field, host, &old);
+        for host in ["p1", "p5", "p2", "p3"] {
+            restart(&mut field, host, &current);
         }
+        // One attached host holds the level back.
+        delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
+        expect_no_etcd_api(&field, &[1, 2, 3, 5]);
+        restart(&mut field, "p4", &current);
+        wait_for_level(&mut field, OLD);
+        expect_etcd_api(&field);
         progress.stop();
     });
     check_outcome("from the last release", &outcome);
-    wait_for_level(&mut field, OLD);
     anna.via = old(anna.via);
     deploy(&field, &anna, 3);
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
+    let words = format!("the mesh uses feature level {OLD}, but this mgmt supports 0 to {LAST_RELEASE_LEVEL}");
+    for (host, before) in [("p3", &before[2]), ("p4", &before[3])] {
+        restart_with_version(&mut field, host, last);
+        expect_outdated_exit(&mut field, host, before, &words);
+    }
 }
 
 #[test]

@@ -55,6 +55,8 @@ pub const TXN_DEPTH_MAX: usize = 4;
 pub const TXN_ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of entries that it reads. Every host does that while no other command can be applied.
 pub const TXN_READS_MAX: usize = 65_536;
+/// This much of a value that is compared or sorted counts as one more read. Large values would else take seconds.
+pub const COMPARED_BYTES_PER_READ: usize = 1 << 10;
 /// Such transactions leave this much of the store and of a share free, so that other programs cannot stop deploys,
 /// exports and locks.
 pub const RESERVED_BYTES: u64 = 4 << 20;

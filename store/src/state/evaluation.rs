@@ -8,7 +8,7 @@ use crate::command::range_txn::{
 };
 use crate::model::event::{KeyEntry, KeyEvent, LeaseId, ValueBytes, entry_bytes};
 use crate::model::key::Key;
-use crate::model::limits::CHANGES_MAX;
+use crate::model::limits::{CHANGES_MAX, COMPARED_BYTES_PER_READ};
 use crate::model::outcome::{CommandError, Large, Missing};
 use crate::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use crate::model::revision::Revision;
@@ -93,6 +93,9 @@ impl<'a> Evaluation<'a> {
                 && read.created.contains(&entry.create_revision.0)
                 && read.modified.contains(&entry.mod_revision.0)
         });
+        if read.sort_by == SortBy::Value {
+            self.reader.count_compared(&found, usize::MAX)?;
+        }
         found.sort_by(|a, b| if read.descends { order(read.sort_by, b, a) } else { order(read.sort_by, a, b) });
         let has_more = found.len() as u64 > read.limit;
         found.truncate(usize::try_from(read.limit).unwrap_or(usize::MAX));
@@ -159,6 +162,9 @@ impl<'a> Reader<'a> {
 
     fn holds(&mut self, RangeCompare { range, relation, operand }: &RangeCompare) -> Result<bool, CommandError> {
         let found = self.find(range, std::iter::empty())?;
+        if let Operand::Value(value) = operand {
+            self.count_compared(&found, value.len())?;
+        }
         let mut entries = found.iter().map(|(_, entry)| entry);
         Ok(match operand {
             Operand::Value(value) => !found.is_empty() && entries.all(|entry| relation.holds(&entry.value, value)),
@@ -167,6 +173,13 @@ impl<'a> Reader<'a> {
                 entries.all(|entry| relation.holds(i128::from(number(entry, *which)), i128::from(*given)))
             }
         })
+    }
+
+    /// Counts the comparison of these values, each up to a length, as further reads.
+    fn count_compared(&mut self, found: &[(&Key, &KeyEntry)], length_max: usize) -> Result<(), CommandError> {
+        let reads = found.iter().map(|(_, entry)| entry.value.len().min(length_max) / COMPARED_BYTES_PER_READ);
+        self.reads_left = self.reads_left.checked_sub(reads.sum()).ok_or(TOO_MANY_READS)?;
+        Ok(())
     }
 
     /// Copies entries into the answer.

@@ -1,18 +1,24 @@
 //! Decoding allocates at most 64 KiB, and eight bytes for each byte of the input, whatever lengths the input claims.
+//! The parts of a transaction on ranges, or of its answer, may take [`RANGE_PARTS_BYTES`] instead of the 64 KiB.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 #[path = "store/support.rs"]
 mod support;
 
+use mgmt_store::command::range_txn::{RangeOp, RangeTxn};
 use mgmt_store::command::{Command, ExportChange, StoreRequest, Txn, TxnOp};
 use mgmt_store::model::limits::{LEASES_EXPIRED_MAX, STAGED_MAX, TXN_OPS_MAX};
+use mgmt_store::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use mgmt_store::state::snapshot;
-use mgmt_store::{CommandBody, CommandOutcome, LeaseId};
+use mgmt_store::{CommandBody, CommandEffect, CommandOutcome, LeaseId, Revision};
 use mgmt_testkit::random::first_seed;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use support::{admin, bodies, key};
+
+/// A part may have a few bytes only, but their number is limited.
+const RANGE_PARTS_BYTES: u64 = 192 << 10;
 
 /// The largest amount of memory that was allocated at one time.
 fn bytes_allocated(work: impl FnOnce()) -> u64 {
@@ -20,7 +26,11 @@ fn bytes_allocated(work: impl FnOnce()) -> u64 {
 }
 
 fn check(bytes: &[u8]) {
-    let allowed = (64 << 10) + 8 * bytes.len() as u64;
+    check_with(64 << 10, bytes);
+}
+
+fn check_with(fixed_bytes: u64, bytes: &[u8]) {
+    let allowed = fixed_bytes + 8 * bytes.len() as u64;
     let allocated = [
         bytes_allocated(|| drop(StoreRequest::decode(bytes))),
         bytes_allocated(|| drop(Command::decode(bytes))),
@@ -71,6 +81,20 @@ fn many_small_items_allocate_little() {
         check(&request.encode());
         check(&support::command(admin(), 1, request.body).encode());
     }
+}
+
+#[test]
+fn many_small_ranges_allocate_little() {
+    let delete = RangeOp::Delete { range: KeyRange { start: [].into(), end: None }, wants_previous: false };
+    let txn = RangeTxn { then: vec![delete; TXN_OPS_MAX], ..RangeTxn::default() };
+    check_with(RANGE_PARTS_BYTES, &StoreRequest::unnumbered(CommandBody::RangeTxn(txn)).encode());
+}
+
+#[test]
+fn many_small_answers_allocate_little() {
+    let answer = TxnAnswer { held: true, answers: vec![OpAnswer::Put(None); TXN_OPS_MAX] };
+    let outcome = CommandOutcome { revision: Revision(1), result: Ok(CommandEffect::RangeTxn(answer.into())) };
+    check_with(RANGE_PARTS_BYTES, &outcome.encode());
 }
 
 proptest! {

@@ -17,12 +17,15 @@ use std::fmt::Write as _;
 
 use mgmt_consensus::PeerId;
 use mgmt_consensus::machine::FrozenState;
+use mgmt_store::command::range_txn::{PutLease, RangeOp, RangePut, RangeRead, RangeTxn};
 use mgmt_store::command::{Command, StoreRequest};
+use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::model::outcome::{Clash, Denied, Large, Missing, Quota};
+use mgmt_store::model::range::{OpAnswer, TxnAnswer};
 use mgmt_store::state::snapshot::FrozenStore;
 use mgmt_store::{
-    CommandBody, CommandEffect, CommandError, CommandOutcome, IdempotencyKey, Keyspace, LeaseId, Origin, PeerRole,
-    Revision,
+    CommandBody, CommandEffect, CommandError, CommandOutcome, IdempotencyKey, KeyEntry, Keyspace, LeaseId, Origin,
+    PeerRole, Revision,
 };
 
 use crate::support::{self, admin, bodies, command, host, key};
@@ -58,6 +61,20 @@ fn commands_keep_their_bytes() {
     check("commands.txt", &lines);
 }
 
+/// An answer to each kind of operation.
+fn range_answer() -> TxnAnswer {
+    let (value, lease) = (support::value("1"), Some(LeaseId(5)));
+    let entry = KeyEntry { value, create_revision: Revision(2), mod_revision: Revision(3), version: 4, lease };
+    let entry = (key("k/a"), entry);
+    let answers = vec![
+        OpAnswer::Read { entries: vec![entry.clone()], count: 6, has_more: true },
+        OpAnswer::Txn(TxnAnswer { held: false, answers: vec![OpAnswer::Put(None)] }),
+        OpAnswer::Put(Some(entry.clone())),
+        OpAnswer::Deleted { previous: vec![entry], count: 7 },
+    ];
+    TxnAnswer { held: true, answers }
+}
+
 #[test]
 fn outcomes_keep_their_bytes() {
     let effects = [
@@ -73,6 +90,7 @@ fn outcomes_keep_their_bytes() {
         CommandEffect::Staged { count: 10 },
         CommandEffect::TokenUsed { role: PeerRole::Master, replace: true },
         CommandEffect::Session { session: 11 },
+        CommandEffect::RangeTxn(range_answer().into()),
     ];
     let mut results: Vec<Result<CommandEffect, CommandError>> = effects.into_iter().map(Ok).collect();
     results.extend([CommandError::Malformed, CommandError::Busy { wait_ms: 12 }, CommandError::NoSpace].map(Err));
@@ -141,10 +159,9 @@ fn records_keep_their_bytes() {
     check("records.txt", &lines.collect::<Vec<_>>());
 }
 
-#[test]
-fn snapshots_keep_their_bytes() {
-    let keyspace = state();
-    let mut frozen = FrozenStore::new(&keyspace);
+/// The sections of a snapshot, which must restore the state.
+fn sections(keyspace: &Keyspace) -> Vec<(String, Vec<u8>)> {
+    let mut frozen = FrozenStore::new(keyspace);
     let bytes: Vec<u8> = std::iter::from_fn(|| frozen.next_chunk()).flatten().collect();
     let mut rest = &bytes[..];
     let mut lines = Vec::new();
@@ -153,9 +170,38 @@ fn snapshots_keep_their_bytes() {
         lines.push((format!("section {}", rest[10]), rest[..length].to_vec()));
         rest = &rest[length..];
     }
-    assert_eq!(lines.len(), 8, "one section of each kind");
-    check("snapshot.txt", &lines);
-    lines.push(("digest".into(), keyspace.digest().to_le_bytes().to_vec()));
     let restored = mgmt_store::state::snapshot::restore(&mut [Ok(bytes.into())].into_iter()).unwrap();
     assert_eq!(restored.digest(), keyspace.digest());
+    lines
+}
+
+#[test]
+fn snapshots_keep_their_bytes() {
+    let lines = sections(&state());
+    assert_eq!(lines.len(), 8, "one section of each kind");
+    check("snapshot.txt", &lines);
+}
+
+#[test]
+fn snapshots_with_shared_leases_and_answers_keep_their_bytes() {
+    let (value, lease) = (Some(support::value("1")), PutLease::Shared(LeaseId(4)));
+    let put = RangeOp::Put(RangePut { key: key("k/a"), value, lease, wants_previous: true });
+    let then = vec![put, RangeOp::Read(RangeRead::all_of(support::range("a", "b")))];
+    let bodies = [
+        CommandBody::FeatureLevel { level: LEVEL_RANGES },
+        CommandBody::Allow { hosts: "web*".into(), prefix: "a".into() },
+        CommandBody::SessionOpen,
+        CommandBody::SharedLeaseGrant { ttl_s: 10 },
+        CommandBody::LeaseGrant { ttl_s: 20 },
+        CommandBody::RangeTxn(RangeTxn { then, ..RangeTxn::default() }),
+    ];
+    let mut keyspace = Keyspace::default();
+    for (index, body) in (1..).zip(bodies) {
+        let origin =
+            if index < 3 { admin() } else { Origin { host: host("web1"), peer: PeerId(2), role: PeerRole::Agent } };
+        let idempotency_key = (index > 3).then_some(IdempotencyKey { session: 3, sequence: index });
+        let command = Command { origin, at_ms: 1_000, request: StoreRequest { idempotency_key, body } };
+        keyspace.apply(Revision(index), command, &mut Vec::new()).result.unwrap();
+    }
+    check("snapshot-ranges.txt", &sections(&keyspace));
 }

@@ -107,6 +107,7 @@ fn outcome_text(outcome: &CommandOutcome) -> String {
         Ok(CommandEffect::Staged { count }) => format!("staged {count}"),
         Ok(CommandEffect::TokenUsed { role, replace }) => format!("makes {role}, replace {replace}"),
         Ok(CommandEffect::Session { session }) => format!("session {session}"),
+        Ok(CommandEffect::RangeTxn(answer)) => format!("{answer:?}"),
         Err(refusal) => format!("refused: {refusal}"),
     };
     format!("{}: {what}", outcome.revision)

@@ -5,6 +5,7 @@
 mod golden;
 mod keyspace;
 mod random_commands;
+mod ranges;
 mod state_machine;
 mod support;
 mod trust;

@@ -275,7 +275,11 @@ proptest! {
         let (mut one, mut two, mut copy) = (Keyspace::default(), Keyspace::default(), BTreeMap::new());
         let (mut index, mut at_ms) = (0, 0);
         // Most cases begin with some hosts.
-        let mut before = if dice.roll(4) > 0 { support::first_commands() } else { Vec::new() }.into_iter();
+        let mut before = match dice.roll(5) {
+            0 => Vec::new(),
+            1 | 2 => support::first_commands(),
+            _ => support::first_commands_with_ranges(),
+        }.into_iter();
         while dice.left() {
             (index, at_ms) = (index + 1 + u64::from(dice.roll(2)), at_ms + u64::from(dice.roll(3000)) * u64::from(dice.roll(100)));
             let first_command = before.next();
@@ -323,7 +327,7 @@ proptest! {
 
     /// A frame with random changes and a correct checksum.
     #[test]
-    fn changed_frames_do_no_harm(at in 0usize..25, cut in any::<u16>(), bend in any::<(u16, u8)>()) {
+    fn changed_frames_do_no_harm(at in 0..bodies().len(), cut in any::<u16>(), bend in any::<(u16, u8)>()) {
         let (_, body) = &bodies()[at];
         let mut bytes = StoreRequest::unnumbered(body.clone()).encode().to_vec();
         let place = 10 + usize::from(bend.0) % (bytes.len() - 10);
@@ -336,7 +340,8 @@ proptest! {
         if let Ok(request) = StoreRequest::decode(&bytes) {
             // It may still be a valid command, and then it can be applied.
             let mut keyspace = Keyspace::default();
-            keyspace.apply(Revision(1), Command { origin: admin(), at_ms: 0, request }, &mut Vec::new());
+            keyspace.apply(Revision(1), command(admin(), 0, CommandBody::FeatureLevel { level: request.body.level() }), &mut Vec::new());
+            keyspace.apply(Revision(2), Command { origin: admin(), at_ms: 0, request }, &mut Vec::new());
         }
     }
 }

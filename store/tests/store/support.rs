@@ -5,7 +5,12 @@
 use std::sync::Arc;
 
 use mgmt_consensus::PeerId;
+use mgmt_store::command::range_txn::{
+    EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeRead, RangeTxn, ReadDetail, SortBy,
+};
 use mgmt_store::command::{Compare, ExportChange, Prefix, Relation, Test, Txn, TxnOp};
+use mgmt_store::model::limits::{LEVEL_RANGES, TXN_DEPTH_MAX};
+use mgmt_store::model::range::KeyRange;
 use mgmt_store::model::record::{FeatureLevels, PeerAbsence, PeerRecord, TokenRecord};
 use mgmt_store::{
     Command, CommandBody, CommandEffect, CommandOutcome, HostName, IdempotencyKey, Key, LeaseId, Origin, PeerRole,
@@ -22,6 +27,10 @@ pub(crate) fn key(key: &str) -> Key {
 
 pub(crate) fn prefix(prefix: &str) -> Prefix {
     Prefix::parse(prefix).unwrap()
+}
+
+pub(crate) fn range(start: &str, end: &str) -> KeyRange {
+    KeyRange { start: start.as_bytes().into(), end: Some(end.as_bytes().into()) }
 }
 
 pub(crate) fn value(value: &str) -> ValueBytes {
@@ -57,10 +66,33 @@ fn change(kind: &str, name: &str, content: Option<&str>) -> ExportChange {
     ExportChange { kind: kind.into(), name: name.into(), value: content.map(value) }
 }
 
-/// One sample of each command, with a name.
-pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
+/// A transaction with each kind of comparison, order and operation.
+fn sample_range_txn() -> RangeTxn {
+    let numbers = EntryNumber::ALL.iter().map(|which| Operand::Number(*which, -2));
+    let operands = numbers.chain([Operand::Value(value("1"))]).zip(Relation::ALL.iter().copied().cycle());
+    let reads = SortBy::ALL.iter().zip(ReadDetail::ALL.iter().cycle()).map(|(&sort_by, &detail)| {
+        let (range, descends) = (range("a", "b"), sort_by == SortBy::Create);
+        let at = (sort_by == SortBy::Key).then_some(Revision(3));
+        RangeOp::Read(RangeRead { range, at, created: 4..=5, modified: 6..=7, sort_by, descends, limit: 8, detail })
+    });
+    let put = |value, lease, wants_previous| RangeOp::Put(RangePut { key: key("k/a"), value, lease, wants_previous });
+    let delete = RangeOp::Delete { range: KeyRange { start: [0, 255].into(), end: None }, wants_previous: true };
+    RangeTxn {
+        compare: operands
+            .map(|(operand, relation)| RangeCompare { range: range("c", "d"), relation, operand })
+            .collect(),
+        then: reads.chain([RangeOp::Txn(delete.into())]).collect(),
+        otherwise: vec![
+            put(Some(value("2")), PutLease::Without, true),
+            put(None, PutLease::Kept, false),
+            put(Some(value("")), PutLease::Shared(LeaseId(9)), false),
+        ],
+    }
+}
+
+fn sample_txn() -> Txn {
     let relation = |relation, number| Test::Version(relation, number);
-    let txn = Txn {
+    Txn {
         compare: vec![
             Compare::Key(key("k/a"), Test::Value(true, value("1"))),
             Compare::Key(key("k/b"), Test::Value(false, value("2"))),
@@ -74,7 +106,11 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ],
         then: vec![TxnOp::Put { key: key("k/a"), value: value("3"), lease: Some(LeaseId(8)) }],
         otherwise: vec![TxnOp::Delete { key: key("k/a") }, TxnOp::DeletePrefix { prefix: prefix("k/b") }],
-    };
+    }
+}
+
+/// One sample of each command, with a name.
+pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
     let (addresses, zone): (Vec<Arc<str>>, Vec<Arc<str>>) = (vec!["10.0.0.2:7".into()], vec!["c".into()]);
     let versions = FeatureLevels { min: 1, max: 3 };
     let changes = vec![change("file", "/etc/motd", Some("hello")), change("exec", "run", None)];
@@ -83,7 +119,7 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
         ("put without a lease", CommandBody::Put { key: key("m/ns/web1"), value: value(""), lease: None }),
         ("delete", CommandBody::Delete { key: key("k/a") }),
         ("delete prefix", CommandBody::DeletePrefix { prefix: prefix("k/a/") }),
-        ("txn", CommandBody::Txn(txn)),
+        ("txn", CommandBody::Txn(sample_txn())),
         ("lease grant", CommandBody::LeaseGrant { ttl_s: 10 }),
         ("lease revoke", CommandBody::LeaseRevoke { lease: LeaseId(3) }),
         ("lease expire", CommandBody::LeaseExpire { leases: vec![LeaseId(4), LeaseId(5)] }),
@@ -121,6 +157,8 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
                 absence: Some(PeerAbsence { since_ms: 7, is_planned: false, is_away: true }),
             },
         ),
+        ("range txn", CommandBody::RangeTxn(sample_range_txn())),
+        ("shared lease grant", CommandBody::SharedLeaseGrant { ttl_s: 10 }),
     ]
 }
 
@@ -128,7 +166,7 @@ pub(crate) fn bodies() -> Vec<(&'static str, CommandBody)> {
 pub(crate) fn first_commands() -> Vec<(Origin, CommandBody)> {
     let origin = |name| Origin { host: host(name), peer: PeerId(peer_of(name)), role: PeerRole::Admin };
     let admit = |name, role| {
-        let peer = PeerRecord { versions: FeatureLevels { min: 1, max: 3 }, ..peer(peer_of(name), role) };
+        let peer = PeerRecord { versions: FeatureLevels { min: 1, max: LEVEL_RANGES }, ..peer(peer_of(name), role) };
         (origin("boss"), CommandBody::PeerAdmit { host: host(name), peer, replace: false })
     };
     let mut found =
@@ -137,6 +175,16 @@ pub(crate) fn first_commands() -> Vec<(Origin, CommandBody)> {
         found.extend([(origin(name), CommandBody::SessionOpen), (origin(name), CommandBody::LeaseGrant { ttl_s: 9 })]);
     }
     found
+}
+
+/// The same at the feature level of ranges, with a rule and shared leases.
+pub(crate) fn first_commands_with_ranges() -> Vec<(Origin, CommandBody)> {
+    let mut commands = first_commands();
+    let (boss, grant) = (commands[0].0.clone(), CommandBody::SharedLeaseGrant { ttl_s: 9 });
+    let allow = CommandBody::Allow { hosts: "web*".into(), prefix: "".into() };
+    let bodies = [CommandBody::FeatureLevel { level: LEVEL_RANGES }, allow, grant.clone(), grant];
+    commands.extend(bodies.map(|body| (boss.clone(), body)));
+    commands
 }
 
 /// The peer that is usually registered for a host.
@@ -230,6 +278,45 @@ impl Dice {
         Compare::Key(self.key(), test)
     }
 
+    fn range(&mut self) -> KeyRange {
+        let end = self.one(&[None, Some("a\0"), Some("b"), Some("b0")]).map(|end| end.as_bytes().into());
+        KeyRange { start: self.one(&["", "a", "a/", "b/"]).as_bytes().into(), end }
+    }
+
+    fn range_op(&mut self, depth: usize) -> RangeOp {
+        let wants_previous = self.roll(2) == 0;
+        match self.roll(8) {
+            0..4 => {
+                let key = key(self.one(&["k/a", "k/a/1", "k/b", "k/b/c", "k/c"]));
+                let value = (self.roll(8) > 0).then(|| vec![b'v'; self.roll(9).into()].into());
+                let lease = match self.roll(8) {
+                    0 => PutLease::Kept,
+                    1 | 2 => PutLease::Shared(self.lease()),
+                    _ => PutLease::Without,
+                };
+                RangeOp::Put(RangePut { key, value, lease, wants_previous })
+            }
+            4 => RangeOp::Delete { range: self.range(), wants_previous },
+            5 if depth < TXN_DEPTH_MAX => RangeOp::Txn(self.range_txn(depth + 1)),
+            _ => {
+                let (sort_by, detail, limit) = (self.one(SortBy::ALL), self.one(ReadDetail::ALL), self.roll(5).into());
+                RangeOp::Read(RangeRead { sort_by, detail, limit, ..RangeRead::all_of(self.range()) })
+            }
+        }
+    }
+
+    fn range_txn(&mut self, depth: usize) -> RangeTxn {
+        let [then, otherwise] = [5, 3].map(|sides| (0..self.roll(sides)).map(|_| self.range_op(depth)).collect());
+        let compare = (0..self.roll(2)).map(|_| {
+            let operand = match self.roll(4) {
+                0 => Operand::Value(value("vvv")),
+                _ => Operand::Number(self.one(EntryNumber::ALL), self.roll(3).into()),
+            };
+            RangeCompare { range: self.range(), relation: self.one(Relation::ALL), operand }
+        });
+        RangeTxn { compare: compare.collect(), then, otherwise }
+    }
+
     fn changes(&mut self) -> Vec<ExportChange> {
         let one = |dice: &mut Self| {
             let content = (dice.roll(3) > 0).then(|| dice.one(&["1", "2", "3"]));
@@ -275,7 +362,7 @@ impl Dice {
         let id: Arc<str> = self.one(&["one", "two", "NO"]).into();
         let versions = FeatureLevels { min: self.roll(3).into(), max: self.roll(4).into() };
         let role = self.one(PeerRole::ALL);
-        match self.roll(28) {
+        match self.roll(35) {
             0..10 => self.client_command(),
             10 | 11 => {
                 let generation = (self.manifest.1 + u64::from(self.roll(4))).saturating_sub(1);
@@ -290,7 +377,7 @@ impl Dice {
             15 => CommandBody::ExportForget { host: self.host() },
             16 | 17 => {
                 let host = self.host();
-                let versions = if self.roll(3) > 0 { FeatureLevels { min: 1, max: 3 } } else { versions };
+                let versions = if self.roll(3) > 0 { FeatureLevels { min: 1, max: LEVEL_RANGES } } else { versions };
                 let peer = PeerRecord { versions, ..peer(self.peer_of(&host), role) };
                 CommandBody::PeerAdmit { host, peer, replace: self.roll(2) == 0 }
             }
@@ -316,6 +403,8 @@ impl Dice {
             }
             25 => CommandBody::FeatureLevel { level: self.roll(4).into() },
             26 => CommandBody::SessionOpen,
+            27 => CommandBody::SharedLeaseGrant { ttl_s: self.roll(100).into() },
+            28..34 => CommandBody::RangeTxn(self.range_txn(1)),
             _ => CommandBody::SessionClose { session: self.id(|dice| &dice.sessions) },
         }
     }

@@ -10,6 +10,7 @@ use mgmt_consensus::replica::ProposeError;
 use mgmt_store::command::{
     Command, CommandBody, Compare, ExportChange, IdempotencyKey, Origin, Relation, StoreRequest, Test, Txn, TxnOp,
 };
+use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::{HostName, Key, LeaseId, PeerRole, Revision};
 use mgmt_testkit::random::Random;
 use openraft::AsyncRuntime as _;
@@ -46,6 +47,8 @@ pub(crate) struct SimClient {
     generation: u64,
     /// The keys as it last read them.
     known: BTreeMap<String, SimKeyValue>,
+    /// Whether it knows that the feature level allows transactions on ranges.
+    has_ranges: bool,
 }
 
 /// The result of one attempt.
@@ -61,7 +64,17 @@ enum AttemptResult {
 impl SimClient {
     pub(crate) fn new(number: usize, stage: SimulationRun, random: Random) -> Self {
         let host = number % stage.hosts();
-        Self { number, stage, random, host, session: None, lease: None, generation: 0, known: BTreeMap::new() }
+        Self {
+            number,
+            stage,
+            random,
+            host,
+            session: None,
+            lease: None,
+            generation: 0,
+            known: BTreeMap::new(),
+            has_ranges: false,
+        }
     }
 
     /// Runs random operations until the workload ends.
@@ -138,7 +151,7 @@ impl SimClient {
         };
         let then = vec![TxnOp::Put { key: key_of(key), value: self.value(), lease: None }];
         let compare = vec![Compare::Key(key_of(key), test)];
-        drop(self.write(CommandBody::Txn(Txn { compare, then, otherwise: Vec::new() })).await);
+        self.write_txn(Txn { compare, then, otherwise: Vec::new() }).await;
     }
 
     async fn transaction(&mut self) {
@@ -162,8 +175,20 @@ impl SimClient {
             keys.collect::<Vec<_>>().into_iter().map(op).collect()
         };
         let (then, otherwise) = (ops(self), ops(self));
-        drop(self.write(CommandBody::Txn(Txn { compare, then, otherwise })).await);
+        self.write_txn(Txn { compare, then, otherwise }).await;
         self.read("k/t", true).await;
+    }
+
+    async fn write_txn(&mut self, txn: Txn) {
+        if self.stage.plan().has_ranges() && !self.has_ranges {
+            let end = self.attempts(None, CommandBody::FeatureLevel { level: LEVEL_RANGES }).await;
+            self.has_ranges = matches!(end, SimOperationEnd::Known { reply: SimReply::Done, .. });
+        }
+        let body =
+            if self.has_ranges { CommandBody::RangeTxn(translate::on_ranges(txn)) } else { CommandBody::Txn(txn) };
+        if let Some(SimReply::Refused(evidence)) = self.write(body).await.filter(|_| self.has_ranges) {
+            self.stage.book().report_violation(Violation { rule: "commands succeed", evidence });
+        }
     }
 
     async fn lease(&mut self) {

@@ -162,6 +162,11 @@ pub(crate) struct SimulationPlan {
 }
 
 impl SimulationPlan {
+    /// Whether clients raise the feature level, and then send transactions on ranges.
+    pub(crate) const fn has_ranges(&self) -> bool {
+        self.seed % 8 == 6
+    }
+
     /// The plan of a seed.
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut random = Random::new(seed);

@@ -16,12 +16,18 @@ use openraft_rt_sim::SimRuntime;
 
 use crate::checks::{RuleResult, violated};
 use crate::host_runtime::last_panic;
+use crate::scripts::etcd::{
+    an_etcd_lease_has_ended_only_if_the_leader_says_so, an_etcd_lease_is_renewed_at_once_and_by_other_hosts,
+    an_etcd_watch_resumes_on_any_host, an_etcd_write_names_its_own_revision,
+    the_etcd_api_shows_no_old_state_after_a_crash,
+};
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
 use crate::scripts::watches::{
     a_new_watch_shows_no_old_change_after_a_crash, a_watch_resumes_after_a_restart_of_its_host,
     a_watch_says_when_it_is_cut_off,
 };
 
+mod etcd;
 mod mesh;
 mod watches;
 
@@ -69,6 +75,11 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     only_a_removal_is_a_removal: [BehindMeansRemoved],
     a_large_snapshot_is_fetched_once_while_the_log_moves_on: [],
     hosts_spread_over_the_feeders_and_all_answer: [],
+    an_etcd_write_names_its_own_revision: [WriteHeaderIsLater],
+    an_etcd_watch_resumes_on_any_host: [RevisionSplit, StartRevisionSkipped],
+    an_etcd_lease_has_ended_only_if_the_leader_says_so: [SilenceEndsLease],
+    an_etcd_lease_is_renewed_at_once_and_by_other_hosts: [],
+    the_etcd_api_shows_no_old_state_after_a_crash: [],
 };
 
 fn require<T: PartialEq + std::fmt::Debug>(rule: &'static str, is: T, wanted: T) -> RuleResult {

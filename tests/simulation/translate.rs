@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mgmt_store::command::{self, Test, TxnOp};
+use mgmt_store::command::range_txn::{EntryNumber, Operand, PutLease, RangeCompare, RangeOp, RangePut, RangeTxn};
+use mgmt_store::command::{self, Test, Txn, TxnOp};
 use mgmt_store::model::outcome::CommandEffect;
+use mgmt_store::model::range::KeyRange;
 use mgmt_store::{Command, CommandBody, CommandOutcome, Key, KeyEvent, StoreHandle};
 
 use crate::checks::history::{
@@ -48,6 +50,11 @@ pub(crate) fn call(body: &CommandBody) -> SimOperationCall {
             then: txn.then.iter().filter_map(change).collect(),
             otherwise: txn.otherwise.iter().filter_map(change).collect(),
         },
+        CommandBody::RangeTxn(txn) => SimOperationCall::Transaction {
+            compares: txn.compare.iter().filter_map(range_compare).collect(),
+            then: txn.then.iter().filter_map(range_change).collect(),
+            otherwise: txn.otherwise.iter().filter_map(range_change).collect(),
+        },
         CommandBody::LeaseGrant { .. } => SimOperationCall::Grant,
         CommandBody::LeaseRevoke { lease } => SimOperationCall::End { leases: vec![lease.0] },
         CommandBody::LeaseExpire { leases } => {
@@ -86,6 +93,53 @@ fn change(op: &TxnOp) -> Option<SimKeyChange> {
     }
 }
 
+/// The same transaction on ranges of one key each. It asks for previous entries, so that sessions keep answers.
+pub(crate) fn on_ranges(txn: Txn) -> RangeTxn {
+    let single = |key: &Key| KeyRange::single(key.name().expect("clients use k/").as_bytes());
+    let compare = |compare| {
+        let (key, operand) = match compare {
+            command::Compare::Key(key, Test::Value(true, value)) => (key, Operand::Value(value)),
+            command::Compare::Key(key, Test::Present(false)) => (key, Operand::Number(EntryNumber::Version, 0)),
+            command::Compare::Key(key, Test::Modify(command::Relation::Equal, at)) => {
+                (key, Operand::Number(EntryNumber::Modify, at.0.cast_signed()))
+            }
+            other => unreachable!("no client sends {other:?}"),
+        };
+        RangeCompare { range: single(&key), relation: command::Relation::Equal, operand }
+    };
+    let op = |op| match op {
+        TxnOp::Put { key, value, lease: None } => {
+            RangeOp::Put(RangePut { key, value: Some(value), lease: PutLease::Without, wants_previous: true })
+        }
+        TxnOp::Delete { key } => RangeOp::Delete { range: single(&key), wants_previous: true },
+        other => unreachable!("no client sends {other:?}"),
+    };
+    let [then, otherwise] = [txn.then, txn.otherwise].map(|ops| ops.into_iter().map(op).collect());
+    RangeTxn { compare: txn.compare.into_iter().map(compare).collect(), then, otherwise }
+}
+
+fn only_key(range: &KeyRange) -> String {
+    format!("k/{}", text(&range.start))
+}
+
+fn range_compare(compare: &RangeCompare) -> Option<SimCompare> {
+    let key = only_key(&compare.range);
+    match &compare.operand {
+        Operand::Value(value) => Some(SimCompare::Value { key, is: Some(text(value)) }),
+        Operand::Number(EntryNumber::Version, 0) => Some(SimCompare::Value { key, is: None }),
+        Operand::Number(EntryNumber::Modify, at) => Some(SimCompare::Modified { key, at: at.cast_unsigned() }),
+        Operand::Number(..) => None,
+    }
+}
+
+fn range_change(op: &RangeOp) -> Option<SimKeyChange> {
+    match op {
+        RangeOp::Put(put) => Some(SimKeyChange::Put { key: put.key.to_string(), value: text(put.value.as_ref()?) }),
+        RangeOp::Delete { range, .. } => Some(SimKeyChange::Delete { key: only_key(range) }),
+        RangeOp::Read(_) | RangeOp::Txn(_) => None,
+    }
+}
+
 /// The answer in an outcome, or `None` if the outcome cannot be decoded.
 pub(crate) fn reply(outcome: &[u8]) -> Option<SimReply> {
     let outcome = CommandOutcome::decode(outcome).ok()?;
@@ -93,6 +147,7 @@ pub(crate) fn reply(outcome: &[u8]) -> Option<SimReply> {
         Err(refusal) => SimReply::Refused(refusal.to_string()),
         Ok(CommandEffect::Deleted { count }) => SimReply::Deleted(count.into()),
         Ok(CommandEffect::Txn { held, .. }) => SimReply::Held(held),
+        Ok(CommandEffect::RangeTxn(answer)) => SimReply::Held(answer.held),
         Ok(CommandEffect::Leased { lease, .. }) => SimReply::Leased(lease.0),
         Ok(CommandEffect::Held { fence }) => SimReply::Locked(Some(fence.0)),
         Ok(CommandEffect::Waiting { .. }) => SimReply::Locked(None),

@@ -51,7 +51,7 @@ pub(super) fn name(host: usize) -> HostName {
     HostName::parse(&name_of(host)).expect("it is a name")
 }
 
-fn role(peer: PeerId) -> PeerRole {
+pub(super) fn role(peer: PeerId) -> PeerRole {
     if peer < self::peer(AGENT) { PeerRole::Admin } else { PeerRole::Agent }
 }
 

@@ -15,6 +15,7 @@ mod bench_verdicts;
 mod cli;
 mod crowded_files;
 mod deploys;
+mod etcd;
 mod examples;
 mod exchange;
 mod fuzz_corpora;

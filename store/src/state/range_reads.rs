@@ -4,7 +4,7 @@ use crate::command::range_txn::{RangeOp, RangeRead, RangeTxn};
 use crate::model::event::{KeyChange, KeyEvent};
 use crate::model::limits::{READ_ANSWER_BYTES_MAX, READ_ENTRIES_MAX};
 use crate::model::outcome::CommandError;
-use crate::model::range::{KeyRange, TxnAnswer};
+use crate::model::range::{KeyRange, OpAnswer, TxnAnswer};
 use crate::model::revision::Revision;
 use crate::state::evaluation::{Evaluation, TOO_MANY_READS};
 use crate::state::machine::{StoreHandle, StoreView};
@@ -29,9 +29,9 @@ pub enum RangeReadError {
 /// Answers a transaction without writes, and returns the revision of the state.
 ///
 /// # Errors
-/// [`RangeReadError`]. Past revisions are checked in both lists.
+/// [`RangeReadError`]. Past revisions are checked only in the lists that the comparisons choose.
 pub fn read_ranges(store: &StoreHandle, txn: &RangeTxn) -> Result<(Revision, TxnAnswer), RangeReadError> {
-    let past: Vec<_> = txn
+    let mut past: Vec<_> = txn
         .all_ops()
         .filter_map(|op| if let RangeOp::Read(RangeRead { range, at, .. }) = op { Some((range, (*at)?)) } else { None })
         .collect();
@@ -44,25 +44,42 @@ pub fn read_ranges(store: &StoreHandle, txn: &RangeTxn) -> Result<(Revision, Txn
             return quick;
         }
     }
-    let (keys, revision, events) =
-        store.view(|view| (view.keyspace.tables().keys.clone(), view.revision, later_events(&view, &past)));
-    let events = events?;
+    let (keys, revision, events) = store.view(|view| {
+        past.retain(|(_, at)| *at <= view.revision && view.history.iter_after(*at, view.revision).is_ok());
+        (view.keyspace.tables().keys.clone(), view.revision, later_events(&view, &past))
+    });
     let is_creation = |event: &KeyEvent| matches!(&event.change, KeyChange::Put(entry) if entry.version == 1);
-    let is_needed =
-        |event: &KeyEvent| past.iter().any(|(range, at)| event.revision > *at && range.contains(&event.key));
-    if events.iter().any(|event| event.previous.is_none() && !is_creation(event) && is_needed(event)) {
-        return Err(RangeReadError::Compacted);
+    for event in events.iter().filter(|event| event.previous.is_none() && !is_creation(event)) {
+        past.retain(|(range, at)| event.revision <= *at || !range.contains(&event.key));
     }
-    run(Evaluation::new(&keys, revision, READ_ENTRIES_MAX, READ_ANSWER_BYTES_MAX).with_history(&events), revision)
+    let evaluation = Evaluation::new(&keys, revision, READ_ENTRIES_MAX, READ_ANSWER_BYTES_MAX);
+    let (_, answer) = run(evaluation.with_history(&events), revision)?;
+    check_past_reads(txn, &answer, revision, &past)?;
+    Ok((revision, answer))
 }
 
-/// Copies at least the events that have changed these ranges after their revisions.
-fn later_events(view: &StoreView<'_>, past: &[(&KeyRange, Revision)]) -> Result<Vec<KeyEvent>, RangeReadError> {
-    if past.iter().any(|(_, at)| *at > view.revision) {
-        return Err(RangeReadError::Future);
-    }
-    let Some(oldest) = past.iter().map(|(_, at)| *at).min() else { return Ok(Vec::new()) };
-    let events = view.history.iter_after(oldest, view.revision).map_err(|_| RangeReadError::Compacted)?;
+/// Checks that each past read of the chosen lists is among those that the history can answer.
+fn check_past_reads(
+    txn: &RangeTxn,
+    answer: &TxnAnswer,
+    revision: Revision,
+    known: &[(&KeyRange, Revision)],
+) -> Result<(), RangeReadError> {
+    let ops = if answer.held { &txn.then } else { &txn.otherwise };
+    ops.iter().zip(&answer.answers).try_for_each(|pair| match pair {
+        (RangeOp::Read(RangeRead { at: Some(at), .. }), _) if *at > revision => Err(RangeReadError::Future),
+        (RangeOp::Read(RangeRead { range, at: Some(at), .. }), _) if !known.contains(&(range, *at)) => {
+            Err(RangeReadError::Compacted)
+        }
+        (RangeOp::Txn(inner), OpAnswer::Txn(answer)) => check_past_reads(inner, answer, revision, known),
+        _ => Ok(()),
+    })
+}
+
+/// Copies at least the events that have changed these ranges after their revisions, which the history must reach.
+fn later_events(view: &StoreView<'_>, past: &[(&KeyRange, Revision)]) -> Vec<KeyEvent> {
+    let Some(oldest) = past.iter().map(|(_, at)| *at).min() else { return Vec::new() };
+    let events = view.history.iter_after(oldest, view.revision).expect("the caller has checked each revision");
     // Commands wait meanwhile, and copying an event is quicker than comparing it with many ranges.
-    Ok(events.filter(|event| past.len() > 1 || past[0].0.contains(&event.key)).cloned().collect())
+    events.filter(|event| past.len() > 1 || past[0].0.contains(&event.key)).cloned().collect()
 }

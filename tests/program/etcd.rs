@@ -1,0 +1,16 @@
+//! etcd's v3 API on the agents.
+
+mod etcdctl;
+mod judge;
+mod access;
+mod limits;
+
+use mgmt_testkit::process::TestProcess;
+
+/// Waits until an agent listens, and returns `HOST:PORT`.
+fn api_address(agent: &TestProcess) -> String {
+    const BEFORE: &str = "etcd API: http://";
+    agent.wait_for_log(BEFORE, 1);
+    agent.log().rsplit(BEFORE).next().unwrap().split([' ', ',', '\n']).next().unwrap().to_owned()
+}
+mod memberships;

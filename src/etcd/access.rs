@@ -132,7 +132,11 @@ impl Caller {
 
     /// The refusal of a user without any right.
     pub(crate) fn check_named(&self) -> Result<(), Status> {
-        if self.rights == Rights::default() { Err(self.refusal("read", "PREFIX")) } else { Ok(()) }
+        if self.rights != Rights::default() {
+            return Ok(());
+        }
+        let line = format!("etcd: {{users: {{{}: {{read: [PREFIX], write: [PREFIX]}}}}}}", self.name);
+        Err(Status::PERMISSION_DENIED.because(format_args!("the settings do not name this user; add {line}")))
     }
 
     fn refusal(&self, verb: &str, prefix: &str) -> Status {
@@ -141,7 +145,7 @@ impl Caller {
     }
 }
 
-/// A long prefix that includes a range, for a message.
+/// A long and printable prefix that includes a range.
 pub(crate) fn enclosing_prefix(range: &KeyRange) -> String {
     let mut prefix = printable(range.start.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
     while !range.is_within(&prefix) {

@@ -1,6 +1,7 @@
 //! The listener. It has a thread of its own, so that no client can delay a repair or Raft, and gives each user of the
 //! host an allowance, so that none can starve another.
 
+mod authority;
 mod call;
 mod member;
 mod methods;
@@ -29,6 +30,8 @@ use crate::access::Rights;
 use member::CurrentMember;
 use routes::Router;
 use users::{User, Users};
+
+pub use member::NO_MESH;
 
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -156,7 +159,7 @@ async fn serve(stream: TcpStream, router: Arc<Router>, user: Arc<User>) {
         let (router, user) = (Arc::clone(&router), Arc::clone(&user));
         Box::pin(async move { Ok::<_, Infallible>(router.answer(user, request).await) })
     });
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), answer));
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(authority::blanked(stream)), answer));
     let result = tokio::select! {
         biased;
         () = user.wait_for_other_rights() => Ok(()),

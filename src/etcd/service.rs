@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mgmt_store::client::ReadConsistency;
+use mgmt_store::client::watch::{WatchBatch, WatchPosition};
 use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::state::machine::StoreView;
 use mgmt_store::{
@@ -58,6 +59,10 @@ pub trait RaftFacts: Send + Sync {
     fn leader(&self) -> Option<u64>;
     /// Asks the leader once how long a lease lasts. `None` without an answer.
     fn lease_time_left(&self, lease: LeaseId, limit: Duration) -> BoxFuture<'_, Option<Duration>>;
+    /// Asks the masters for the next changes of keys with a prefix. `None` if none of them has these.
+    fn older_changes(&self, _prefix: String, _after: WatchPosition) -> BoxFuture<'_, Option<WatchBatch>> {
+        Box::pin(async { None })
+    }
 }
 
 /// The API on one member.

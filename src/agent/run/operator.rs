@@ -109,7 +109,8 @@ impl Agent {
         self.control.set_warning("metrics", problem);
     }
 
-    /// Makes the listener of the etcd API match the settings.
+    /// Makes the listener of the etcd API match the settings. A port that is in use is not tried again by itself: a
+    /// restart of the etcd that has it would move its clients to another store.
     async fn offer_etcd_api(&mut self) {
         let (settings, mut problem) = (&self.settings.etcd, None);
         if let Some((_, server)) = self.operator.etcd.take_if(|(address, _)| Some(*address) != settings.listen) {
@@ -122,11 +123,20 @@ impl Agent {
                     tracing::info!("etcd API: http://{}", server.address);
                     self.operator.etcd = Some((address, server));
                 }
-                Err(error) => problem = Some(format!("no etcd API: cannot listen on {address}: {error}")),
+                Err(error) => {
+                    problem = Some(format!("no etcd API until a reload: cannot listen on {address}: {error}"))
+                }
             },
             (None, None) => {}
         }
         self.control.set_warning("etcd", problem);
+    }
+
+    /// The listener founds no mesh: on a host that has lost its own, each client would win all locks in an empty store.
+    pub(super) fn warn_of_etcd_without_mesh(&self) {
+        let is_alone = self.settings.etcd.listen.is_some() && self.mesh.is_none();
+        let warning = format!("the etcd API refuses all calls: {}", mgmt_etcd::server::NO_MESH);
+        self.control.set_warning("etcd mesh", is_alone.then_some(warning));
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.

@@ -104,7 +104,8 @@ impl Router {
             ApiMethod::Watch => {
                 let watches = WatchStream::new(Arc::clone(service), Arc::clone(caller), requests.into_stream());
                 let events = stream::unfold(watches, |mut watches| async { Some((watches.next().await, watches)) });
-                Ok(answers.stream(until(events.boxed(), self.end_of_streams(member, needs_leader))))
+                // The next member may be in another mesh, with other revisions. No client resumes after this error.
+                Ok(answers.stream(until(events.boxed(), self.end_of_stream(member, Status::COMPACTED, needs_leader))))
             }
             ApiMethod::LeaseKeepAlive => {
                 let shared = (Arc::clone(service), Arc::clone(caller));
@@ -114,7 +115,7 @@ impl Router {
                 });
                 Ok(answers.stream(until(
                     renewals.try_buffered(RENEWALS_MAX).boxed(),
-                    self.end_of_streams(member, needs_leader),
+                    self.end_of_stream(member, Status::STOPPED, needs_leader),
                 )))
             }
         }
@@ -129,13 +130,18 @@ impl Router {
         }
     }
 
-    fn end_of_streams(&self, member: ServingMember, needs_leader: bool) -> BoxFuture<'static, Status> {
+    fn end_of_stream(
+        &self,
+        member: ServingMember,
+        at_its_end: Status,
+        needs_leader: bool,
+    ) -> BoxFuture<'static, Status> {
         let stop = self.wait_for_stop();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 () = stop => Status::STOPPED,
-                () = member.wait_for_end() => Status::STOPPED,
+                () = member.wait_for_end() => at_its_end,
                 status = member.service.leader_lost(), if needs_leader => status,
             }
         })
@@ -156,7 +162,7 @@ fn until<T: 'static>(
 }
 
 /// A browser runs as a user that may have rights, and lets any page post to loopback. It then sends `Origin`. A page
-/// whose own name resolves to loopback sends that name as `Host`.
+/// whose own name resolves to loopback sends that name as `Host`. No browser speaks HTTP/2 without TLS.
 fn refuse_web_pages(head: &Parts) -> Result<(), Status> {
     let is_loopback = |authority: Authority| {
         let host = authority.host().trim_matches(['[', ']']);
@@ -165,7 +171,7 @@ fn refuse_web_pages(head: &Parts) -> Result<(), Status> {
     let mut hosts = head.headers.get_all(HOST).iter().map(|host| Authority::try_from(host.as_bytes()));
     if head.headers.contains_key(ORIGIN) {
         Err(Status::new(Code::PermissionDenied, "web pages may not use the etcd API, and this request has an Origin"))
-    } else if hosts.all(|host| host.is_ok_and(is_loopback)) && head.uri.authority().cloned().is_none_or(is_loopback) {
+    } else if hosts.all(|host| host.is_ok_and(is_loopback)) {
         Ok(())
     } else {
         Err(Status::new(

@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Fuse, StreamExt as _};
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_store::client::watch::WatchPosition;
 use mgmt_store::model::limits::WATCH_SCAN_EVENTS_MAX;
 use mgmt_store::model::range::KeyRange;
 use mgmt_store::state::history::History;
-use mgmt_store::{HistoryCompacted, KeyChange, KeyEvent, Proposer, Revision};
+use mgmt_store::{HistoryCompacted, KeyChange, KeyEvent, Proposer, Revision, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::access::{Access, Caller, USER_WATCHES_MAX};
+use crate::access::{Access, Caller, USER_WATCHES_MAX, enclosing_prefix};
 use crate::messages::{DELETE, Event, KeyValue, PUT, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::service::Service;
 use crate::service::shown::{LeaseIds, key_range, name_bytes, signed, unsigned};
+use crate::service::{RaftFacts, Service};
 use crate::status::Status;
 
 /// An answer ends with the revision that takes it above this size.
@@ -85,8 +86,8 @@ impl<P: Proposer> WatchStream<P> {
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             tokio::task::consume_budget().await;
-            let answer = if let Some(id) = self.due.pop_front() {
-                self.advance(id)?
+            let answer = if let Some(&id) = self.due.front() {
+                self.advance(id).await?
             } else if let Some(request) = self.request.take() {
                 self.answer(request)
             } else {
@@ -122,9 +123,15 @@ impl<P: Proposer> WatchStream<P> {
         Ok(())
     }
 
-    fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
+    /// Gives the first watch that is due its turn.
+    async fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
         let watch = self.watches.get_mut(&id).expect("a watch ends in its own turn, or between rounds");
         let events = match self.service.view(|view| watch.read(view.history, self.target))? {
+            Err(compacted) => watch.fetch(&*self.service.raft, self.target).await.ok_or(compacted),
+            found => found,
+        };
+        self.due.pop_front();
+        let events = match events {
             Ok(events) => events,
             Err(HistoryCompacted { oldest }) => {
                 self.watches.remove(&id);
@@ -221,13 +228,31 @@ impl Watch {
                 return Ok(events);
             }
             self.sent = event.revision;
-            if self.range.contains(&event.key) && !self.hidden_kinds.contains(&kind_of(event)) {
+            if self.selects(event) {
                 bytes += event.bytes();
                 events.push(event.clone());
             }
         }
         self.sent = target;
         Ok(events)
+    }
+
+    /// The same from the history of a master. That of an attached host begins at its last start.
+    async fn fetch(&mut self, raft: &dyn RaftFacts, target: Revision) -> Option<Vec<KeyEvent>> {
+        let prefix = [Space::Keys.prefix(), &enclosing_prefix(&self.range)].concat();
+        let (mut events, mut position) = (Vec::new(), WatchPosition::from(self.sent));
+        while position.revision <= self.sent {
+            let batch = raft.older_changes(prefix.clone(), position).await?;
+            events.extend(batch.events.into_iter().filter(|event| self.selects(event)));
+            position = batch.position;
+        }
+        self.sent = position.revision.min(target);
+        events.retain(|event| event.revision <= self.sent);
+        Some(events)
+    }
+
+    fn selects(&self, event: &KeyEvent) -> bool {
+        self.range.contains(&event.key) && !self.hidden_kinds.contains(&kind_of(event))
     }
 
     fn shown(&self, event: KeyEvent, lease_ids: LeaseIds) -> Event {

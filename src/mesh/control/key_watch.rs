@@ -173,7 +173,7 @@ impl<P: Proposer> KeyWatch<'_, P> {
 }
 
 /// Asks one master after the other for the changes after a position.
-pub(super) async fn fetch_changes(node: Option<Arc<Node>>, prefix: String, position: WatchPosition) -> OlderChanges {
+pub async fn fetch_changes(node: Option<Arc<Node>>, prefix: String, position: WatchPosition) -> OlderChanges {
     let Some(node) = node else { return OlderChanges::Unreachable };
     let query = PeerQuery::Changes {
         prefix: prefix[..prefix.floor_char_boundary(SENT_PREFIX_BYTES)].to_owned(),

@@ -17,6 +17,7 @@ const GRAPH: &str = "resources: {file: [{name: a, path: a, content: right}]}";
 /// `daemon` has the number 1.
 const SETTINGS: &str = "
 == agent.yaml
+mesh: {new_cluster: true}
 etcd: {listen: '127.0.0.1:0', users: {daemon: {write: [app/], read: [shared/]}}}
 == agent.d/reader.yaml
 etcd: {users: {2: {read: app/}}}";
@@ -29,10 +30,13 @@ pub(super) fn start() -> (SiteDirectory, TestProcess, String) {
     (host, agent, address)
 }
 
-fn address_of(agent: &TestProcess) -> String {
-    agent.wait_for_log("has founded", 1);
+fn logged_address(agent: &TestProcess) -> String {
     agent.wait_for_log("etcd API: http://", 1);
-    let address = agent.log().split_once("etcd API: http://").unwrap().1.lines().next().unwrap().to_owned();
+    agent.log().split_once("etcd API: http://").unwrap().1.lines().next().unwrap().to_owned()
+}
+
+pub(super) fn address_of(agent: &TestProcess) -> String {
+    let address = logged_address(agent);
     agent.wait_until("the API is healthy", || exchange(&address, "GET /health", "", "").contains("200 OK"));
     address
 }
@@ -173,7 +177,7 @@ fn a_web_page_writes_nothing() {
 
 #[test]
 fn the_port_and_its_thread_exist_only_while_the_setting_does() {
-    let host = site(&format!("{GRAPH}\n== agent.yaml"));
+    let host = site(&format!("{GRAPH}\n== agent.yaml\n== agent.d/mesh.yaml\nmesh: {{new_cluster: true}}"));
     let agent = host.service();
     let has_thread = || {
         let name = |thread: std::path::PathBuf| std::fs::read_to_string(thread.join("comm")).ok();
@@ -183,8 +187,9 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
     // Other tests do not use this address, so none of them gets the port in between.
     let other_program = TcpListener::bind("127.0.23.79:0").unwrap();
     host.replace("agent.yaml", format!("etcd: {{listen: '{}'}}", other_program.local_addr().unwrap()));
-    agent.wait_for_log("no etcd API: cannot listen on", 1);
+    agent.wait_for_log("no etcd API until a reload: cannot listen on", 1);
     drop(other_program);
+    agent.signal(rustix::process::Signal::HUP);
     let address = address_of(&agent);
     assert!(has_thread());
     let (mut call, _) = watch(&mut GrpcClient::connect(&address).unwrap(), "a");
@@ -192,6 +197,17 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
     assert!(matches!(call.receive::<WatchResponse>(), Err(GrpcError::Status(14, _) | GrpcError::Transport(_))));
     agent.wait_until("the thread and the port are gone", || !has_thread() && TcpStream::connect(&address).is_err());
     host.ok("kv put mesh stays");
+}
+
+#[test]
+fn the_listener_founds_no_mesh() {
+    let host = site(&format!("{GRAPH}\n== agent.yaml\netcd: {{listen: 0}}"));
+    let agent = host.service();
+    agent.wait_for_log("the etcd API refuses all calls", 1);
+    assert_has(
+        &outcome(&mut GrpcClient::connect(&logged_address(&agent)).unwrap(), "KV/Put", &put("a")),
+        &["in no mesh"],
+    );
 }
 
 #[test]
@@ -204,6 +220,7 @@ fn wrong_settings_are_refused_with_their_place() {
         ("users: [postgres]", "expected a map of users"),
         ("users: {postgres: {writes: [a]}}", "expected read or write"),
         ("users: {postgres: {write: ['a/*']}}", "no pattern"),
+        ("users: {postgres: {write: 'a/, b/'}}", "need a list"),
     ] {
         host.write("agent.yaml", format!("etcd: {{{settings}}}"));
         assert_has(&host.mgmt(print.split(' ')).err, &["agent.yaml:1:", message]);

@@ -43,8 +43,7 @@ impl Agent {
         self.reload_service().await;
         // A member takes part in its mesh even without a graph.
         let decision = self.settings.mesh.as_ref().map(mgmt_mesh::MeshSettings::decide_start);
-        let is_alone = matches!(decision, Some(Ok(mgmt_mesh::startup::start_decision::StartDecision::NoMesh { .. })));
-        if (!is_alone || self.settings.etcd.listen.is_some())
+        if !matches!(decision, Some(Ok(mgmt_mesh::startup::start_decision::StartDecision::NoMesh { .. })))
             && let Err(failure @ Failure { exit: Exit::Outdated, .. }) = self.try_mesh(false)
         {
             return Err(failure);
@@ -137,12 +136,6 @@ impl Agent {
         self.control.pauses.state().awaits_restart = had_problems || starts_noop;
         self.control.pauses.set_settings_problem(None);
         self.control.pauses.recheck_held();
-        // With other settings, the restart may have another mesh to join.
-        let starts_mesh =
-            new.etcd.listen.is_some() && self.operator.is_ready && !self.operator.restart.has_other_settings;
-        if starts_mesh && self.mesh.is_none() && self.try_mesh(false).is_ok() {
-            self.update_requests();
-        }
     }
 
     fn apply_limits(&self, new: &AgentSettings) {
@@ -182,7 +175,7 @@ impl Agent {
             }
         }
         self.listen_for_scrapes().await;
-        self.offer_etcd_api().await;
+        self.warn_of_etcd_without_mesh();
     }
 
     /// Feeds the watchdog, and breaks if it is time for a restart.

@@ -82,6 +82,9 @@ pub(super) fn etcd_rights(node: YamlNode<'_>) -> Result<Rights, ValueError> {
                     "a prefix is no pattern: leave out the *, and write '' for all keys",
                 ));
             }
+            if prefix.contains(", ") && pair.value.as_text().is_some() {
+                return Err(ValueError::new(place, "several prefixes need a list, such as [/a/, /b/]"));
+            }
             prefixes.push(prefix.to_owned());
         }
     }

@@ -86,8 +86,8 @@ pub(super) const ETCD: ProseTopic = ProseTopic {
     names: &["etcd", "etcdctl"],
     paragraphs: &[
         "etcd: each agent can offer etcd's v3 API on loopback, by gRPC and JSON, on the keys of `mgmt kv`. Turn it on \
-         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. Join the mesh first: a host that \
-         is in none founds its own.",
+         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh: see \
+         `mgmt join`, or `mesh.new_cluster` for the first host.",
         "Keys, transactions, watches and leases are offered, and so `etcdctl lock` and `elect` work. Passwords, TLS, \
          changes of members, snapshots, the Lock and Election services and the v2 API are not.",
         "Root may use all keys, and other users the prefixes in `etcd.users`. To write, a host that is no admin also \

@@ -74,6 +74,7 @@ fn fail_over(hosts: &DatabaseHosts, fault: Fault, leads_mesh: bool) {
 
 /// Checks that the primary is neither replaced nor restarted, which a demotion would do.
 fn assert_no_failover(hosts: &DatabaseHosts, action: impl FnOnce(usize)) {
+    hosts.wait_for_mesh();
     let primary = hosts.wait_for_standbys();
     let query = "SELECT pg_postmaster_start_time(), left(pg_walfile_name(pg_current_wal_lsn()), 8)";
     let (before, earlier) = (hosts.sql(primary, query), hosts.writes(LOCAL).len());
@@ -118,7 +119,7 @@ fn maintain_mesh(hosts: &DatabaseHosts, primary: usize) {
 #[test]
 fn the_primary_moves_when_its_host_fails_and_stays_when_the_mesh_changes() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, RELEASE_NEEDS);
-    let hosts = DatabaseHosts::boot(WITH_PACKAGES);
+    let hosts = DatabaseHosts::boot(WITH_PACKAGES, "admin");
     let on_debians_clusters = |query: &str| {
         ALL.map(|number| hosts.host(number).sh(&format!("systemctl start postgresql@17-main; {PSQL} -c '{query}'")))
     };
@@ -137,7 +138,7 @@ fn the_primary_moves_when_its_host_fails_and_stays_when_the_mesh_changes() {
 #[ignore = "long: .ci/release etcd"]
 fn new_hosts_get_the_packages_and_fail_over_in_the_other_roles() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, RELEASE_NEEDS);
-    let hosts = DatabaseHosts::boot(WITHOUT_PACKAGES);
+    let hosts = DatabaseHosts::boot(WITHOUT_PACKAGES, "admin");
     hosts.deploy();
     for fault in [Fault::ShutDown, Fault::Killed, Fault::CutOff, Fault::Frozen] {
         fail_over(&hosts, fault, fault != Fault::CutOff);
@@ -148,7 +149,7 @@ fn new_hosts_get_the_packages_and_fail_over_in_the_other_roles() {
 #[ignore = "long: .ci/release etcd"]
 fn only_stopped_agents_need_the_failsafe_mode() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, RELEASE_NEEDS);
-    let hosts = DatabaseHosts::boot(WITH_PACKAGES);
+    let hosts = DatabaseHosts::boot(WITH_PACKAGES, "admin");
     hosts.deploy();
     let stop_agents = |numbers: &[usize]| {
         for number in numbers {
@@ -171,4 +172,22 @@ fn only_stopped_agents_need_the_failsafe_mode() {
     assert_ne!(hosts.wait_for_standbys(), primary);
     hosts.assert_nothing_is_lost();
     assert!(of_a_second_primary(&hosts.writes(LOCAL)).is_empty());
+}
+
+#[test]
+#[ignore = "long: .ci/release etcd"]
+fn a_host_that_is_no_admin_becomes_the_primary() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, NETWORK_NEEDS, RELEASE_NEEDS);
+    let hosts = DatabaseHosts::boot(WITH_PACKAGES, "agent");
+    hosts.host(1).sh("mgmt cluster allow 'db*' /service/shop/");
+    hosts.deploy();
+    if hosts.wait_for_standbys() == 1 {
+        hosts.host(1).sh("mgmt pause; systemctl stop patroni@mgmt-shop");
+        wait_slowly("another host takes over", || hosts.writes(SYNCHRONOUS).pop().unwrap().host != "db1");
+        hosts.host(1).sh("systemctl start patroni@mgmt-shop");
+    }
+    let primary = hosts.wait_for_standbys();
+    delay_for(LOCK_TIME);
+    assert_eq!(hosts.host(1).sh("mgmt kv get /service/shop/leader").trim(), format!("db{primary}"));
+    hosts.assert_nothing_is_lost();
 }

@@ -47,8 +47,8 @@ pub(super) fn wait_slowly(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 impl DatabaseHosts {
-    /// Forms a mesh of services on the root that `make-root` makes with these arguments.
-    pub(super) fn boot(root: &[&str]) -> Self {
+    /// Forms a mesh of services on the root that `make-root` makes with these arguments. Two hosts join in `role`.
+    pub(super) fn boot(root: &[&str], role: &str) -> Self {
         let (root, network, shared) = (script("make-root", root), LabNetwork::new(3), tempfile::tempdir().unwrap());
         raise_priority();
         let bind = format!("{}:/srv/shared", shared.path().display());
@@ -65,7 +65,7 @@ impl DatabaseHosts {
             host
         });
         hosts[0].wait_for("mgmt members", "leads");
-        let token = hosts[0].sh("mgmt token create --role admin --uses 2");
+        let token = hosts[0].sh(&format!("mgmt token create --role {role} --uses 2"));
         for host in &hosts[1..] {
             host.sh(&format!("mgmt join --seeds 10.77.0.1 {token}"));
         }
@@ -83,7 +83,7 @@ impl DatabaseHosts {
         for host in &self.hosts {
             host.sh(&format!("mgmt obey {}@0", site.lines().next().unwrap()));
         }
-        self.wait_for_mesh();
+        first.wait_for("mgmt deploy status", "3 hosts");
         first.sh("cd /srv/patroni; cp ~/.ssh/id_ed25519.pub operators.pub; mgmt secret encrypt secrets/passwords.yaml
             mgmt deploy . -m patroni --soak 1s --yes");
         self.sql(self.wait_for_standbys(), "CREATE TABLE writes (sent bigint)");

@@ -21,6 +21,8 @@ fn start_traefik(host: &HostRecipe) -> TestProcess {
     TestProcess::spawn_logged(
         clean_command(&host.launcher)
             .current_dir("/")
+            // It logs to its standard output.
+            .args(["sh", "-c", r#"exec "$@" >&2"#, "sh"])
             .args(["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "traefik"])
             .args(["--global.checkNewVersion=false", "--global.sendAnonymousUsage=false", "--log.level=INFO"])
             .args(["--ping.manualRouting=true", "--providers.providersThrottleDuration=100ms"])

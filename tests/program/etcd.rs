@@ -1,9 +1,10 @@
 //! etcd's v3 API on the agents.
 
+mod access;
 mod etcdctl;
 mod judge;
-mod access;
 mod limits;
+mod memberships;
 
 use mgmt_testkit::process::TestProcess;
 
@@ -13,4 +14,3 @@ fn api_address(agent: &TestProcess) -> String {
     agent.wait_for_log(BEFORE, 1);
     agent.log().rsplit(BEFORE).next().unwrap().split([' ', ',', '\n']).next().unwrap().to_owned()
 }
-mod memberships;

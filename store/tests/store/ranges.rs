@@ -242,6 +242,22 @@ fn compared_and_sorted_bytes_count_as_reads() {
 }
 
 #[test]
+fn kept_values_count_to_the_size_of_a_transaction() {
+    let mut store = Store::new();
+    store.fill(5, QUARTER);
+    let keep = |at| {
+        RangeOp::Put(RangePut {
+            key: key(&format!("k/a{at:05}")),
+            value: None,
+            lease: PutLease::Without,
+            wants_previous: false,
+        })
+    };
+    assert_eq!(store.run((0..4).map(keep)), Ok(()));
+    assert_eq!(store.run((0..5).map(keep)), Err(CommandError::TooLarge(Large::Bytes)));
+}
+
+#[test]
 fn the_keys_of_a_lease_are_limited() {
     let (mut store, refusal) = (Store::new(), Err(CommandError::QuotaExceeded(Quota::LeaseKeys)));
     let lease = store.shared_lease();

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use crate::command::range_txn::{RangeOp, RangePut, RangeTxn};
 use crate::model::event::{KeyEntry, LeaseId};
 use crate::model::key::Key;
-use crate::model::limits::{CHANGES_MAX, LEASE_KEYS_MAX, RESERVED_BYTES, TXN_ANSWER_BYTES_MAX, TXN_READS_MAX};
+use crate::model::limits::{
+    CHANGES_MAX, LEASE_KEYS_MAX, RESERVED_BYTES, TXN_ANSWER_BYTES_MAX, TXN_BYTES_MAX, TXN_READS_MAX,
+};
 use crate::model::outcome::{CommandEffect, CommandError, Denied, Large, PeerRole, Quota};
 use crate::state::evaluation::Evaluation;
 use crate::state::keyspace::CommandContext;
@@ -22,6 +24,10 @@ impl CommandContext<'_> {
             return Err(CommandError::TooLarge(Large::Changes));
         }
         let puts = changes.iter().filter_map(|(key, entry)| Some((key, entry.as_ref()?)));
+        // A value that is kept is not in the request, but each host hashes it and puts it into its history.
+        if puts.clone().map(|(_, entry)| entry.value.len()).sum::<usize>() > TXN_BYTES_MAX {
+            return Err(CommandError::TooLarge(Large::Bytes));
+        }
         self.check_new_lease_keys(puts.clone())?;
         // An answer may use half of the reserve, so that a full store can still delete keys and return them.
         let needed = |growth: u64| match (growth, answer.bytes()) {

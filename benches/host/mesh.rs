@@ -1,6 +1,7 @@
 //! A mesh of three beside an etcd of three: puts, watches, idle cost, memory, and the loss of the leader.
 
 use std::path::Path;
+use std::process::Stdio;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,11 @@ fn medians_of<const N: usize>(results: &[Vec<[f64; N]>], part: usize) -> Vec<f64
 /// The same gRPC client for both.
 pub(crate) fn etcd_api(bench: &BenchRun) -> Vec<Figure> {
     let has_api = |binary: &MgmtBinary| {
-        let help = binary.command_for(&["run", "--help"], "a", Path::new(".")).output().expect("it can be started");
+        let help = binary
+            .command_for(&["run", "--help"], "a", Path::new("."))
+            .stdout(Stdio::piped())
+            .output()
+            .expect("it can be started");
         String::from_utf8_lossy(&help.stdout).contains("--etcd-listen")
     };
     if !bench.binaries.iter().all(has_api) {

@@ -11,7 +11,7 @@ use self::fleet::PageFleet;
 use crate::rolling_upgrade::old_release;
 use crate::tools::requirements::{Requirement, print_result};
 use crate::tools::slots::HEAVY;
-use crate::tools::systemd_host::SYSTEMD_NEEDS;
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 use crate::tools::test_size::number_from;
 
 const PAGE_NEEDS: &[Requirement] = &[
@@ -53,11 +53,15 @@ fn the_page_shows_what_is_wrong_in_a_fleet_and_leads_into_its_hosts() {
 #[test]
 fn a_host_of_the_last_release_shows_its_failures_and_names_what_it_lacks() {
     needs!(HEAVY, SYSTEMD_NEEDS, PAGE_NEEDS);
-    let fleet = PageFleet::found();
-    std::fs::copy(old_release("MGMT_LAST_RELEASE", "3a043d3b"), fleet.host.path("/anna/mgmt")).unwrap();
+    let host = SystemdHost::boot();
+    std::fs::copy(old_release("MGMT_LAST_RELEASE", "3a043d3b"), host.path("/opt/old")).unwrap();
+    host.run(&["ln", "-s", "old", "/opt/admin"]);
+    let fleet = PageFleet::found_by(host, "/opt/admin");
     fleet.host.write("/anna/own.yaml", "resources: {exec: [{name: sync, cmd: 'false'}]}");
     fleet.join("mgmt", "", ["new1".to_owned()], "/anna/own.yaml");
-    fleet.join("/anna/mgmt", "", ["old1".to_owned()], "/anna/own.yaml");
+    fleet.join("/opt/old", "", ["old1".to_owned()], "/anna/own.yaml");
+    fleet.sh("ln -sf $(command -v mgmt) /opt/admin; systemctl restart lb1");
+    fleet.host.wait_for("mgmt members --prefix /state/lb1", "old1");
     let browser = LabBrowser::start(&fleet.host);
     // The page asks an agent of this release, and then one of the last release.
     for (agent, older) in [("lb1", "details: old1"), ("old1", "details: lb1 new1 old1")] {

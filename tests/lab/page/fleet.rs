@@ -52,10 +52,15 @@ pub(super) struct PageFleet {
 impl PageFleet {
     /// Starts the admin `lb1`.
     pub(super) fn found() -> Self {
-        let fleet = Self { host: SystemdHost::boot() };
+        Self::found_by(SystemdHost::boot(), "mgmt")
+    }
+
+    /// The mesh gets the feature level of this program.
+    pub(super) fn found_by(host: SystemdHost, program: &str) -> Self {
+        let fleet = Self { host };
         fleet.sh("mkdir -p /anna/.ssh; cd /anna
             for key in .ssh/id_ed25519 spare; do ssh-keygen -q -N '' -t ed25519 -C anna@laptop -f $key; done");
-        fleet.run_agent("mgmt", "lb1", "empty --new-cluster");
+        fleet.run_agent(program, "lb1", "empty --new-cluster");
         fleet.host.wait_for("mgmt members --prefix /state/lb1", "up");
         fleet
     }
@@ -94,9 +99,11 @@ impl PageFleet {
     }
 
     fn run_agent(&self, program: &str, name: &str, options: &str) {
+        // The others must find the admin again after its restart.
+        let port = if name == "lb1" { 6468 } else { 0 };
         self.sh(&format!(
             "mkdir -p /hosts/{name}/backup; systemd-run -q -u {name} -p BindPaths=/hosts/{name}:/srv \
-             {program} run {options} --prefix /state/{name} --hostname {name} --listen 127.0.0.1:0"
+             {program} run {options} --prefix /state/{name} --hostname {name} --listen 127.0.0.1:{port}"
         ));
     }
 

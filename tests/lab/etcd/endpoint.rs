@@ -31,7 +31,7 @@ impl Endpoint {
         self.0.call("/etcdserverpb.KV/Range", &RangeRequest { key: bytes(key), ..Default::default() })
     }
 
-    /// A lease of 0 is none.
+    /// The lease id 0 means that the key has no lease.
     pub(crate) fn put(&mut self, key: &str, value: &str, lease: i64) -> Result<PutResponse, GrpcError> {
         self.0.call("/etcdserverpb.KV/Put", &PutRequest { lease, ..put_request(key, value) })
     }

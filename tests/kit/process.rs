@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::FileExt as _;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::LazyLock;
@@ -123,6 +123,11 @@ impl TestProcess {
     /// Starts a command with the input and output that it has been given. It has no log.
     #[track_caller]
     pub fn spawn(command: &mut Command) -> Self {
+        // The command of `mgmt lock` has its parent in another process group. Under `nohup` or `setsid`, its end would
+        // orphan the group of the tests, and the kernel would then resume each agent that another test has suspended.
+        if command.get_args().any(|word| word == "lock") {
+            command.process_group(0);
+        }
         Self { child: command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")), log: None }
     }
 

@@ -91,7 +91,8 @@ impl From<CommandError> for Status {
                 TXN_ANSWER_BYTES_MAX >> 20
             )),
             CommandError::TooLarge(Large::Changes) => Self::TOO_LARGE.because(format_args!(
-                "a request changes at most {CHANGES_MAX} keys and reads at most {TXN_READS_MAX} for that: use smaller ranges"
+                "a request changes at most {CHANGES_MAX} keys and reads at most {TXN_READS_MAX} for that, where each KiB of \
+                 compared or sorted values counts as a key: use smaller ranges"
             )),
             CommandError::TooLarge(_) => Self::TOO_LARGE.because(error),
             CommandError::NoSpace | CommandError::QuotaExceeded(Quota::HostBytes) => Self::NO_SPACE.because(error),

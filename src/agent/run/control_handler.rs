@@ -6,6 +6,7 @@ mod host_requests;
 mod remarks;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -62,6 +63,8 @@ pub(crate) struct AgentControlHandler {
     pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
     /// The first warnings of the graph that runs, each with its place.
     pub(crate) graph_warnings: Mutex<Vec<String>>,
+    /// The address of the etcd API, and the users of its settings that did not exist when these were read.
+    pub(crate) etcd_listener: Mutex<Option<(SocketAddr, Vec<String>)>>,
     pub(crate) guards: GuardAnswers,
 }
 

@@ -75,6 +75,7 @@ pub(super) fn start_engine(
         graph_started: Mutex::new(Clock::wall()),
         warnings: Mutex::default(),
         graph_warnings: Mutex::default(),
+        etcd_listener: Mutex::default(),
         guards: GuardAnswers::default(),
         events,
         counters,

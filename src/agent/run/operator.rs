@@ -130,6 +130,10 @@ impl Agent {
             (None, None) => {}
         }
         self.control.set_warning("etcd", problem);
+        let address = self.operator.etcd.as_ref().map(|(_, server)| server.address);
+        let show = || self.control.set_etcd_listener(address, settings.users.keys());
+        // Blocking starts a thread, which an agent without the listener does not need.
+        if address.is_some() { tokio::task::block_in_place(show) } else { show() }
     }
 
     /// The listener founds no mesh: on a host that has lost its own, each client would win all locks in an empty store.

@@ -46,6 +46,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     let agent = |name: &str| {
         connect_to_agent(&HostDirArgs { hostname: Some(name.to_owned()), prefix: Some(host_dir.prefix.clone()) })
     };
+    let warning = instruction.other_mesh_warning(&host_dir.path());
     let next_step = if let Ok(agent) = agent(&host_dir.hostname) {
         if listen.is_some() {
             return Err(Failure::new(
@@ -64,6 +65,9 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
             Err(_) => "start its agent with: mgmt run FILE, or mgmt run empty".to_owned(),
         }
     };
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
     host_dir.remember_name(&args.host_dir);
     let next_step = match &args.obey {
         Some(site) => crate::cli::deploy::obey::set(&host_dir, Some(site)).map(|()| {

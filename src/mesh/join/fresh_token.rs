@@ -1,14 +1,14 @@
 //! Uses a token on a host that may have an earlier membership on its disk. Nothing there changes before a master has
 //! confirmed the token.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::disk::files::FsDisk;
-use mgmt_consensus::identity::{self, IdentityFile};
+use mgmt_consensus::identity::{self, IdentityFile, PeerIdentity};
 use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
@@ -123,11 +123,19 @@ impl JoinInstruction {
         Ok(TokenEffect::Nothing)
     }
 
+    /// A warning for the end of the join, if this host is in another mesh now.
+    #[must_use]
+    pub fn other_mesh_warning(&self, state_dir: &Path) -> Option<String> {
+        let cluster = stored_identity(state_dir).filter(|identity| identity.cluster != self.token.cluster)?.cluster;
+        Some(format!(
+            "this host has left cluster {cluster}, whose keys and leases are not carried over; its files are in {}",
+            former_membership(state_dir, 1).display()
+        ))
+    }
+
     /// The peer id and the credentials of this host, if they are intact, its own, and of the token's cluster.
     fn membership(&self, settings: &MeshSettings) -> Option<(mgmt_consensus::PeerId, MemberCredentials)> {
-        let IdentityFile::Valid(identity) = identity::load(&FsDisk::open(&settings.state).ok()?).ok()? else {
-            return None;
-        };
+        let identity = stored_identity(&settings.state)?;
         let mesh_dir = MeshStateDir::open(&settings.state).ok().filter(|dir| load_saved_level(dir).is_ok())?;
         let credentials = MemberCredentials::load(&mesh_dir).ok()??;
         (identity.cluster == self.token.cluster && identity.host == settings.host.as_str())
@@ -151,10 +159,20 @@ impl JoinInstruction {
     }
 }
 
+fn stored_identity(state_dir: &Path) -> Option<PeerIdentity> {
+    // Opening the disk would create its directory.
+    let disk = FsDisk::open(Some(state_dir).filter(|path| path.exists())?).ok()?;
+    if let IdentityFile::Valid(identity) = identity::load(&disk).ok()? { Some(identity) } else { None }
+}
+
+fn former_membership(state_dir: &Path, number: u32) -> PathBuf {
+    state_dir.join(format!("before-join-{number}"))
+}
+
 /// Moves the files of a membership into `before-join-1`. What the host has collected stays in force.
 fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
     let used_tokens = mesh_dir.load_or_empty(StateFile::UsedTokens);
-    let former = |number: u32| state_dir.join(format!("before-join-{number}"));
+    let former = |number| former_membership(state_dir, number);
     ignore_missing(fs::remove_dir_all(former(FORMER_MEMBERSHIPS_MAX)))?;
     for number in (1..FORMER_MEMBERSHIPS_MAX).rev() {
         ignore_missing(fs::rename(former(number), former(number + 1)))?;

@@ -197,6 +197,16 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
     assert!(matches!(call.receive::<WatchResponse>(), Err(GrpcError::Status(14, _) | GrpcError::Transport(_))));
     agent.wait_until("the thread and the port are gone", || !has_thread() && TcpStream::connect(&address).is_err());
     host.ok("kv put mesh stays");
+    agent.wait_until("the status does not name it", || !host.ok("status").contains("etcd"));
+}
+
+#[test]
+fn the_status_names_the_address_and_users_that_do_not_exist() {
+    let (host, _agent, address) = start();
+    let note = format!("the etcd API listens on http://{address}");
+    assert_eq!(host.json("status")["notes"][0], note);
+    host.replace("agent.d/reader.yaml", "etcd: {users: {postgers: {read: app/}}}");
+    host.wait_for_output("status --json", &format!("{note}; these users of etcd.users do not exist: postgers\""));
 }
 
 #[test]

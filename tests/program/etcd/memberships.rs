@@ -4,7 +4,7 @@ use mgmt_etcd::messages::WatchResponse;
 use mgmt_testkit::grpc::{GrpcClient, GrpcError};
 
 use super::access::{address_of, watch, watch_request};
-use crate::site::site;
+use crate::site::{assert_has, site};
 
 #[test]
 fn a_watch_ends_at_a_join_and_resumes_after_the_restart_of_an_attached_host() {
@@ -15,7 +15,9 @@ fn a_watch_ends_at_a_join_and_resumes_after_the_restart_of_an_attached_host() {
     let agent = host.start("empty --hostname b --etcd-listen 0");
     let (mut call, _) = watch(&mut GrpcClient::connect(&address_of(&agent)).unwrap(), "k");
     let token = admin.json("token create")["token"].as_str().unwrap().to_owned();
-    host.ok(&format!("join --hostname b --seeds {seed} {token}"));
+    let join = || host.ends(0, &format!("join --hostname b --seeds {seed} {token}")).err;
+    assert_has(&join(), &["keys and leases are not carried over", "b/before-join-1"]);
+    assert_eq!(join(), "");
     let compacted = "etcdserver: mvcc: required revision has been compacted".to_owned();
     assert_eq!(call.receive::<WatchResponse>(), Err(GrpcError::Status(11, compacted)));
 

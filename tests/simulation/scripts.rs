@@ -18,8 +18,8 @@ use crate::checks::{RuleResult, violated};
 use crate::host_runtime::last_panic;
 use crate::scripts::etcd::{
     an_etcd_lease_has_ended_only_if_the_leader_says_so, an_etcd_lease_is_renewed_at_once_and_by_other_hosts,
-    an_etcd_watch_resumes_on_any_host, an_etcd_write_names_its_own_revision,
-    the_etcd_api_shows_no_old_state_after_a_crash,
+    an_etcd_watch_resumes_on_any_host, an_etcd_watch_starts_after_the_writes_of_its_host,
+    an_etcd_write_names_its_own_revision, the_etcd_api_shows_no_old_state_after_a_crash,
 };
 use crate::scripts::mesh::{AGENT, PATIENCE, ScriptHost, ScriptMesh, name, pause, peer, within};
 use crate::scripts::watches::{
@@ -75,7 +75,8 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     only_a_removal_is_a_removal: [BehindMeansRemoved],
     a_large_snapshot_is_fetched_once_while_the_log_moves_on: [],
     hosts_spread_over_the_feeders_and_all_answer: [],
-    an_etcd_write_names_its_own_revision: [WriteHeaderIsLater],
+    an_etcd_write_names_its_own_revision: [WriteHeaderIsLater, OwnWriteUnseen],
+    an_etcd_watch_starts_after_the_writes_of_its_host: [],
     an_etcd_watch_resumes_on_any_host: [RevisionSplit, StartRevisionSkipped],
     an_etcd_lease_has_ended_only_if_the_leader_says_so: [SilenceEndsLease],
     an_etcd_lease_is_renewed_at_once_and_by_other_hosts: [],

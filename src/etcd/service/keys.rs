@@ -67,7 +67,7 @@ impl<P: Proposer> Service<P> {
         if unsigned(request.revision) > self.view(|view| view.revision.0)? {
             Err(Status::FUTURE_REVISION)
         } else {
-            self.header_only()
+            self.header_only().await
         }
     }
 
@@ -77,7 +77,9 @@ impl<P: Proposer> Service<P> {
         let (revision, answer) = if txn.writes() {
             self.run_in_log(caller, &txn).await?
         } else {
-            if !is_serializable {
+            if is_serializable {
+                self.include_own_writes().await?;
+            } else {
                 self.catch_up(CALL_TIMEOUT).await?;
             }
             self.checked(|| Ok(read_ranges(self.client.local_state(), &txn)?))?
@@ -95,7 +97,7 @@ impl<P: Proposer> Service<P> {
                     return Err(Status::new(Code::Unimplemented, why));
                 }
                 RangeOp::Put(RangePut { lease: PutLease::Shared(lease), .. }) if leases.insert(lease) => {
-                    self.check_lease_keys(caller, *lease)?;
+                    self.check_lease_keys(caller, *lease).await?;
                 }
                 _ => {}
             }
@@ -103,7 +105,7 @@ impl<P: Proposer> Service<P> {
         match self.write(caller, CommandBody::RangeTxn(txn.clone())).await {
             Ok((revision, CommandEffect::RangeTxn(answer))) => {
                 let is_mutant = mutant::is(Mutant::WriteHeaderIsLater);
-                Ok((if is_mutant { self.view(|view| view.revision)? } else { revision }, Arc::unwrap_or_clone(answer)))
+                Ok((Revision(revision.0 + u64::from(is_mutant)), Arc::unwrap_or_clone(answer)))
             }
             Ok(_) => Err(StoreCallError::UnknownAnswer.into()),
             Err(StoreCallError::Refused(CommandError::NotAllowed(Denied::Prefix))) => Err(self.missing_rule(txn)),

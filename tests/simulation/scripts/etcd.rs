@@ -137,6 +137,20 @@ pub(super) async fn an_etcd_write_names_its_own_revision(seed: u64) -> RuleResul
     join(join_all((0..24).map(write)), fault).await.0.into_iter().collect()
 }
 
+/// Clients open all their watches on one stream, which may be older than their last write.
+pub(super) async fn an_etcd_watch_starts_after_the_writes_of_its_host(seed: u64) -> RuleResult {
+    let (_mesh, endpoints) = formed(seed).await?;
+    for endpoint in endpoints.iter().cycle().take(12) {
+        let create_request = Some(WatchCreateRequest { key: "app/a".into(), ..WatchCreateRequest::default() });
+        let requests = stream::iter([Ok(WatchRequest { create_request, ..WatchRequest::default() })]);
+        let mut watch = WatchStream::new(endpoint.service.clone(), endpoint.caller.clone(), requests.boxed());
+        let written = answered(endpoint.put("app/a", 0).await)?;
+        let start = revision(answered(watch.next().await)?.header);
+        require("a new watch starts after an answered write", start >= written, true)?;
+    }
+    Ok(())
+}
+
 /// The client resumes as those of etcd do: after the revision of the last event that it has seen.
 pub(super) async fn an_etcd_watch_resumes_on_any_host(seed: u64) -> RuleResult {
     let (mut mesh, endpoints) = formed(seed).await?;

@@ -190,9 +190,9 @@ impl LeaderService {
         let host = HostName::parse(&from.host).map_err(|error| Rejected::Refused(error.to_string()))?;
         let origin = Origin { host, peer: from.peer, role: self.role_of(from) };
         let at_ms = self.at_ms(time);
-        let command = Command::attest(request, &origin, at_ms);
-        let command = command.map_err(|refusal| Rejected::Refused(refusal.to_string()))?;
-        self.early_refusal(&origin, at_ms, request).map_or(Ok(command), Err)
+        let attested = Command::attest_and_decode(request, &origin, at_ms);
+        let (command, request) = attested.map_err(|refusal| Rejected::Refused(refusal.to_string()))?;
+        self.early_refusal(&origin, at_ms, &request).map_or(Ok(command), Err)
     }
 
     /// Decides whether a host may become a member: it must be in the registry, with this peer id.
@@ -239,8 +239,7 @@ impl LeaderService {
     }
 
     /// The refusal that the state machine would return, as far as the leader can foresee it.
-    fn early_refusal(&self, origin: &Origin, at_ms: u64, request: &[u8]) -> Option<Rejected> {
-        let request = StoreRequest::decode(request).ok()?;
+    fn early_refusal(&self, origin: &Origin, at_ms: u64, request: &StoreRequest) -> Option<Rejected> {
         // Only the leader itself knows which leases were not renewed, which hosts are absent, and what the masters have approved.
         let foreign = matches!(
             request.body,
@@ -249,7 +248,7 @@ impl LeaderService {
         // Before this member has taken over, it may not know everything that earlier leaders have committed.
         let knows = self.presence().leads();
         self.shared.read(|keyspace| {
-            let foreseen = if knows { keyspace.early_refusal(origin, at_ms, &request) } else { None };
+            let foreseen = if knows { keyspace.early_refusal(origin, at_ms, request) } else { None };
             // Such a command would stop the members that do not know it.
             let is_too_new = request.body.level() > keyspace.feature_level();
             let foreseen = foreseen.or(is_too_new.then_some(CommandError::Conflict(Clash::FeatureLevel)));

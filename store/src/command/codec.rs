@@ -59,7 +59,9 @@ pub(super) fn encode_bare<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Encodes a value in a frame.
 pub(crate) fn encode_frame<T: Serialize>(kind: StoreFrameKind, version: u8, value: &T) -> Vec<u8> {
-    let mut bytes = vec![0; FRAME_HEAD_BYTES];
+    let size = options().serialized_size(value).expect("our types have known lengths");
+    let mut bytes = Vec::with_capacity(FRAME_HEAD_BYTES + size as usize);
+    bytes.resize(FRAME_HEAD_BYTES, 0);
     options().serialize_into(&mut bytes, value).expect("our types have known lengths, and a vector takes all bytes");
     let length = u32::try_from(bytes.len() - FRAME_HEAD_BYTES).expect("limits bound everything that is stored or sent");
     bytes[0] = kind as u8;

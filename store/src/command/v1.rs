@@ -51,8 +51,17 @@ impl Command {
     /// # Errors
     /// If the request would be refused, or has a version that this program does not know. It must not get into the log.
     pub fn attest(request: &[u8], origin: &Origin, at_ms: u64) -> Result<Bytes, CommandError> {
+        Ok(Self::attest_and_decode(request, origin, at_ms)?.0)
+    }
+
+    /// The same, with the decoded request.
+    pub(crate) fn attest_and_decode(
+        request: &[u8],
+        origin: &Origin,
+        at_ms: u64,
+    ) -> Result<(Bytes, StoreRequest), CommandError> {
         match StoreRequest::decode(request) {
-            Ok(_) => Ok(encode_command(origin, at_ms, request)),
+            Ok(decoded) => Ok((encode_command(origin, at_ms, request), decoded)),
             Err(DecodeError::Refused(refusal)) => Err(refusal),
             Err(DecodeError::Unknown(_)) => Err(CommandError::Malformed),
         }

@@ -67,6 +67,8 @@ pub(crate) struct Derived {
     pub(super) members: BTreeMap<HostName, (PeerId, PeerRole)>,
     /// The same hosts, by their peers.
     pub(super) peers: BTreeMap<PeerId, HostName>,
+    /// The record of the feature level, which each command needs.
+    pub(super) feature_level: Option<u32>,
 }
 
 /// Number of objects that belong to a host.
@@ -140,6 +142,10 @@ impl Derived {
 
     /// Records that an entry was added.
     pub(super) fn add_entry(&mut self, key: &Key, entry: &KeyEntry) {
+        if key.is_feature_level() {
+            // `index` refuses a snapshot in which it is not valid.
+            self.feature_level = u32::decode(&entry.value).ok();
+        }
         self.bytes += entry_bytes(key, &entry.value);
         self.digest = self.digest.wrapping_add(StateDigest::entry(key, entry));
         if let Some(lease) = entry.lease {

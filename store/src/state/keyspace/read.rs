@@ -131,7 +131,7 @@ impl Keyspace {
     /// The feature level that is in force.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
-        self.tables.feature_level()
+        self.derived.feature_level.unwrap_or(FEATURE_LEVEL)
     }
 
     /// The manifest of a host's exports, and the revision of their last change.

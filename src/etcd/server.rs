@@ -1,7 +1,7 @@
 //! The listener. It has a thread of its own, so that no client can delay a repair or Raft, and gives each user of the
 //! host an allowance, so that none can starve another.
 
-mod authority;
+pub mod authority;
 mod call;
 mod member;
 mod methods;

@@ -8,6 +8,7 @@ use mgmt_etcd::messages::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, Empty, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, TxnRequest, WatchRequest,
 };
+use mgmt_etcd::server::authority::{PREFACE, passed};
 
 const REQUEST_TYPES: [fn(Codec, &Bytes); 11] = [
     round_trip::<AlarmRequest>,
@@ -59,4 +60,18 @@ pub fn grpc(bytes: &[u8]) {
 /// A body of JSON.
 pub fn json(bytes: &[u8]) {
     body(Codec::Json, bytes);
+}
+
+/// Frames of HTTP/2. Only the payload of headers changes, in the same way however the bytes arrive.
+pub fn frames(bytes: &[u8]) {
+    let sent = [PREFACE, bytes].concat();
+    let whole = passed(sent.clone(), sent.len());
+    assert!([1, 7].into_iter().all(|piece_bytes| passed(sent.clone(), piece_bytes) == whole));
+    let mut start = PREFACE.len();
+    while let Some(&[a, b, c, kind, ..]) = sent[start..].first_chunk::<9>() {
+        let end = sent.len().min(start + 9 + u32::from_be_bytes([0, a, b, c]) as usize);
+        let unchanged = start..if kind == 1 { start + 9 } else { end };
+        assert_eq!(whole[unchanged.clone()], sent[unchanged]);
+        start = end;
+    }
 }

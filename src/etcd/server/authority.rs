@@ -12,7 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The first bytes of a connection in HTTP/2.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADERS: u8 = 1;
 const PADDED_OR_PRIORITY: u8 = 0x28;
 /// The flag of a text in Huffman code, and of a further byte of a number.
@@ -21,6 +22,14 @@ const HIGH_BIT: u8 = 0x80;
 pub(super) fn blanked(stream: TcpStream) -> impl AsyncRead + AsyncWrite + Unpin + Send {
     let (reader, writer) = stream.into_split();
     tokio::io::join(BlankingReader(reader, Place::Preface(0)), writer)
+}
+
+/// The bytes of a connection as the library for HTTP gets them, if they arrive in pieces of this size. For fuzzing.
+#[must_use]
+pub fn passed(mut bytes: Vec<u8>, piece_bytes: usize) -> Vec<u8> {
+    let mut place = Place::Preface(0);
+    bytes.chunks_mut(piece_bytes).for_each(|piece| place.pass(piece));
+    bytes
 }
 
 struct BlankingReader(OwnedReadHalf, Place);
@@ -124,12 +133,6 @@ mod tests {
         let frame = |kind, payload: &[u8]| [&[0, 0, payload.len() as u8, kind, 4, 0, 0, 0, 1], payload].concat();
         let headers = frame(HEADERS, &[b"\x83\xff\x41\x45\x03\x41\x01a\x41", authority, b"\x5f\x01b"].concat());
         [PREFACE, &frame(4, b""), &headers, &frame(0, b"\x41\x04data"), &headers].concat()
-    }
-
-    fn passed(mut bytes: Vec<u8>, piece_bytes: usize) -> Vec<u8> {
-        let mut place = Place::Preface(0);
-        bytes.chunks_mut(piece_bytes).for_each(|piece| place.pass(piece));
-        bytes
     }
 
     #[test]

@@ -25,6 +25,8 @@ mod commands;
 mod drift;
 #[path = "host/etcd.rs"]
 mod etcd;
+#[path = "host/etcd_flood.rs"]
+mod etcd_flood;
 #[path = "host/exchange.rs"]
 mod exchange;
 #[path = "host/figure.rs"]
@@ -51,6 +53,8 @@ mod put_floor;
 mod service;
 #[path = "host/tools.rs"]
 mod tools;
+#[path = "host/writers.rs"]
+mod writers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -70,6 +74,7 @@ const ROWS: &[Row] = &[
     ("put", mesh::one_client),
     ("rate", mesh::many_clients),
     ("etcd-api", mesh::etcd_api),
+    ("etcd-flood", etcd_flood::delays),
     ("idle", mesh::idle),
     ("failover", mesh::failover),
     ("memory", process_costs::memory),

@@ -136,6 +136,12 @@ impl BenchCluster<'_> {
         }
     }
 
+    /// Empty if the clients use `mgmt kv pipe`.
+    pub(crate) fn grpc_addresses(&self) -> &[String] {
+        let (StoreKind::Etcd(addresses) | StoreKind::Mgmt(_, addresses)) = &self.store;
+        addresses
+    }
+
     pub(crate) fn assert_same_leader(&self) {
         assert_eq!(self.is_leader(self.leader), Some(true), "the leader has changed: the machine is too busy");
     }

@@ -11,7 +11,7 @@ use mgmt_testkit::grpc::{GrpcCall, GrpcClient};
 use mgmt_testkit::process::TestProcess;
 
 use crate::cluster::{MEMBERS, StoreConnection};
-use crate::tools::{STEP_TIME_MAX, free_addresses};
+use crate::tools::{BenchRun, MgmtBinary, STEP_TIME_MAX, free_addresses};
 
 /// etcd forwards a put to a dead leader and waits for seconds. A client with this timeout soon tries again.
 const RETRY_TIMEOUT: &str = "50m";
@@ -19,6 +19,23 @@ const RETRY_TIMEOUT: &str = "50m";
 pub(crate) fn find_etcd() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|directory| directory.join("etcd")).find(|file| file.is_file())
+}
+
+/// Whether all binaries have the API. It says so if not.
+pub(crate) fn has_etcd_api(bench: &BenchRun) -> bool {
+    let has_api = |binary: &MgmtBinary| {
+        let help = binary
+            .command_for(&["run", "--help"], "a", Path::new("."))
+            .stdout(Stdio::piped())
+            .output()
+            .expect("it can be started");
+        String::from_utf8_lossy(&help.stdout).contains("--etcd-listen")
+    };
+    let all_have = bench.binaries.iter().all(has_api);
+    if !all_have {
+        println!("this row is left out, because a binary has no etcd API");
+    }
+    all_have
 }
 
 /// The name and version, such as `etcd 3.4.23`.
@@ -66,9 +83,9 @@ impl EtcdClient {
     }
 }
 
-const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 
-fn put_request(key: &str, value: &str) -> PutRequest {
+pub(crate) fn put_request(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 

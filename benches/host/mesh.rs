@@ -1,28 +1,22 @@
 //! A mesh of three beside an etcd of three: puts, watches, idle cost, memory, and the loss of the leader.
 
-use std::path::Path;
-use std::process::Stdio;
-use std::thread::{scope, sleep};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{
     BenchCluster, MEMBERS, StoreConnection, beside_etcd, start_clusters, start_clusters_with_etcd_api,
 };
+use crate::etcd::has_etcd_api;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::process::memory_mib;
 use crate::put_floor::PutFloor;
-use crate::tools::{BenchRun, MgmtBinary, in_turn, median, medians, millis_since, wait_until};
+use crate::tools::{BenchRun, in_turn, median, medians, millis_since, wait_until};
+use crate::writers::{CLIENTS, Writers, value};
 
-const CLIENTS: usize = 64;
 /// The requests that one cluster gets before it is the next one's turn.
 const REQUESTS_IN_TURN: usize = 50;
 /// The election timeouts are random, so two times to take over may differ by this many milliseconds.
 const FAILOVER_RESOLUTION: f64 = 150.0;
-
-/// A value of 100 bytes.
-fn value(number: usize) -> String {
-    format!("{number:0100}")
-}
 
 /// The time without writes after which a mesh counts as quiet.
 fn quiet_seconds(bench: &BenchRun) -> u64 {
@@ -36,16 +30,7 @@ fn medians_of<const N: usize>(results: &[Vec<[f64; N]>], part: usize) -> Vec<f64
 
 /// The same gRPC client for both.
 pub(crate) fn etcd_api(bench: &BenchRun) -> Vec<Figure> {
-    let has_api = |binary: &MgmtBinary| {
-        let help = binary
-            .command_for(&["run", "--help"], "a", Path::new("."))
-            .stdout(Stdio::piped())
-            .output()
-            .expect("it can be started");
-        String::from_utf8_lossy(&help.stdout).contains("--etcd-listen")
-    };
-    if !bench.binaries.iter().all(has_api) {
-        println!("etcd-api is left out, because a binary has no etcd API");
+    if !has_etcd_api(bench) {
         return Vec::new();
     }
     let clusters = start_clusters_with_etcd_api(bench);
@@ -137,26 +122,15 @@ pub(crate) fn many_clients(bench: &BenchRun) -> Vec<Figure> {
     vec![rate.target(FigureTarget::RatioAtLeast(3.0)), cpu.target(FigureTarget::RatioAtMost(0.5))]
 }
 
-/// Each client has its own connection and key, and waits for each answer. The clients are spread over the members.
 fn put_rates(bench: &BenchRun, clusters: &[BenchCluster<'_>]) -> [Figure; 2] {
     let period = Duration::from_millis(bench.size_for(2_000, 300));
     let results = in_turn(bench.size_for(5, 1), clusters.len(), |at| {
-        let mut clients: Vec<_> = (0..CLIENTS).map(|n| (clusters[at].connect(n), format!("client/{n}"), 0)).collect();
-        clients.iter_mut().for_each(|(connection, key, _)| connection.put(key, "first"));
+        let (mut writers, mut reader) = (Writers::connect(&clusters[at], CLIENTS), clusters[at].connect(1));
         let (before, began) = (clusters[at].counters(), Instant::now());
-        scope(|scope| {
-            for (connection, key, puts) in &mut clients {
-                scope.spawn(move || {
-                    while *puts == 0 || began.elapsed() < period {
-                        *puts += 1;
-                        connection.put(key, &value(*puts));
-                    }
-                });
-            }
-        });
+        let written = writers.write_until(began + period);
         let (seconds, work) = (began.elapsed().as_secs_f64(), clusters[at].counters().since(&before));
-        clients.iter_mut().for_each(|(connection, key, puts)| assert_eq!(connection.get(key), value(*puts)));
-        let puts = clients.iter().map(|(_, _, puts)| puts).sum::<usize>() as f64;
+        written.iter().for_each(|(key, puts)| assert_eq!(reader.get(key), value(*puts)));
+        let puts = written.iter().map(|(_, puts)| puts).sum::<usize>() as f64;
         [puts / seconds, work.cpu_millis / puts]
     });
     let cpu = format!("CPU of the three servers for a put, {CLIENTS} clients");

@@ -8,6 +8,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use http::HeaderMap;
 use prost::Message;
 use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 
 /// A flag for compression and the length precede each message.
 const PREFIX_BYTES: usize = 5;
@@ -27,8 +28,8 @@ fn transport(error: impl std::fmt::Display) -> GrpcError {
     GrpcError::Transport(error.to_string())
 }
 
-/// One connection.
-#[derive(Debug)]
+/// One connection, which clones share.
+#[derive(Debug, Clone)]
 pub struct GrpcClient {
     runtime: Arc<Runtime>,
     sender: SendRequest<Bytes>,
@@ -58,8 +59,26 @@ impl GrpcClient {
 
     /// Uses an open connection, such as one from another network namespace.
     pub fn over(socket: std::net::TcpStream) -> Result<Self, GrpcError> {
-        socket.set_nodelay(true).and(socket.set_nonblocking(true)).map_err(transport)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(transport)?;
+        Self::handshake(Arc::new(runtime), socket)
+    }
+
+    /// Opens another connection that runs whenever this one does.
+    pub fn connect_another(&self, address: &str) -> Result<Self, GrpcError> {
+        Self::handshake(Arc::clone(&self.runtime), std::net::TcpStream::connect(address).map_err(transport)?)
+    }
+
+    /// Runs tasks with such connections at once, on this thread.
+    pub fn run_all<T: Send + 'static>(
+        &self,
+        tasks: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+    ) -> Vec<T> {
+        let all = async { tokio::time::timeout(self.timeout, tasks.collect::<JoinSet<T>>().join_all()).await };
+        self.runtime.block_on(all).expect("the tasks end in time")
+    }
+
+    fn handshake(runtime: Arc<Runtime>, socket: std::net::TcpStream) -> Result<Self, GrpcError> {
+        socket.set_nodelay(true).and(socket.set_nonblocking(true)).map_err(transport)?;
         let (sender, connection) = runtime.block_on(async {
             let socket = tokio::net::TcpStream::from_std(socket).map_err(transport)?;
             // A call that is not read must not stop the others.
@@ -70,7 +89,7 @@ impl GrpcClient {
                 .map_err(transport)
         })?;
         runtime.spawn(connection);
-        Ok(Self { runtime: Arc::new(runtime), sender, timeout: Duration::from_secs(60), metadata: Vec::new() })
+        Ok(Self { runtime, sender, timeout: Duration::from_secs(60), metadata: Vec::new() })
     }
 
     /// Sends one request to a path such as `/etcdserverpb.KV/Put`, and waits for its answer.
@@ -115,19 +134,26 @@ impl GrpcCall {
 
     /// Waits for the next message.
     pub fn receive<A: Message + Default>(&mut self) -> Result<A, GrpcError> {
-        let runtime = Arc::clone(&self.runtime);
-        let message = runtime.block_on(async { tokio::time::timeout(self.timeout, self.next_message()).await });
-        A::decode(message.map_err(|_| GrpcError::Timeout)??).map_err(transport)
+        wait(&Arc::clone(&self.runtime), self.timeout, self.next())
     }
 
     /// Waits for the next message, and for the end of the call.
     pub fn receive_last<A: Message + Default>(&mut self) -> Result<A, GrpcError> {
-        let answer = self.receive()?;
-        match self.receive::<()>() {
+        wait(&Arc::clone(&self.runtime), self.timeout, self.last())
+    }
+
+    /// The same in a task of [`GrpcClient::run_all`].
+    pub async fn last<A: Message + Default>(&mut self) -> Result<A, GrpcError> {
+        let answer = self.next().await?;
+        match self.next_message().await {
             Err(GrpcError::Status(0, _)) => Ok(answer),
             Err(error) => Err(error),
-            Ok(()) => Err(transport("a second answer")),
+            Ok(_) => Err(transport("a second answer")),
         }
+    }
+
+    async fn next<A: Message + Default>(&mut self) -> Result<A, GrpcError> {
+        A::decode(self.next_message().await?).map_err(transport)
     }
 
     async fn next_message(&mut self) -> Result<Bytes, GrpcError> {
@@ -158,6 +184,14 @@ impl GrpcCall {
             self.received.extend_from_slice(&data);
         }
     }
+}
+
+fn wait<T>(
+    runtime: &Runtime,
+    limit: Duration,
+    work: impl Future<Output = Result<T, GrpcError>>,
+) -> Result<T, GrpcError> {
+    runtime.block_on(async { tokio::time::timeout(limit, work).await }).map_err(|_| GrpcError::Timeout)?
 }
 
 fn frame(message: &impl Message) -> Bytes {

@@ -63,7 +63,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "package_sources", check: kinds::sources, read: |bytes| kinds::read_start(kinds::sources, bytes) },
     Target { name: "package_keys", check: kinds::keys, read: |bytes| kinds::read_start(kinds::keys, bytes) },
     Target { name: "acl", check: kinds::acl, read: |bytes| kinds::read_start(kinds::acl, bytes) },
-    Target { name: "etcd_frames", check: etcd::frames, read: etcd::frames },
+    Target { name: "etcd_frames", check: etcd::frames, read: |bytes| kinds::read_start(etcd::frames, bytes) },
     Target { name: "etcd_grpc", check: etcd::grpc, read: |bytes| kinds::read_start(etcd::grpc, bytes) },
     Target { name: "etcd_json", check: etcd::json, read: |bytes| kinds::read_start(etcd::json, bytes) },
 ];

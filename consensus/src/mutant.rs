@@ -111,10 +111,8 @@ pub enum Mutant {
     GoodWithoutSecret,
     /// A host that joins with a token without labels loses its own.
     LabelsEndWithIdentity,
-    /// The etcd API answers a write with the next revision.
+    /// The etcd API answers a write with the revision that its host has reached afterwards.
     WriteHeaderIsLater,
-    /// The etcd API reads the state of its host before that has a write which it has answered.
-    OwnWriteUnseen,
     /// A watch of the etcd API ends an answer in the middle of a revision, and resumes after that revision.
     RevisionSplit,
     /// A watch of the etcd API leaves out the revision at which it starts.

@@ -2,9 +2,6 @@
 //!
 //! A member that has started again may have an older state than it has shown before, or none. So nothing is answered
 //! until a majority has confirmed the state once: an empty store would tell a database that it has no primary.
-//!
-//! A write is answered when the leader has applied it, which may be before this member has. So each call that uses the
-//! local state without asking a majority first waits for the writes that were answered here.
 
 mod keys;
 mod leases;
@@ -18,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::{WatchBatch, WatchPosition};
 use mgmt_store::model::limits::LEVEL_RANGES;
@@ -77,8 +73,6 @@ pub struct Service<P> {
     lease_ids: LeaseIds,
     /// The highest revision that a majority has confirmed, or 0.
     confirmed: AtomicU64,
-    /// The highest revision of a write that was answered here.
-    written: AtomicU64,
     /// Until this moment, the last confirmation shows that there is a leader.
     has_leader_until_ms: AtomicU64,
 }
@@ -87,8 +81,7 @@ impl<P: Proposer> Service<P> {
     /// Creates the API for the member of this client.
     pub fn new(client: ReplicatedStoreClient<P>, member: MemberIdentity, raft: Arc<dyn RaftFacts>) -> Self {
         let lease_ids = LeaseIds::of_mesh(member.cluster);
-        let [confirmed, written, has_leader_until_ms] = [0; 3].map(AtomicU64::new);
-        Self { client, member, raft, lease_ids, confirmed, written, has_leader_until_ms }
+        Self { client, member, raft, lease_ids, confirmed: AtomicU64::new(0), has_leader_until_ms: AtomicU64::new(0) }
     }
 
     /// Waits until calls can be answered. Call it before each of them.
@@ -132,13 +125,12 @@ impl<P: Proposer> Service<P> {
     }
 
     /// Lists this member alone: clients replace their endpoints by the list, and cannot reach other hosts.
-    pub(crate) async fn member_list(&self, url: String) -> Result<MemberListResponse, Status> {
+    pub(crate) fn member_list(&self, url: String) -> Result<MemberListResponse, Status> {
         let member = Member { id: self.member.id, name: self.member.host.clone(), client_urls: vec![url] };
-        Ok(MemberListResponse { header: self.header_only().await?.header, members: vec![member] })
+        Ok(MemberListResponse { header: self.header_only()?.header, members: vec![member] })
     }
 
-    pub(crate) async fn status(&self) -> Result<StatusResponse, Status> {
-        self.include_own_writes().await?;
+    pub(crate) fn status(&self) -> Result<StatusResponse, Status> {
         let (revision, bytes) = self.view(|view| (view.revision, signed(view.keyspace.bytes())))?;
         Ok(StatusResponse {
             header: self.header(revision),
@@ -152,8 +144,7 @@ impl<P: Proposer> Service<P> {
         })
     }
 
-    pub(crate) async fn header_only(&self) -> Result<HeaderOnly, Status> {
-        self.include_own_writes().await?;
+    pub(crate) fn header_only(&self) -> Result<HeaderOnly, Status> {
         Ok(HeaderOnly { header: self.header(self.view(|view| view.revision)?) })
     }
 
@@ -171,18 +162,6 @@ impl<P: Proposer> Service<P> {
         Ok(())
     }
 
-    /// Waits until the local state has each write that was answered here.
-    async fn include_own_writes(&self) -> Result<(), Status> {
-        let written = self.written.load(Ordering::Relaxed);
-        if written > self.confirmed.load(Ordering::Relaxed) && !mutant::is(Mutant::OwnWriteUnseen) {
-            if !self.client.reaches(Revision(written), CALL_TIMEOUT).await {
-                return Err(StoreCallError::Unavailable.into());
-            }
-            self.confirmed.fetch_max(written, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
     /// Runs a read of the local state. The next member of this host empties that state when it starts, so a read that
     /// returns an older revision than was confirmed before it has failed.
     fn checked<T>(&self, read: impl FnOnce() -> Result<(Revision, T), Status>) -> Result<(Revision, T), Status> {
@@ -194,15 +173,15 @@ impl<P: Proposer> Service<P> {
         Ok(self.checked(|| Ok(self.client.local_state().view(|view| (view.revision, reader(view)))))?.1)
     }
 
-    /// Has a command applied once.
+    /// Has a command applied once, also to the local state.
     async fn write(&self, caller: &Caller, body: CommandBody) -> Result<(Revision, CommandEffect), StoreCallError> {
         let _turn = tokio::select! {
             biased;
             turn = caller.writes.acquire() => turn,
             () = self.client.sleep(CALL_TIMEOUT) => return Err(StoreCallError::Unavailable),
         };
-        let (revision, effect) = self.client.call(body, CALL_TIMEOUT).await?;
-        self.written.fetch_max(revision.0, Ordering::Relaxed);
+        let (revision, effect) = self.client.call_and_apply(body, CALL_TIMEOUT).await?;
+        self.confirmed.fetch_max(revision.0, Ordering::Relaxed);
         Ok((revision, effect))
     }
 }

@@ -131,9 +131,22 @@ impl<P: Proposer> ReplicatedStoreClient<P> {
         self.inner.sessions.call(&self.inner.proposer, body, deadline).await
     }
 
-    /// Waits until local reads include a revision. `false`: they do not in time.
-    pub async fn reaches(&self, revision: Revision, limit: Duration) -> bool {
-        self.wait_for_revision(revision, CallDeadline::after(&self.inner.proposer, limit)).await
+    /// As [`ReplicatedStoreClient::call`], but returns only when local reads include the command.
+    ///
+    /// # Errors
+    /// As [`ReplicatedStoreClient::call`].
+    pub async fn call_and_apply(
+        &self,
+        body: CommandBody,
+        limit: Duration,
+    ) -> Result<(Revision, CommandEffect), StoreCallError> {
+        let deadline = CallDeadline::after(&self.inner.proposer, limit);
+        let (revision, effect) = self.inner.sessions.call(&self.inner.proposer, body, deadline).await?;
+        if self.wait_for_revision(revision, deadline).await {
+            Ok((revision, effect))
+        } else {
+            Err(StoreCallError::Unknown)
+        }
     }
 
     /// This host's state.

@@ -1,5 +1,6 @@
 //! Finds the call that an HTTP request means, checks where it comes from, and hands it to the service.
 
+use std::future::ready;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::Poll;
@@ -89,14 +90,14 @@ impl Router {
             ApiMethod::LeaseTimeToLive => requests.answer(|request| service.lease_time_to_live(caller, request)).await,
             ApiMethod::LeaseLeases => requests.answer(|Empty {}| service.lease_leases()).await,
             ApiMethod::MemberList => {
-                requests.answer(|Empty {}| service.member_list(format!("http://{}", self.address))).await
+                requests.answer(|Empty {}| ready(service.member_list(format!("http://{}", self.address)))).await
             }
-            ApiMethod::Status => requests.answer(|Empty {}| service.status()).await,
+            ApiMethod::Status => requests.answer(|Empty {}| ready(service.status())).await,
             ApiMethod::Alarm => {
                 let refusal = || Err(not_offered("changing alarms", "`mgmt doctor` shows the problems of a host"));
                 requests
-                    .answer(|AlarmRequest { action }| async move {
-                        if action == 0 { service.header_only().await } else { refusal() }
+                    .answer(|AlarmRequest { action }| {
+                        ready(if action == 0 { service.header_only() } else { refusal() })
                     })
                     .await
             }

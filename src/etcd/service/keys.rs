@@ -67,7 +67,7 @@ impl<P: Proposer> Service<P> {
         if unsigned(request.revision) > self.view(|view| view.revision.0)? {
             Err(Status::FUTURE_REVISION)
         } else {
-            self.header_only().await
+            self.header_only()
         }
     }
 
@@ -77,9 +77,7 @@ impl<P: Proposer> Service<P> {
         let (revision, answer) = if txn.writes() {
             self.run_in_log(caller, &txn).await?
         } else {
-            if is_serializable {
-                self.include_own_writes().await?;
-            } else {
+            if !is_serializable {
                 self.catch_up(CALL_TIMEOUT).await?;
             }
             self.checked(|| Ok(read_ranges(self.client.local_state(), &txn)?))?
@@ -97,7 +95,7 @@ impl<P: Proposer> Service<P> {
                     return Err(Status::new(Code::Unimplemented, why));
                 }
                 RangeOp::Put(RangePut { lease: PutLease::Shared(lease), .. }) if leases.insert(lease) => {
-                    self.check_lease_keys(caller, *lease).await?;
+                    self.check_lease_keys(caller, *lease)?;
                 }
                 _ => {}
             }
@@ -105,7 +103,7 @@ impl<P: Proposer> Service<P> {
         match self.write(caller, CommandBody::RangeTxn(txn.clone())).await {
             Ok((revision, CommandEffect::RangeTxn(answer))) => {
                 let is_mutant = mutant::is(Mutant::WriteHeaderIsLater);
-                Ok((Revision(revision.0 + u64::from(is_mutant)), Arc::unwrap_or_clone(answer)))
+                Ok((if is_mutant { self.view(|view| view.revision)? } else { revision }, Arc::unwrap_or_clone(answer)))
             }
             Ok(_) => Err(StoreCallError::UnknownAnswer.into()),
             Err(StoreCallError::Refused(CommandError::NotAllowed(Denied::Prefix))) => Err(self.missing_rule(txn)),

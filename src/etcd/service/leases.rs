@@ -47,7 +47,7 @@ impl<P: Proposer> Service<P> {
         let lease = self.lease_ids.stored(request.id);
         self.catch_up(CALL_TIMEOUT).await?;
         self.lease_ttl(lease)?.ok_or(Status::LEASE_NOT_FOUND)?;
-        self.check_lease_keys(caller, lease).await?;
+        self.check_lease_keys(caller, lease)?;
         let (revision, _) = self.write(caller, CommandBody::LeaseRevoke { lease }).await?;
         Ok(HeaderOnly { header: self.header(revision) })
     }
@@ -57,7 +57,7 @@ impl<P: Proposer> Service<P> {
         caller.check_writer()?;
         let lease = self.lease_ids.stored(request.id);
         let renewal = self.ask_leader(lease, || async {
-            self.check_lease_keys(caller, lease).await?;
+            self.check_lease_keys(caller, lease)?;
             let is_foreign = self.view(|view| {
                 view.keyspace.lease(lease).is_some()
                     && !view.keyspace.may_renew(&self.member.host, self.member.role, lease)
@@ -73,7 +73,7 @@ impl<P: Proposer> Service<P> {
             Err(_) if mutant::is(Mutant::SilenceEndsLease) => 0,
             result => result?.map_or(0, |(ttl, ())| ttl),
         };
-        Ok(LeaseResponse { header: self.header_only().await?.header, id: request.id, ttl })
+        Ok(LeaseResponse { header: self.header_only()?.header, id: request.id, ttl })
     }
 
     /// Tells how long a lease lasts.
@@ -91,7 +91,7 @@ impl<P: Proposer> Service<P> {
             keys = self.view(|view| view.keyspace.lease_keys(lease).map(name_bytes).collect())?;
             keys.iter().try_for_each(|key| caller.check(Access::Read, &KeyRange::single(key)))?;
         }
-        Ok(LeaseTimeToLiveResponse { header: self.header_only().await?.header, id: request.id, ttl, granted_ttl, keys })
+        Ok(LeaseTimeToLiveResponse { header: self.header_only()?.header, id: request.id, ttl, granted_ttl, keys })
     }
 
     /// Lists the leases.
@@ -101,7 +101,7 @@ impl<P: Proposer> Service<P> {
             let shared = view.keyspace.leases().filter(|(_, record)| record.is_shared);
             shared.map(|(lease, _)| Lease { id: self.lease_ids.shown(lease) }).collect()
         })?;
-        Ok(LeaseLeasesResponse { header: self.header_only().await?.header, leases })
+        Ok(LeaseLeasesResponse { header: self.header_only()?.header, leases })
     }
 
     /// Repeats a question about a lease until it has an answer, and returns that with the TTL. `None`: the lease has ended.
@@ -130,12 +130,8 @@ impl<P: Proposer> Service<P> {
     }
 
     /// Checks that the caller may write all keys of a lease.
-    pub(super) async fn check_lease_keys(&self, caller: &Caller, lease: LeaseId) -> Result<(), Status> {
-        if caller.may(Access::Write, "") {
-            return Ok(());
-        }
-        self.include_own_writes().await?;
-        if self.lease_ttl(lease)?.is_none() {
+    pub(super) fn check_lease_keys(&self, caller: &Caller, lease: LeaseId) -> Result<(), Status> {
+        if caller.may(Access::Write, "") || self.lease_ttl(lease)?.is_none() {
             return Ok(());
         }
         let foreign = self.view(|view| {

@@ -41,9 +41,7 @@ pub struct WatchStream<P> {
     target: Revision,
     /// The watches that have something to do in it.
     due: VecDeque<i64>,
-    /// The next round begins for it.
-    arrived: Option<WatchRequest>,
-    /// To be answered after the present round.
+    /// To be answered after it.
     request: Option<WatchRequest>,
     /// The next moment for progress, while a watch wants that.
     progress_at_ms: Option<u64>,
@@ -76,7 +74,6 @@ impl<P: Proposer> WatchStream<P> {
             next_id: 0,
             target: Revision::ZERO,
             due: VecDeque::new(),
-            arrived: None,
             request: None,
             progress_at_ms: None,
         }
@@ -108,15 +105,9 @@ impl<P: Proposer> WatchStream<P> {
         let until_progress = Duration::from_millis(self.progress_at_ms.unwrap_or(0).saturating_sub(client.now_ms()));
         tokio::select! {
             biased;
-            () = std::future::ready(()), if self.arrived.is_some() => {}
-            Some(request) = self.requests.next() => self.arrived = Some(request?),
+            Some(request) = self.requests.next() => self.request = Some(request?),
             _ = client.local_state().changed_since(self.target) => {}
             () = client.sleep(until_progress), if self.progress_at_ms.is_some() => {}
-        }
-        if self.arrived.is_some() {
-            // A new watch must not report a write that its client has made before.
-            self.service.include_own_writes().await?;
-            self.request = self.arrived.take();
         }
         let (revision, now_ms) = (self.service.view(|view| view.revision)?, client.now_ms());
         let reports = self.progress_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();

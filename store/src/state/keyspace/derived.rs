@@ -9,7 +9,7 @@ use crate::command::{DecodeError, Origin, StoredRecord};
 use crate::model::event::{KeyEntry, LeaseId, entry_bytes};
 use crate::model::host::HostName;
 use crate::model::key::{Key, Space};
-use crate::model::outcome::{CommandEffect, CommandError, Denied, PeerRole};
+use crate::model::outcome::{CommandError, Denied, PeerRole};
 use crate::model::record::{ExportManifest, LockRecord, PeerAbsence, PeerRecord, TokenRecord};
 use crate::state::digest::StateDigest;
 use crate::state::keyspace::tables::{Session, Tables};
@@ -31,13 +31,7 @@ impl StateDigest {
             digest.word(session.used_ms);
             if let Some((sequence, outcome)) = &session.last {
                 digest.word(*sequence);
-                if let Ok(CommandEffect::RangeTxn(answer)) = &outcome.result {
-                    // Commands wait meanwhile, and the entries in such answers can be as large as the store.
-                    digest.word(outcome.revision.0);
-                    digest.word((answer.answers.len() as u64) << 1 | u64::from(answer.held));
-                } else {
-                    digest.bytes(&outcome.encode());
-                }
+                digest.bytes(&outcome.encode());
             }
         }
         for (host, staged) in staged {

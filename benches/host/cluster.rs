@@ -88,16 +88,22 @@ pub(crate) fn beside_etcd(bench: &BenchRun, what: impl Into<String>, unit: Figur
     }
 }
 
-fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<TestProcess> {
+/// The options of `mgmt run` with which each member forms the mesh.
+pub(crate) fn bootstrap_options(directory: &Path) -> Vec<Vec<String>> {
     let (addresses, secret) = (free_addresses(MEMBERS.len()), directory.join("secret"));
     // The random name of the directory keeps other programs out.
     fs::write(&secret, format!("secret-of-{}", text_of(directory))).expect("space");
-    let start = |(at, name): (usize, &&str)| {
-        let mut command = binary.command_for(&["run", "empty", "--expect=3"], name, &directory.join(name));
-        command.args(["--listen", &addresses[at], "--seeds", &addresses.join(","), "--token-file"]).arg(&secret);
-        TestProcess::spawn(command.args(api.get(at).map(|address| format!("--etcd-listen={address}"))))
+    let seeds = addresses.join(",");
+    let options = |address| ["--expect=3", "--listen", address, "--seeds", &seeds, "--token-file", text_of(&secret)];
+    addresses.iter().map(|address| options(address.as_str()).map(str::to_owned).into()).collect()
+}
+
+fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<TestProcess> {
+    let start = |(at, options): (usize, Vec<String>)| {
+        let mut command = binary.command_for(&["run", "empty"], MEMBERS[at], &directory.join(MEMBERS[at]));
+        TestProcess::spawn(command.args(options).args(api.get(at).map(|address| format!("--etcd-listen={address}"))))
     };
-    MEMBERS.iter().enumerate().map(start).collect()
+    bootstrap_options(directory).into_iter().enumerate().map(start).collect()
 }
 
 impl BenchCluster<'_> {

@@ -1,4 +1,4 @@
-//! Repairs and writes of an agent while clients flood its etcd API. The floor is the same flood at another agent, which
+//! Repairs and writes of an agent while clients flood its etcd API. The floor is the same flood at an agent of another mesh, which
 //! takes as much of the cores and of the disk.
 
 use std::process::Stdio;
@@ -7,14 +7,18 @@ use std::time::{Duration, Instant};
 
 use mgmt_etcd::messages::{RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use mgmt_testkit::grpc::GrpcClient;
+use mgmt_testkit::process::TestProcess;
 
 use crate::agent::BenchAgent;
-use crate::cluster::StoreConnection as _;
+use crate::cluster::{MEMBERS, StoreConnection as _, bootstrap_options};
 use crate::drift::{Damage, PROBE_INTERVAL, time_repair};
 use crate::etcd::{has_etcd_api, put_request};
 use crate::figure::{Figure, FigureUnit};
 use crate::kv_pipe::PipeClient;
-use crate::tools::{BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, free_addresses, in_turn, median, millis_since};
+use crate::tools::{
+    BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, free_addresses, in_turn, json_output, median, millis_since,
+    wait_until,
+};
 use crate::writers::{CLIENTS, Writers, value};
 
 const KEYS: usize = 20_000;
@@ -41,25 +45,40 @@ fn read_flood(address: &str, end: Instant) {
     }
 }
 
-/// An agent with one file and many keys, alone in its mesh.
+/// An agent with one file and many keys. It leads two other masters.
 struct FloodHost<'a> {
     agent: BenchAgent<'a>,
+    _followers: Vec<TestProcess>,
     site: FileSite,
     address: String,
 }
 
 impl<'a> FloodHost<'a> {
     fn start(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
-        let (site, addresses) = (FileSite::new(bench, 1, NO_LIMIT_LINE), free_addresses(2));
-        let words = ["run", "--new-cluster", "--listen", &addresses[0], "--etcd-listen", &addresses[1]];
+        let (site, address) = (FileSite::new(bench, 1, NO_LIMIT_LINE), free_addresses(1).remove(0));
+        let directory = bench.new_directory();
+        let options = bootstrap_options(&directory);
+        let follower = |at: usize| {
+            let mut command = binary.command_for(&["run", "empty"], MEMBERS[at], &directory.join(MEMBERS[at]));
+            TestProcess::spawn(command.args(&options[at]))
+        };
+        let _followers = (1..MEMBERS.len()).map(follower).collect();
+        let words: Vec<_> =
+            ["run", "--etcd-listen", &address].into_iter().chain(options[0].iter().map(String::as_str)).collect();
         let agent = BenchAgent::start_with(binary, &words, &site.graph, Stdio::null());
-        let mut client = GrpcClient::connect(&addresses[1]).expect("the agent listens");
+        wait_until("it leads three masters", Duration::from_millis(200), || {
+            let mesh = json_output(agent.command(&["status", "--json"])).expect("the agent runs")["mesh"].take();
+            mesh["masters"].as_array().is_some_and(|masters| masters.len() == MEMBERS.len())
+                && (mesh["leads"] == true
+                    || agent.command(&["cluster", "transfer", "bench"]).status().is_ok_and(|it| it.success()))
+        });
+        let mut client = GrpcClient::connect(&address).expect("the agent listens");
         for first in (0..KEYS).step_by(KEYS_AT_ONCE) {
             let puts = (first..first + KEYS_AT_ONCE).map(|n| Some(put_request(&format!("many/{n}"), &value(n))));
             let success = puts.map(|request_put| RequestOp { request_put, ..RequestOp::default() }).collect();
             client.call::<()>("/etcdserverpb.KV/Txn", &TxnRequest { success, ..TxnRequest::default() }).expect("space");
         }
-        Self { agent, site, address: addresses[1].clone() }
+        Self { agent, _followers, site, address }
     }
 
     /// The times of repairs and of writes during a flood at an address.

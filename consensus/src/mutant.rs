@@ -113,6 +113,8 @@ pub enum Mutant {
     LabelsEndWithIdentity,
     /// The etcd API answers a write with the revision that its host has reached afterwards.
     WriteHeaderIsLater,
+    /// The etcd API answers a write before its own host has applied it.
+    WriteAnsweredBeforeApply,
     /// A watch of the etcd API ends an answer in the middle of a revision, and resumes after that revision.
     RevisionSplit,
     /// A watch of the etcd API leaves out the revision at which it starts.

@@ -170,7 +170,6 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
             None => agent.start_service().await?,
         }
         agent.deploy_tasks = agent.control.start_deploy_tasks();
-        agent.warn_of_etcd_without_mesh();
         agent.ask_guards_regularly();
         agent.reboot_on_request();
         agent.run_loop().await;

@@ -27,8 +27,18 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct EtcdSettings {
     /// Without it, no port is opened.
     pub listen: Option<SocketAddr>,
+    /// This host is meant to be alone in its mesh, and founds one if it has none.
+    pub single_host: bool,
     /// By name or number. Root and the agent's own user need no entry.
     pub users: BTreeMap<String, Rights>,
+}
+
+impl EtcdSettings {
+    /// Whether a host without a mesh founds one for the API.
+    #[must_use]
+    pub fn founds_mesh(&self) -> bool {
+        self.single_host && self.listen.is_some()
+    }
 }
 
 /// The prefixes of the keys that a user may use.
@@ -103,7 +113,8 @@ impl Caller {
         logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
         if logged.len() < LOGGED_REASONS_MAX && logged.iter().all(|(known, _)| known != reason) {
             logged.push((reason.clone(), Instant::now()));
-            let refusal = status.message.trim_start_matches("etcdserver: ");
+            let has_reason = status.message.ends_with(reason);
+            let refusal = if has_reason { "refused" } else { status.message.trim_start_matches("etcdserver: ") };
             tracing::warn!("etcd API: user {}: {refusal}: {reason}", self.name);
         }
     }

@@ -249,6 +249,7 @@ messages! {
         5 raft_index as "raftIndex": u64 [uint64],
         6 raft_term as "raftTerm": u64 [uint64],
         7 raft_applied_index as "raftAppliedIndex": u64 [uint64],
+        8 errors: Vec<String> [string, repeated],
         9 db_size_in_use as "dbSizeInUse": i64 [int64],
     }
     /// Lists, sets or clears alarms.

@@ -7,6 +7,7 @@ mod member;
 mod methods;
 mod peer_user;
 mod routes;
+mod served_mesh;
 mod users;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -25,13 +27,13 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use crate::access::Rights;
+use crate::access::{EtcdSettings, Rights};
 
 use member::CurrentMember;
 use routes::Router;
 use users::{User, Users};
 
-pub use member::NO_MESH;
+pub use member::refusal;
 
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -52,6 +54,7 @@ pub struct EtcdServer {
     /// The address, with the port that the kernel has chosen for 0.
     pub address: SocketAddr,
     named: watch::Sender<BTreeMap<String, Rights>>,
+    single_host: Arc<AtomicBool>,
     stop: watch::Sender<()>,
     has_ended: oneshot::Receiver<()>,
 }
@@ -61,7 +64,7 @@ impl EtcdServer {
     ///
     /// # Errors
     /// The address is in use, no thread can be started, or the kernel does not tell the users of sockets.
-    pub fn start(address: SocketAddr, named: BTreeMap<String, Rights>, host: Arc<HostServices>) -> io::Result<Self> {
+    pub fn start(address: SocketAddr, settings: &EtcdSettings, host: Arc<HostServices>) -> io::Result<Self> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.set_nodelay(true)?;
@@ -69,8 +72,10 @@ impl EtcdServer {
         let listener = socket.listen(BACKLOG)?.into_std()?;
         let address = listener.local_addr()?;
         peer_user::check_support(address)?;
-        let ((named, settings), (stop, stopped)) = (watch::channel(named), watch::channel(()));
-        let router = Router { member: CurrentMember::new(MeshHandle::from_host_extensions(&host)), address, stopped };
+        let single_host = Arc::new(AtomicBool::new(settings.single_host));
+        let ((named, settings), (stop, stopped)) = (watch::channel(settings.users.clone()), watch::channel(()));
+        let member = CurrentMember::new(MeshHandle::from_host_extensions(&host), Arc::clone(&single_host));
+        let router = Router { member, address, stopped };
         let ((running, has_ended), (started, result)) = (oneshot::channel(), std::sync::mpsc::sync_channel(1));
         // Built on its own thread, because an async caller could not drop it.
         std::thread::Builder::new().name("etcd".to_owned()).spawn(move || {
@@ -88,13 +93,15 @@ impl EtcdServer {
             }
         })?;
         result.recv().map_err(io::Error::other)??;
-        Ok(Self { address, named, stop, has_ended })
+        Ok(Self { address, named, single_host, stop, has_ended })
     }
 
-    /// Replaces the rights. A user whose rights change loses its connections; the others notice nothing.
-    pub fn set_users(&self, named: &BTreeMap<String, Rights>) {
-        if *self.named.borrow() != *named {
-            self.named.send_replace(named.clone());
+    /// Replaces the settings but for the address. A user whose rights change loses its connections; the others notice
+    /// nothing.
+    pub fn configure(&self, settings: &EtcdSettings) {
+        self.single_host.store(settings.single_host, Ordering::Relaxed);
+        if *self.named.borrow() != settings.users {
+            self.named.send_replace(settings.users.clone());
         }
     }
 

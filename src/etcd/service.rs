@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::client::watch::{WatchBatch, WatchPosition};
 use mgmt_store::model::limits::LEVEL_RANGES;
@@ -132,11 +133,13 @@ impl<P: Proposer> Service<P> {
 
     pub(crate) fn status(&self) -> Result<StatusResponse, Status> {
         let (revision, bytes) = self.view(|view| (view.revision, signed(view.keyspace.bytes())))?;
+        let leader = self.raft.leader();
         Ok(StatusResponse {
             header: self.header(revision),
             version: ETCD_VERSION.to_owned(),
             db_size: bytes,
-            leader: self.raft.leader().unwrap_or(0),
+            leader: leader.unwrap_or(0),
+            errors: leader.is_none().then(|| Status::NO_LEADER.message.into_owned()).into_iter().collect(),
             raft_index: revision.0,
             raft_term: self.raft.applied_term(),
             raft_applied_index: revision.0,
@@ -180,6 +183,9 @@ impl<P: Proposer> Service<P> {
             turn = caller.writes.acquire() => turn,
             () = self.client.sleep(CALL_TIMEOUT) => return Err(StoreCallError::Unavailable),
         };
+        if mutant::is(Mutant::WriteAnsweredBeforeApply) {
+            return self.client.call(body, CALL_TIMEOUT).await;
+        }
         let (revision, effect) = self.client.call_and_apply(body, CALL_TIMEOUT).await?;
         self.confirmed.fetch_max(revision.0, Ordering::Relaxed);
         Ok((revision, effect))

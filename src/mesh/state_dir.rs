@@ -49,6 +49,8 @@ pub enum StateFile {
     BootstrapVote,
     /// The feature level of the mesh. A program that does not support the level reads only this file.
     FeatureLevel,
+    /// The mesh that the etcd API of this host has served last. It outlives a membership.
+    EtcdMesh,
 }
 
 impl StateFile {
@@ -68,6 +70,7 @@ impl StateFile {
             Self::ResetSecret => "reset-secret",
             Self::BootstrapVote => "promise.json",
             Self::FeatureLevel => "level",
+            Self::EtcdMesh => "etcd.json",
         }
     }
 }
@@ -83,7 +86,7 @@ pub fn describe_newer_file(state_dir: &Path) -> io::Result<Option<String>> {
         let version = serde_json::from_str::<serde_json::Value>(&mesh_dir.load(file).ok()??).ok()?["v"].as_u64()?;
         (version > 1).then(|| format!("mesh/{} has the unknown format {version}", file.file_name()))
     };
-    let json_files = [StateFile::Addresses, StateFile::RemovedPeers, StateFile::BootstrapVote];
+    let json_files = [StateFile::Addresses, StateFile::RemovedPeers, StateFile::BootstrapVote, StateFile::EtcdMesh];
     let newer = find_newer_file(&FsDisk::open(state_dir)?)?.or_else(|| json_files.into_iter().find_map(newer_json));
     Ok(newer.map(|what| Failure::too_new(format_args!("{}: {what}", state_dir.display())).message))
 }

@@ -215,6 +215,7 @@ fn newer_formats_are_refused_and_left_untouched() {
         ("snapshots/00000000000000000009-00000000000000000001.snapshot", snapshot, &all),
         ("mesh/addresses.json", br#"{"v":2}"#.to_vec(), &all),
         ("mesh/removed.json", br#"{"v":2}"#.to_vec(), &all),
+        ("mesh/etcd.json", br#"{"v":2}"#.to_vec(), &all),
         ("mesh/level", b"99".to_vec(), &all),
         ("collected", br#"{"v":2}"#.to_vec(), &all[..1]),
     ] {

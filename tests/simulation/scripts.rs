@@ -76,7 +76,7 @@ pub(crate) const SCRIPTS: &[Script] = scripts! {
     a_large_snapshot_is_fetched_once_while_the_log_moves_on: [],
     hosts_spread_over_the_feeders_and_all_answer: [],
     an_etcd_write_names_its_own_revision: [WriteHeaderIsLater],
-    an_etcd_watch_starts_after_the_writes_of_its_host: [],
+    an_etcd_watch_starts_after_the_writes_of_its_host: [WriteAnsweredBeforeApply],
     an_etcd_watch_resumes_on_any_host: [RevisionSplit, StartRevisionSkipped],
     an_etcd_lease_has_ended_only_if_the_leader_says_so: [SilenceEndsLease],
     an_etcd_lease_is_renewed_at_once_and_by_other_hosts: [],

@@ -1,12 +1,12 @@
 //! Answers requests on the control socket of a running agent.
 
+pub(super) mod etcd_listener;
 pub(super) mod guards;
 pub(crate) mod host_report;
 mod host_requests;
 mod remarks;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -63,8 +63,7 @@ pub(crate) struct AgentControlHandler {
     pub(crate) warnings: Mutex<BTreeMap<&'static str, String>>,
     /// The first warnings of the graph that runs, each with its place.
     pub(crate) graph_warnings: Mutex<Vec<String>>,
-    /// The address of the etcd API, and the users of its settings that did not exist when these were read.
-    pub(crate) etcd_listener: Mutex<Option<(SocketAddr, Vec<String>)>>,
+    pub(crate) etcd_listener: Mutex<Option<etcd_listener::EtcdListener>>,
     pub(crate) guards: GuardAnswers,
 }
 

@@ -31,8 +31,8 @@ impl Agent {
             return Ok(());
         };
         // Settings that cannot be read may name the mesh to join, so this host must not found another one.
-        let graph_needs_mesh =
-            graph_needs_mesh && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
+        let graph_needs_mesh = (graph_needs_mesh || self.settings.etcd.founds_mesh())
+            && self.settings.service.as_ref().is_none_or(|start| start.settings.is_some());
         settings.graph = match self.settings.source {
             GraphSource::Empty => GraphMeshUse::NoGraph,
             GraphSource::File(_) if graph_needs_mesh => GraphMeshUse::UsesMesh,
@@ -109,7 +109,6 @@ impl Agent {
         let cache_file = ExportCacheFile::in_directory(self.settings.state.directory());
         self.exchange.mesh_exchange = Some(Exchange::start(&mesh, mesh_handle, state, cache_file));
         self.mesh = Some(mesh);
-        self.warn_of_etcd_without_mesh();
         Ok(())
     }
 }

@@ -10,7 +10,9 @@ use mgmt_engine::report::VertexState;
 use mgmt_etcd::server::EtcdServer;
 use mgmt_resources::safety::mounts::FSTAB;
 
+use super::control_handler::etcd_listener::EtcdListener;
 use super::control_handler::guards::GUARD_INTERVAL;
+use crate::deploy::agent_state::locked;
 use crate::service::http::HttpServer;
 
 use super::Agent;
@@ -117,8 +119,8 @@ impl Agent {
             server.stop().await;
         }
         match (&self.operator.etcd, settings.listen) {
-            (Some((_, server)), _) => server.set_users(&settings.users),
-            (None, Some(address)) => match EtcdServer::start(address, settings.users.clone(), Arc::clone(&self.host)) {
+            (Some((_, server)), _) => server.configure(settings),
+            (None, Some(address)) => match EtcdServer::start(address, settings, Arc::clone(&self.host)) {
                 Ok(server) => {
                     tracing::info!("etcd API: http://{}", server.address);
                     self.operator.etcd = Some((address, server));
@@ -130,17 +132,10 @@ impl Agent {
             (None, None) => {}
         }
         self.control.set_warning("etcd", problem);
-        let address = self.operator.etcd.as_ref().map(|(_, server)| server.address);
-        let show = || self.control.set_etcd_listener(address, settings.users.keys());
         // Blocking starts a thread, which an agent without the listener does not need.
-        if address.is_some() { tokio::task::block_in_place(show) } else { show() }
-    }
-
-    /// The listener founds no mesh: on a host that has lost its own, each client would win all locks in an empty store.
-    pub(super) fn warn_of_etcd_without_mesh(&self) {
-        let is_alone = self.settings.etcd.listen.is_some() && self.mesh.is_none();
-        let warning = format!("the etcd API refuses all calls: {}", mgmt_etcd::server::NO_MESH);
-        self.control.set_warning("etcd mesh", is_alone.then_some(warning));
+        let describe = |address| tokio::task::block_in_place(|| EtcdListener::new(address, settings, &self.host));
+        let listener = self.operator.etcd.as_ref().map(|(_, server)| describe(server.address));
+        *locked(&self.control.etcd_listener) = listener;
     }
 
     /// Asks once about each held removal, if there is an operator to ask. Returns whether one was accepted.

@@ -12,6 +12,7 @@ use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{self, HostDir};
 use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_etcd::access::EtcdSettings;
 use mgmt_mesh::discovery::seeds::parse_seeds;
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
 use mgmt_store::model::record::FeatureLevels;
@@ -56,10 +57,7 @@ pub fn run(
     prepare_process()?;
     let (idle_time, exit_when_converged) = exit_condition(&args, &variables);
     let transient = exit_when_converged || args.common.max_runtime.is_some();
-    if args.etcd_listen.is_some() && (transient || args.no_network) {
-        let why = "--etcd-listen needs a member of a mesh that stays: leave out --converged-timeout, --max-runtime and --no-network";
-        return Err(Failure::new(Exit::Usage, why));
-    }
+    let etcd = etcd_settings(&args, transient)?;
     let mesh = mesh_settings(&args.mesh, args.no_network, &host_dir, versions)?;
     let is_batch_founder = transient && mesh.flags.expect.is_some_and(|hosts| hosts > 1);
     let idle_time = if is_batch_founder { idle_time.max(BATCH_FOUNDER_IDLE_TIME) } else { idle_time };
@@ -87,7 +85,7 @@ pub fn run(
 
         status_file: args.converged_status_file,
         mesh_converged: args.mesh.mesh_converged,
-        etcd: mgmt_etcd::access::EtcdSettings { listen: args.etcd_listen, ..Default::default() },
+        etcd,
         metrics: args.metrics.address().unwrap_or_else(|failure| {
             tracing::warn!("no metrics: {}", failure.message);
             None
@@ -128,6 +126,14 @@ pub(crate) fn mesh_settings(
         versions,
         timer_divisor: TimerDivisor::NONE,
     })
+}
+
+fn etcd_settings(args: &args::RunArgs, transient: bool) -> Result<EtcdSettings, Failure> {
+    if args.etcd_listen.is_some() && (transient || args.no_network) {
+        let why = "--etcd-listen needs a member of a mesh that stays: leave out --converged-timeout, --max-runtime and --no-network";
+        return Err(Failure::new(Exit::Usage, why));
+    }
+    Ok(EtcdSettings { listen: args.etcd_listen, single_host: args.etcd_single_host, ..EtcdSettings::default() })
 }
 
 /// How long the graph must be idle to count as converged, and whether to exit then.

@@ -59,6 +59,9 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
             agent.request_mesh(MeshControlRequest::Join { seeds: args.seeds.clone(), token, limit_ms })?;
         format!("its role is {role}")
     } else {
+        if args.host_dir.hostname.is_none() {
+            refuse_beside_other_agent(&instruction, &host_dir, &earlier_name)?;
+        }
         join_without_agent(&instruction, &host_dir, listen, args.patience, versions)?;
         match agent(&earlier_name) {
             Ok(_) => format!("restart the agent, which still runs as {earlier_name}"),
@@ -80,6 +83,26 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         out,
     )?;
     Ok(Exit::Done)
+}
+
+/// Other commands without `--hostname` go to the agent that runs. Joining under another name would use up the token,
+/// and leave that agent outside.
+fn refuse_beside_other_agent(instruction: &JoinInstruction, own: &HostDir, earlier_name: &str) -> Result<(), Failure> {
+    let directories = std::fs::read_dir(&own.prefix).into_iter().flatten().flatten();
+    let is_outside =
+        |entry: &std::fs::DirEntry| entry.file_name() != earlier_name && !instruction.is_of_mesh_in(&entry.path());
+    let names = directories.filter(is_outside).filter_map(|entry| entry.file_name().into_string().ok());
+    let is_running = |name: &String| {
+        connect_to_agent(&HostDirArgs { hostname: Some(name.clone()), prefix: Some(own.prefix.clone()) }).is_ok()
+    };
+    names.filter(is_running).min().map_or(Ok(()), |name| {
+        let own = &own.hostname;
+        let why = format!(
+            "an agent runs as {name}, but this command would join as {own}: add --hostname {name} to let that agent \
+             join, or --hostname {own} for a further host"
+        );
+        Err(Failure::new(Exit::Usage, why))
+    })
 }
 
 fn join_without_agent(

@@ -115,6 +115,7 @@ fn settings_source(args: &AgentArgs) -> Result<SettingsSource, Failure> {
         ("hostname", json!(args.host_dir.hostname)),
         ("noop", json!(args.noop)),
         ("etcd.listen", json!(args.etcd_listen)),
+        ("etcd.single_host", json!(args.etcd_single_host)),
         ("metrics.listen", json!(args.metrics.address()?)),
         ("puppet.only", json!(puppet.only)),
         ("puppet.except", json!(puppet.except)),

@@ -1,23 +1,28 @@
 //! The API on the present member of this host. Members follow one another, and there may be none.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mgmt_mesh::control::handle::MeshHandle;
+use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
 use mgmt_mesh::control::key_watch::{OlderChanges, fetch_changes};
 use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_mesh::node::Node;
-use mgmt_mesh::replica::{Recipient, StoreProposer, send_request};
-use mgmt_store::LeaseId;
+use mgmt_mesh::replica::{Recipient, StoreProposer, check_delay, send_request};
 use mgmt_store::client::watch::{WatchBatch, WatchPosition};
+use mgmt_store::{LeaseId, Revision};
+use tokio::sync::OnceCell;
 
+use crate::server::served_mesh::{ServedMesh, short_id};
 use crate::service::{CALL_TIMEOUT, MemberIdentity, RaftFacts, Service};
 use crate::status::{Code, Status};
 
 /// Why calls are refused on a host without a mesh, and the remedy.
-pub const NO_MESH: &str =
-    "this host is in no mesh; use `mgmt join`, or found one with --new-cluster or mesh.new_cluster";
+const NO_MESH: &str =
+    "this host is in no mesh; use `mgmt join`. If it is the only host, set etcd.single_host or --etcd-single-host";
+/// How often a stream checks whether its host was removed.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that has not heard from its leader for this long no longer names it.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -27,38 +32,82 @@ pub(super) struct ServingMember {
     pub(super) service: Arc<Service<StoreProposer>>,
     node: Arc<Node>,
     mesh: MeshHandle,
+    /// Set by the first call that is served.
+    served: Arc<OnceCell<ServedMesh>>,
 }
 
 impl ServingMember {
     pub(super) async fn wait_for_end(&self) {
         self.mesh.wait_for_end_of(&self.node).await;
     }
+
+    pub(super) async fn wait_for_removal(&self) -> Status {
+        loop {
+            if let Some(why) = self.node.rejection() {
+                return refused(&why);
+            }
+            check_delay(&self.node.replica, REMOVAL_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// The revision at which its mesh took the place of another one for the clients of this host.
+    pub(super) fn mesh_changed_at(&self) -> Option<Revision> {
+        self.served.get()?.changed_at()
+    }
+}
+
+/// Why the API refuses all calls until an operator acts, with the remedy.
+#[must_use]
+pub fn refusal(mesh: &MeshHandle, single_host: bool) -> Option<String> {
+    match mesh.current_member() {
+        Ok(None) => None,
+        Ok(Some(node)) => node.rejection().or_else(|| ServedMesh::of(&node, single_host).err().map(str::to_owned)),
+        Err(no_mesh) => Some(describe_no_mesh(mesh, &no_mesh)),
+    }
+}
+
+fn describe_no_mesh(mesh: &MeshHandle, NoMesh(why): &NoMesh) -> String {
+    mesh.mesh().map_or(NO_MESH.to_owned(), |_| format!("{why}: see `mgmt status`"))
+}
+
+/// Many clients retry without a word, so the log has the reason too.
+fn refused(why: &str) -> Status {
+    Status::new(Code::Unavailable, why).because(why)
 }
 
 pub(super) struct CurrentMember {
     mesh: MeshHandle,
+    single_host: Arc<AtomicBool>,
     serving: Arc<Mutex<Option<ServingMember>>>,
 }
 
 impl CurrentMember {
-    pub(super) fn new(mesh: MeshHandle) -> Self {
-        Self { mesh, serving: Arc::default() }
+    pub(super) fn new(mesh: MeshHandle, single_host: Arc<AtomicBool>) -> Self {
+        Self { mesh, single_host, serving: Arc::default() }
     }
 
     /// Waits until a member can answer calls.
     pub(super) async fn ready(&self) -> Result<ServingMember, Status> {
-        let unavailable = |why: &str| Status::new(Code::Unavailable, format_args!("{why}: see `mgmt status`"));
         let node = match self.mesh.node() {
             Some(node) => node,
             None => tokio::time::timeout(CALL_TIMEOUT, self.mesh.wait_for_member(None))
                 .await
-                .map_err(|_| unavailable("this host is not in a mesh yet"))?
-                .map_err(|no_mesh| {
-                    self.mesh.mesh().map_or(Status::new(Code::Unavailable, NO_MESH), |_| unavailable(&no_mesh.0))
-                })?,
+                .map_err(|_| Status::new(Code::Unavailable, "this host is not in a mesh yet: see `mgmt status`"))?
+                .map_err(|no_mesh| refused(&describe_no_mesh(&self.mesh, &no_mesh)))?,
         };
+        // Its copy of the store gets no further changes.
+        if let Some(why) = node.rejection() {
+            return Err(refused(&why));
+        }
         let member = self.serve(node);
         member.service.ready().await?;
+        let first_call = || async {
+            let node = Arc::clone(&member.node);
+            let served = ServedMesh::of(&node, self.single_host.load(Ordering::Relaxed)).map_err(refused)?;
+            tokio::task::spawn_blocking(move || served.save(&node)).await.map_err(|_| Status::STOPPED)?;
+            Ok::<_, Status>(served)
+        };
+        member.served.get_or_try_init(first_call).await?;
         Ok(member)
     }
 
@@ -70,7 +119,7 @@ impl CurrentMember {
         let (cluster, id) = (short_id(node.host.cluster.0), short_id(node.host.peer.0));
         let identity = MemberIdentity { cluster, id, host: node.host.name.to_string(), role: node.role };
         let service = Arc::new(Service::new(node.shared_client.clone(), identity, Arc::new(Arc::clone(&node))));
-        let member = ServingMember { service, node, mesh: self.mesh.clone() };
+        let member = ServingMember { service, node, mesh: self.mesh.clone(), served: Arc::default() };
         // A node that has ended must go, because the next one needs its port.
         let (slot, ended) = (Arc::clone(&self.serving), member.clone());
         tokio::spawn(async move {
@@ -81,11 +130,6 @@ impl CurrentMember {
         });
         serving.insert(member).clone()
     }
-}
-
-/// The first half of a random id.
-fn short_id(id: u128) -> u64 {
-    (id >> 64) as u64
 }
 
 impl RaftFacts for Arc<Node> {

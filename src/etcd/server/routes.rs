@@ -70,9 +70,7 @@ impl Router {
         if head.method != Method::POST {
             return Err(Status::new(Code::Unimplemented, "the calls of the etcd API need the method POST"));
         }
-        let needs_leader = ["hasleader", "grpc-metadata-hasleader"]
-            .iter()
-            .any(|name| head.headers.get(*name).is_some_and(|value| value == "true"));
+        let needs_leader = needs_leader(&head);
         drop(head);
         let member = self.member.ready().await?;
         if needs_leader {
@@ -102,7 +100,8 @@ impl Router {
                     .await
             }
             ApiMethod::Watch => {
-                let watches = WatchStream::new(Arc::clone(service), Arc::clone(caller), requests.into_stream());
+                let watches = WatchStream::new(Arc::clone(service), Arc::clone(caller), requests.into_stream())
+                    .after_change_of_mesh(member.mesh_changed_at());
                 let events = stream::unfold(watches, |mut watches| async { Some((watches.next().await, watches)) });
                 // The next member may be in another mesh, with other revisions. No client resumes after this error.
                 Ok(answers.stream(until(events.boxed(), self.end_of_stream(member, Status::COMPACTED, needs_leader))))
@@ -142,10 +141,16 @@ impl Router {
                 biased;
                 () = stop => Status::STOPPED,
                 () = member.wait_for_end() => at_its_end,
+                status = member.wait_for_removal() => status,
                 status = member.service.leader_lost(), if needs_leader => status,
             }
         })
     }
+}
+
+fn needs_leader(head: &Parts) -> bool {
+    let is_set = |name: &str| head.headers.get(name).is_some_and(|value| value == "true");
+    is_set("hasleader") || is_set("grpc-metadata-hasleader")
 }
 
 /// The messages of a stream, until an error ends it.

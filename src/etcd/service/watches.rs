@@ -45,6 +45,7 @@ pub struct WatchStream<P> {
     request: Option<WatchRequest>,
     /// The next moment for progress, while a watch wants that.
     progress_at_ms: Option<u64>,
+    mesh_changed_at: Option<Revision>,
 }
 
 struct Watch {
@@ -56,6 +57,8 @@ struct Watch {
     wants_progress: bool,
     /// It answers in this round even without events.
     owes_progress: bool,
+    /// Its start may be a revision of another mesh, so it ends in its first turn.
+    has_foreign_start: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -76,7 +79,15 @@ impl<P: Proposer> WatchStream<P> {
             due: VecDeque::new(),
             request: None,
             progress_at_ms: None,
+            mesh_changed_at: None,
         }
+    }
+
+    /// For a host whose clients have used another mesh up to this revision. A watch that starts earlier, or in the
+    /// future, ends as compacted: its client would otherwise keep what it has read there.
+    #[must_use]
+    pub fn after_change_of_mesh(self, mesh_changed_at: Option<Revision>) -> Self {
+        Self { mesh_changed_at, ..self }
     }
 
     /// Waits for the next answer. Nothing is lost if the future is dropped.
@@ -127,6 +138,7 @@ impl<P: Proposer> WatchStream<P> {
     async fn advance(&mut self, id: i64) -> Result<Option<WatchResponse>, Status> {
         let watch = self.watches.get_mut(&id).expect("a watch ends in its own turn, or between rounds");
         let events = match self.service.view(|view| watch.read(view.history, self.target))? {
+            _ if watch.has_foreign_start => Err(HistoryCompacted { oldest: self.target }),
             Err(compacted) => watch.fetch(&*self.service.raft, self.target).await.ok_or(compacted),
             found => found,
         };
@@ -195,6 +207,10 @@ impl<P: Proposer> WatchStream<P> {
             start if mutant::is(Mutant::StartRevisionSkipped) => Revision(unsigned(start)),
             start => Revision(unsigned(start).saturating_sub(1)),
         };
+        // No client resumes at revision 1: that asks for the whole history.
+        let is_known =
+            |changed_at| request.start_revision <= 1 || (changed_at..=self.target.next()).contains(&sent.next());
+        let has_foreign_start = !self.mesh_changed_at.is_none_or(is_known);
         let watch = Watch {
             range,
             sent,
@@ -202,13 +218,14 @@ impl<P: Proposer> WatchStream<P> {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             owes_progress: false,
+            has_foreign_start,
             _permit: permit,
         };
         if watch.wants_progress {
             self.progress_at_ms.get_or_insert(self.service.client.now_ms() + PROGRESS_INTERVAL_MS);
         }
         self.watches.insert(id, watch);
-        self.due.extend((sent < self.target).then_some(id));
+        self.due.extend((sent < self.target || has_foreign_start).then_some(id));
         Ok((id, sent))
     }
 

@@ -123,6 +123,12 @@ impl JoinInstruction {
         Ok(TokenEffect::Nothing)
     }
 
+    /// Whether the token is of the mesh of the host with this state.
+    #[must_use]
+    pub fn is_of_mesh_in(&self, state_dir: &Path) -> bool {
+        stored_identity(state_dir).is_some_and(|identity| identity.cluster == self.token.cluster)
+    }
+
     /// A warning for the end of the join, if this host is in another mesh now.
     #[must_use]
     pub fn other_mesh_warning(&self, state_dir: &Path) -> Option<String> {
@@ -171,7 +177,7 @@ fn former_membership(state_dir: &Path, number: u32) -> PathBuf {
 
 /// Moves the files of a membership into `before-join-1`. What the host has collected stays in force.
 fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
-    let used_tokens = mesh_dir.load_or_empty(StateFile::UsedTokens);
+    let kept = [StateFile::UsedTokens, StateFile::EtcdMesh].map(|file| (file, mesh_dir.load_or_empty(file)));
     let former = |number| former_membership(state_dir, number);
     ignore_missing(fs::remove_dir_all(former(FORMER_MEMBERSHIPS_MAX)))?;
     for number in (1..FORMER_MEMBERSHIPS_MAX).rev() {
@@ -184,7 +190,8 @@ fn set_aside(state_dir: &Path, mesh_dir: &MeshStateDir) -> io::Result<()> {
     }
     ignore_missing(fs::remove_dir_all(state_dir.join("index")))?;
     sync_directory(&aside)?;
-    MeshStateDir::open(state_dir)?.save(StateFile::UsedTokens, &used_tokens)?;
+    let next = MeshStateDir::open(state_dir)?;
+    kept.iter().filter(|(_, text)| !text.is_empty()).try_for_each(|(file, text)| next.save(*file, text))?;
     tracing::info!("mesh: moved the former membership to {}", aside.display());
     sync_directory(state_dir)
 }

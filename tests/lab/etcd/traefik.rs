@@ -40,8 +40,7 @@ fn http_status(host: &HostRecipe, path: &str) -> String {
 fn a_route_follows_kv_put_across_restarts_of_the_agent() {
     needs!(LIGHT, NETWORK_NEEDS, TRAEFIK_NEEDS);
     let mut field = TestMesh::hosts(1);
-    let settings =
-        format!("mesh: {{new_cluster: true}}\netcd: {{listen: '{ADDRESS}', users: {{nobody: {{read: [traefik]}}}}}}");
+    let settings = format!("etcd: {{listen: '{ADDRESS}', single_host: true, users: {{nobody: {{read: [traefik]}}}}}}");
     field.scratch.directory("etc/graph.d");
     let args = vec!["--config".to_owned(), field.scratch.replace("etc/agent.yaml", settings).display().to_string()];
     let host = HostRecipe { run_command: "agent".to_owned(), args, ..field.remote(1) };

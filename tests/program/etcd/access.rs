@@ -17,8 +17,7 @@ const GRAPH: &str = "resources: {file: [{name: a, path: a, content: right}]}";
 /// `daemon` has the number 1.
 const SETTINGS: &str = "
 == agent.yaml
-mesh: {new_cluster: true}
-etcd: {listen: '127.0.0.1:0', users: {daemon: {write: [app/], read: [shared/]}}}
+etcd: {listen: '127.0.0.1:0', single_host: true, users: {daemon: {write: [app/], read: [shared/]}}}
 == agent.d/reader.yaml
 etcd: {users: {2: {read: app/}}}";
 
@@ -30,7 +29,7 @@ pub(super) fn start() -> (SiteDirectory, TestProcess, String) {
     (host, agent, address)
 }
 
-fn logged_address(agent: &TestProcess) -> String {
+pub(super) fn logged_address(agent: &TestProcess) -> String {
     agent.wait_for_log("etcd API: http://", 1);
     agent.log().split_once("etcd API: http://").unwrap().1.lines().next().unwrap().to_owned()
 }
@@ -177,7 +176,7 @@ fn a_web_page_writes_nothing() {
 
 #[test]
 fn the_port_and_its_thread_exist_only_while_the_setting_does() {
-    let host = site(&format!("{GRAPH}\n== agent.yaml\n== agent.d/mesh.yaml\nmesh: {{new_cluster: true}}"));
+    let host = site(&format!("{GRAPH}\n== agent.yaml\n== agent.d/etcd.yaml\netcd: {{single_host: true}}"));
     let agent = host.service();
     let has_thread = || {
         let name = |thread: std::path::PathBuf| std::fs::read_to_string(thread.join("comm")).ok();
@@ -206,18 +205,7 @@ fn the_status_names_the_address_and_users_that_do_not_exist() {
     let note = format!("the etcd API listens on http://{address}");
     assert_eq!(host.json("status")["notes"][0], note);
     host.replace("agent.d/reader.yaml", "etcd: {users: {postgers: {read: app/}}}");
-    host.wait_for_output("status --json", &format!("{note}; these users of etcd.users do not exist: postgers\""));
-}
-
-#[test]
-fn the_listener_founds_no_mesh() {
-    let host = site(&format!("{GRAPH}\n== agent.yaml\netcd: {{listen: 0}}"));
-    let agent = host.service();
-    agent.wait_for_log("the etcd API refuses all calls", 1);
-    assert_has(
-        &outcome(&mut GrpcClient::connect(&logged_address(&agent)).unwrap(), "KV/Put", &put("a")),
-        &["in no mesh"],
-    );
+    host.wait_for_output("status --json", &format!("{note}; etcd.users: user postgers does not exist\""));
 }
 
 #[test]

@@ -3,8 +3,6 @@
 //! A warning means that something is not in force, and turns `status --check` to WARNING. A note is worth knowing, and
 //! leaves the check alone.
 
-use std::net::SocketAddr;
-
 use mgmt_base::diagnostic::{Escaped, GraphProblems, Severity};
 use mgmt_base::plural::counted;
 
@@ -38,24 +36,6 @@ impl AgentControlHandler {
         *locked(&self.graph_warnings) = lines;
     }
 
-    /// Blocks, because a directory service may have the users.
-    pub(in crate::run) fn set_etcd_listener<'a>(
-        &self,
-        address: Option<SocketAddr>,
-        users: impl Iterator<Item = &'a String>,
-    ) {
-        let missing = users.filter(|name| self.host.accounts.uid(name).is_err()).cloned();
-        let listener = address.map(|address| (address, missing.collect()));
-        *locked(&self.etcd_listener) = listener;
-    }
-
-    fn etcd_note(&self) -> Option<String> {
-        let (address, mut missing) = locked(&self.etcd_listener).clone()?;
-        missing.retain(|name| !matches!(self.host.accounts.cached_uid(name), Ok(Some(_))));
-        let lead = if missing.is_empty() { "" } else { "; these users of etcd.users do not exist: " };
-        Some(format!("the etcd API listens on http://{address}{lead}{}", missing.join(", ")))
-    }
-
     fn polled_note(&self) -> Option<String> {
         let index = self.records.index();
         let mut polled = index.resources.iter().filter(|resource| resource.only_polled);
@@ -72,6 +52,8 @@ impl AgentControlHandler {
         let mut warnings = self.records.hooks.warnings(&self.host);
         warnings.extend(locked(&self.warnings).values().cloned());
         warnings.extend(objections.warnings);
+        let etcd = locked(&self.etcd_listener).clone();
+        warnings.extend(etcd.as_ref().and_then(|listener| listener.warning(&self.host)));
         if self.host.noop {
             warnings.push("`noop` is on: drift is found, but not repaired".to_owned());
         }
@@ -84,7 +66,7 @@ impl AgentControlHandler {
         let mut notes = locked(&self.graph_warnings).clone();
         notes.extend(objections.notes);
         notes.extend(self.polled_note());
-        notes.extend(self.etcd_note());
+        notes.extend(etcd.map(|listener| listener.note(&self.host)));
         let (unrestored, kept) = self.deploys.leftover_remarks();
         warnings.extend(unrestored);
         notes.extend(kept);

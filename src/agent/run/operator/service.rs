@@ -132,6 +132,11 @@ impl Agent {
         let (had_problems, starts_noop) = (start.settings.is_none(), new.noop && !self.host.noop);
         self.apply_limits(&new);
         self.apply_listeners(&new).await;
+        // Other new settings may name a mesh to join. The start that they need decides.
+        let founds_mesh = new.etcd.founds_mesh() && !self.operator.restart.has_other_settings;
+        if founds_mesh && self.mesh.is_none() && self.try_mesh(false).is_ok() {
+            self.update_requests();
+        }
         // After a start with problems, only the restart may end the pause: the graph may be the wrong one.
         self.control.pauses.state().awaits_restart = had_problems || starts_noop;
         self.control.pauses.set_settings_problem(None);
@@ -175,7 +180,6 @@ impl Agent {
             }
         }
         self.listen_for_scrapes().await;
-        self.warn_of_etcd_without_mesh();
     }
 
     /// Feeds the watchdog, and breaks if it is time for a restart.

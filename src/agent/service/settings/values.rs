@@ -21,7 +21,12 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         "graph" | "mesh.token_file" if text()?.is_empty() => return Err(invalid("the path is empty".to_owned())),
         "graph" | "mesh.token_file" => json!(convert::absolute(text()?, node.place(), directory)?),
         "hostname" => json!(host_name::resolve(Some(text()?), None).map_err(|failure| invalid(failure.message))?),
-        "noop" | "mesh.new_cluster" | "mesh.leave_on_exit" | "mesh.mesh_converged" | "mesh.no_network" => {
+        "noop"
+        | "etcd.single_host"
+        | "mesh.new_cluster"
+        | "mesh.leave_on_exit"
+        | "mesh.mesh_converged"
+        | "mesh.no_network" => {
             json!(convert::boolean(node)?)
         }
         "address" => json!(

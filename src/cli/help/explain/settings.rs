@@ -63,6 +63,11 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
         key_doc("history.days", "90", "How long the history is kept."),
         key_doc("metrics.listen", "", "Serve the metrics for Prometheus at this address, such as 127.0.0.1:9233."),
         key_doc("etcd.listen", "", "Offer etcd's v3 API at this loopback address, such as 127.0.0.1:2379."),
+        key_doc(
+            "etcd.single_host",
+            "false",
+            "Offer it although this host is alone in its mesh; found one if it has none.",
+        ),
         key_doc("etcd.users", "", "The users besides root who may use it, with their prefixes: `mgmt explain etcd`."),
         key_doc(
             "on_failure.command",
@@ -86,8 +91,8 @@ pub(super) const ETCD: ProseTopic = ProseTopic {
     names: &["etcd", "etcdctl"],
     paragraphs: &[
         "etcd: each agent can offer etcd's v3 API on loopback, by gRPC and JSON, on the keys of `mgmt kv`. Turn it on \
-         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh: see \
-         `mgmt join`, or `mesh.new_cluster` for the first host.",
+         in /etc/mgmt/agent.yaml, or with `mgmt run --etcd-listen 127.0.0.1:2379`. The host must be in a mesh with \
+         others: see `mgmt join`. For one host on its own, set `etcd.single_host` or add --etcd-single-host.",
         "Keys, transactions, watches and leases are offered, and so `etcdctl lock` and `elect` work. Passwords, TLS, \
          changes of members, snapshots, the Lock and Election services and the v2 API are not.",
         "Root may use all keys, and other users the prefixes in `etcd.users`. To write, a host that is no admin also \

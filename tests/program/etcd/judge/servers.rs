@@ -45,7 +45,7 @@ impl Server {
 
     pub(super) fn mgmt() -> Self {
         let data = data_directory();
-        let mut command = clean_command([MGMT.as_str(), "run", "empty", "--etcd-listen", "127.0.0.1:0"]);
+        let mut command = clean_command([MGMT.as_str(), "run", "empty", "--etcd-listen", "0", "--etcd-single-host"]);
         let process = TestProcess::spawn_logged(command.args(["--hostname", "a", "--prefix"]).arg(data.path()));
         Self::connect(api_address(&process), process, data)
     }

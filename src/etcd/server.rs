@@ -33,7 +33,7 @@ use member::CurrentMember;
 use routes::Router;
 use users::{User, Users};
 
-pub use member::refusal;
+pub use member::warning;
 
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;

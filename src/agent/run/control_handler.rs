@@ -162,6 +162,7 @@ impl AgentControlHandler {
             checks_only: pauses.problem(),
             warnings,
             notes,
+            etcd_api: self.etcd_url(),
             watches: WatchStatus {
                 watches: watches.watches,
                 subscriptions: watches.subscriptions,

@@ -49,6 +49,9 @@ pub struct AgentStatus {
     pub warnings: Vec<String>,
     /// Other remarks, such as the warnings of the graph. They do not change the result of `status --check`.
     pub notes: Vec<String>,
+    /// The URL at which it offers the etcd API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_api: Option<String>,
     pub watches: WatchStatus,
     /// Absent if other hosts were not to be asked; empty without a mesh.
     #[serde(skip_serializing_if = "Option::is_none")]

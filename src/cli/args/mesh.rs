@@ -134,7 +134,8 @@ pub struct DoctorArgs {
 #[command(after_help = "Create the token with `mgmt token create` on a member. A running agent joins at once. \
     If no agent runs, the state directory is prepared, and the next `mgmt run` continues as a member.\n\n\
         A member gets the role of the token if that is higher. Any other earlier membership is moved aside once the token \
-        is confirmed; what the host has collected stays in force.\n\n\
+        is confirmed; what the host has collected stays in force. The keys of another mesh are not carried over, and \
+        that mesh is not told: take a master out of a working one with `mgmt cluster leave` first.\n\n\
     Example:\n  mgmt join --seeds 10.0.0.1 mgmt1_...")]
 pub struct JoinArgs {
     /// The token (`-`: read it from standard input)

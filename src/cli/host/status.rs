@@ -115,7 +115,8 @@ fn pause_lines(status: &AgentStatus, style: ResultStyle) -> Vec<String> {
     let pauses =
         status.pauses.iter().map(|pause| line(Colour::Yellow, &format!("{}: ", Printable(&pause.target)), &pause.text));
     let notes = status.notes.iter().map(|note| line(Colour::Cyan, "note: ", note));
-    refusal.chain(warnings).chain(notes).chain(pauses).collect()
+    let etcd_api = status.etcd_api.iter().map(|url| line(Colour::Cyan, "etcd API: ", url));
+    refusal.chain(warnings).chain(notes).chain(etcd_api).chain(pauses).collect()
 }
 
 fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {

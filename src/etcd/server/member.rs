@@ -5,22 +5,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
+use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::key_watch::{OlderChanges, fetch_changes};
 use mgmt_mesh::messages::member_request::{MemberRequest, MemberResponse};
 use mgmt_mesh::node::Node;
 use mgmt_mesh::replica::{Recipient, StoreProposer, check_delay, send_request};
+use mgmt_mesh::state::MeshState;
 use mgmt_store::client::watch::{WatchBatch, WatchPosition};
 use mgmt_store::{LeaseId, Revision};
 use tokio::sync::OnceCell;
 
-use crate::server::served_mesh::{ServedMesh, short_id};
-use crate::service::{CALL_TIMEOUT, MemberIdentity, RaftFacts, Service};
+use crate::server::served_mesh::{ServedMesh, has_company, short_id};
+use crate::service::{MemberIdentity, RaftFacts, Service};
 use crate::status::{Code, Status};
 
 /// Why calls are refused on a host without a mesh, and the remedy.
 const NO_MESH: &str =
     "this host is in no mesh; use `mgmt join`. If it is the only host, set etcd.single_host or --etcd-single-host";
+const GROWN: &str = "etcd.single_host is set, but the mesh has other hosts: remove it, or this host serves an empty store \
+    if it loses its mesh";
+/// A call waits this long for a member that starts. Clients give up after 5 s, and should hear the reason before.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a stream checks whether its host was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that has not heard from its leader for this long no longer names it.
@@ -56,18 +61,25 @@ impl ServingMember {
     }
 }
 
-/// Why the API refuses all calls until an operator acts, with the remedy.
+/// What an operator should know: why the API refuses all calls, or a setting that has become dangerous.
 #[must_use]
-pub fn refusal(mesh: &MeshHandle, single_host: bool) -> Option<String> {
-    match mesh.current_member() {
-        Ok(None) => None,
-        Ok(Some(node)) => node.rejection().or_else(|| ServedMesh::of(&node, single_host).err().map(str::to_owned)),
-        Err(no_mesh) => Some(describe_no_mesh(mesh, &no_mesh)),
-    }
+pub fn warning(mesh: &MeshHandle, single_host: bool) -> Option<String> {
+    let why = match mesh.node() {
+        Some(node) if single_host && node.rejection().is_none() => return has_company(&node).then(|| GROWN.to_owned()),
+        Some(node) => node.rejection().or_else(|| ServedMesh::of(&node, single_host).err().map(str::to_owned))?,
+        None => describe_no_member(mesh),
+    };
+    Some(format!("the etcd API refuses all calls: {why}"))
 }
 
-fn describe_no_mesh(mesh: &MeshHandle, NoMesh(why): &NoMesh) -> String {
-    mesh.mesh().map_or(NO_MESH.to_owned(), |_| format!("{why}: see `mgmt status`"))
+fn describe_no_member(mesh: &MeshHandle) -> String {
+    match mesh.mesh().map(|mesh| mesh.state()) {
+        None => NO_MESH.to_owned(),
+        Some(MeshState::Left) => "this host has left its mesh; use `mgmt join`".to_owned(),
+        Some(MeshState::Joining(why)) => format!("this host is not in a mesh yet: {why}"),
+        Some(MeshState::Member) => "this host is between two memberships".to_owned(),
+        Some(MeshState::Stopped(why) | MeshState::Outdated(why)) => why,
+    }
 }
 
 /// Many clients retry without a word, so the log has the reason too.
@@ -90,10 +102,10 @@ impl CurrentMember {
     pub(super) async fn ready(&self) -> Result<ServingMember, Status> {
         let node = match self.mesh.node() {
             Some(node) => node,
-            None => tokio::time::timeout(CALL_TIMEOUT, self.mesh.wait_for_member(None))
-                .await
-                .map_err(|_| Status::new(Code::Unavailable, "this host is not in a mesh yet: see `mgmt status`"))?
-                .map_err(|no_mesh| refused(&describe_no_mesh(&self.mesh, &no_mesh)))?,
+            None => match tokio::time::timeout(MEMBER_TIMEOUT, self.mesh.wait_for_member(None)).await {
+                Ok(Ok(node)) => node,
+                Ok(Err(_)) | Err(_) => return Err(refused(&describe_no_member(&self.mesh))),
+            },
         };
         // Its copy of the store gets no further changes.
         if let Some(why) = node.rejection() {

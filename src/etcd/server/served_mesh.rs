@@ -11,8 +11,9 @@ use mgmt_store::Revision;
 use serde::{Deserialize, Serialize};
 
 /// Why a founder refuses calls, and the remedies.
-const ALONE: &str = "this host is alone in a mesh that it has founded; let the other hosts join, or use `mgmt join` if \
-    it has lost its mesh. If it is the only host, set etcd.single_host or --etcd-single-host";
+const ALONE: &str = "this host is alone in a mesh that it has founded. If it has lost an earlier mesh, `mgmt join` that \
+    one, with `mgmt token create --replace` on a member. A new mesh is served when a second host runs in it, or with \
+    etcd.single_host or --etcd-single-host";
 const FORMAT: u32 = 1;
 
 /// The mesh that the API of this host has served last, as it is stored.
@@ -45,8 +46,8 @@ fn decide(last: Option<ServedMesh>, facts: MeshFacts) -> Result<ServedMesh, &'st
 impl ServedMesh {
     /// The mesh of this member, or why the API does not serve it.
     pub(super) fn of(node: &Node, single_host: bool) -> Result<Self, &'static str> {
-        let (revision, is_alone) = node.store.view(|view| (view.revision.0, view.keyspace.hosts().nth(1).is_none()));
-        let is_lone_founder = is_alone && node.replica.id() == FOUNDER_ID;
+        let revision = node.store.view(|view| view.revision.0);
+        let is_lone_founder = node.replica.id() == FOUNDER_ID && !has_company(node);
         let facts = MeshFacts { cluster: short_id(node.host.cluster.0), revision, is_lone_founder, single_host };
         let text = node.setup.mesh_dir.load_or_empty(StateFile::EtcdMesh);
         // A damaged file may have named any mesh.
@@ -65,6 +66,13 @@ impl ServedMesh {
     pub(super) fn changed_at(self) -> Option<Revision> {
         self.changed_at.map(Revision)
     }
+}
+
+/// Whether the mesh has another host that stays. A batch run on this machine joins without a token, so the registry
+/// does not tell.
+pub(super) fn has_company(node: &Node) -> bool {
+    let is_other = |peer| peer != node.host.peer;
+    node.replica.status().members().any(|(_, member)| is_other(member.peer)) || node.member_health.knows_lasting_peer()
 }
 
 /// The first half of a random id.

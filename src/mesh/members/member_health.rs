@@ -145,6 +145,16 @@ impl MemberHealthTable {
         self.state().health.range((peer, false)..=(peer, true)).any(|(_, (_, health))| health.signer == signer)
     }
 
+    /// Whether another registered host has reported to this member, in a run that does not end by itself.
+    #[must_use]
+    pub fn knows_lasting_peer(&self) -> bool {
+        let state = self.state();
+        let lasting = state.health.iter().filter(|(_, (_, health))| !health.transient);
+        let peers: Vec<_> = lasting.map(|((peer, _), _)| *peer).filter(|peer| *peer != self.own_peer).collect();
+        drop(state);
+        self.store.read(|keyspace| peers.iter().any(|peer| keyspace.host_of(*peer).is_some()))
+    }
+
     /// How far the clock of a peer was ahead of this host's at its last report, in milliseconds.
     #[must_use]
     pub fn clock_offset_ms(&self, peer: PeerId) -> i64 {

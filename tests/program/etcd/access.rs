@@ -202,10 +202,11 @@ fn the_port_and_its_thread_exist_only_while_the_setting_does() {
 #[test]
 fn the_status_names_the_address_and_users_that_do_not_exist() {
     let (host, _agent, address) = start();
-    let note = format!("the etcd API listens on http://{address}");
-    assert_eq!(host.json("status")["notes"][0], note);
+    assert_eq!(host.json("status")["etcd_api"], format!("http://{address}"));
+    assert_has(&host.ok("status"), &[&format!("etcd API: http://{address}")]);
+    assert_eq!(host.json("status")["notes"], serde_json::json!([]));
     host.replace("agent.d/reader.yaml", "etcd: {users: {postgers: {read: app/}}}");
-    host.wait_for_output("status --json", &format!("{note}; etcd.users: user postgers does not exist\""));
+    host.wait_for_output("status --json", "etcd.users: user postgers does not exist");
 }
 
 #[test]

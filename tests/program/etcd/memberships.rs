@@ -61,8 +61,12 @@ fn a_founder_serves_once_another_host_has_joined_and_not_after_it_has_lost_its_s
     let address = logged_address(&founder);
     assert_has(&put_at(&address), &[ALONE, "mgmt join", "etcd.single_host"]);
     assert_has(&admin.json("status")["warnings"].to_string(), &[ALONE]);
-    other.ok(&format!("join --hostname b --seeds {seed} {}", token(&admin)));
-    assert_eq!(put_at(&address), "ok");
+    let batch = admin.start("empty --hostname batch --max-runtime 600");
+    admin.wait_for_output("members --hostname batch", "batch");
+    assert_has(&put_at(&address), &[ALONE]);
+    assert_eq!(batch.stop(), 0);
+    let _other = other.start(&format!("empty --hostname b --seeds {seed} --token {}", token(&admin)));
+    assert_eq!(put_at(&address_of(&founder)), "ok");
 
     remove_b(&admin);
     assert_eq!(founder.stop(), 0);
@@ -73,6 +77,15 @@ fn a_founder_serves_once_another_host_has_joined_and_not_after_it_has_lost_its_s
 
     let founder = rebuilt.start(&line);
     assert_has(&put_at(&logged_address(&founder)), &[ALONE]);
+}
+
+#[test]
+fn a_host_that_is_still_joining_says_so() {
+    let host = site("\n== secret\nlong-enough-to-be-a-secret");
+    let mesh = "--listen 127.0.23.84:23800 --seeds 127.0.23.84:23800,127.0.23.84:23801 --expect 2 --token-file secret";
+    let agent = host.start(&format!("empty --hostname a {mesh} --etcd-listen 0"));
+    assert_has(&put_at(&logged_address(&agent)), &["not in a mesh yet", "1 of 2"]);
+    assert_has(&host.ok("status"), &["the etcd API refuses all calls: this host is not in a mesh yet"]);
 }
 
 #[test]
@@ -96,6 +109,7 @@ fn a_removed_host_ends_its_streams_and_refuses_its_old_copy() {
     let agent = host.start(&format!("empty --hostname b --etcd-listen 0 --seeds {seed} --token {}", token(&admin)));
     let mut client = GrpcClient::connect(&address_of(&agent)).unwrap();
     let (mut call, _) = watch(&mut client, "k");
+    admin.wait_for_output("status", "etcd.single_host is set, but the mesh has other hosts");
     remove_b(&admin);
     let Err(GrpcError::Status(14, why)) = call.receive::<WatchResponse>() else { panic!("the watch has not ended") };
     assert_has(&why, &["removed", "join again"]);
@@ -142,7 +156,7 @@ fn a_watch_ends_at_a_join_and_resumes_after_the_restart_of_an_attached_host() {
     let unnamed = host.ends(64, &format!("join --seeds {seed} {token}")).err;
     assert_has(&unnamed, &["an agent runs as b", "add --hostname b"]);
     let join = || host.ends(0, &format!("join --hostname b --seeds {seed} {token}")).err;
-    assert_has(&join(), &["keys and leases are not carried over", "b/before-join-1"]);
+    assert_has(&join(), &["keys and leases are not carried over", "b/before-join-1", "Restart the clients"]);
     assert_eq!(join(), "");
     let compacted = "etcdserver: mvcc: required revision has been compacted".to_owned();
     assert_eq!(call.receive::<WatchResponse>(), Err(GrpcError::Status(11, compacted)));

@@ -23,15 +23,18 @@ impl EtcdListener {
         Self { address, single_host: settings.single_host, unknown_users }
     }
 
-    pub(super) fn warning(&self, host: &HostServices) -> Option<String> {
-        let why = mgmt_etcd::server::refusal(&MeshHandle::from_host_extensions(host), self.single_host)?;
-        Some(format!("the etcd API refuses all calls: {why}"))
+    pub(super) fn url(&self) -> String {
+        format!("http://{}", self.address)
     }
 
-    pub(super) fn note(&self, host: &HostServices) -> String {
+    pub(super) fn warning(&self, host: &HostServices) -> Option<String> {
+        mgmt_etcd::server::warning(&MeshHandle::from_host_extensions(host), self.single_host)
+    }
+
+    /// A package may still bring such a user.
+    pub(super) fn notes(&self, host: &HostServices) -> Vec<String> {
         let is_unknown = |name: &str| !matches!(host.accounts.cached_uid(name), Ok(Some(_)));
         let faults = self.unknown_users.iter().filter(|(name, _)| is_unknown(name));
-        let faults: String = faults.map(|(_, fault)| format!("; etcd.users: {fault}")).collect();
-        format!("the etcd API listens on http://{}{faults}", self.address)
+        faults.map(|(_, fault)| format!("etcd.users: {fault}")).collect()
     }
 }

@@ -36,6 +36,10 @@ impl AgentControlHandler {
         *locked(&self.graph_warnings) = lines;
     }
 
+    pub(super) fn etcd_url(&self) -> Option<String> {
+        Some(locked(&self.etcd_listener).as_ref()?.url())
+    }
+
     fn polled_note(&self) -> Option<String> {
         let index = self.records.index();
         let mut polled = index.resources.iter().filter(|resource| resource.only_polled);
@@ -66,7 +70,7 @@ impl AgentControlHandler {
         let mut notes = locked(&self.graph_warnings).clone();
         notes.extend(objections.notes);
         notes.extend(self.polled_note());
-        notes.extend(etcd.map(|listener| listener.note(&self.host)));
+        notes.extend(etcd.iter().flat_map(|listener| listener.notes(&self.host)));
         let (unrestored, kept) = self.deploys.leftover_remarks();
         warnings.extend(unrestored);
         notes.extend(kept);

@@ -109,7 +109,10 @@ pub fn decide_admission(
         check_level(RejectionKind::ProbeLevel, FeatureLevels { min: 0, max })?;
         check_place(keyspace, facts, &host, &token)?;
     }
-    // Checked after the token: the doctor tests tokens with an unsupported level, which must not use them up.
+    // The doctor and `mgmt join` test a token with this level, which must not use it up.
+    if request.level_min == u32::MAX {
+        return Err((RejectionKind::Level, format!("{host} has only tested its token, which is valid")));
+    }
     check_level(RejectionKind::Level, supported_levels(request))?;
     check_place(keyspace, facts, &host, &token)?;
     Ok(AdmissionDecision::Admit { host, role, replace, used })

@@ -1,6 +1,6 @@
 //! What the holder of a lease or a watch is told when its host loses the mesh.
 
-use mgmt_etcd::messages::WatchResponse;
+use mgmt_etcd::messages::{StatusResponse, WatchResponse};
 use mgmt_testkit::grpc::GrpcError;
 use mgmt_testkit::wait::wait_until;
 
@@ -34,7 +34,13 @@ fn cut_off_and_heal(network: &LabNetwork, host: usize) {
     });
     assert_eq!(strict.receive::<WatchResponse>(), Err(no_leader()), "host {host}");
     when_available(network, others[0], |api| api.put(&format!("lab/{known}/key"), "missed", 0));
+    let errors = || {
+        let status = |api: &mut Endpoint| api.0.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &());
+        when_available(network, host, status).errors
+    };
+    wait_until("the status has an error", || errors() == ["etcdserver: no leader"]);
     network.heal();
+    wait_until("the status has no error", || errors().is_empty());
     for lease in [known, unknown] {
         assert_eq!(when_available(network, host, |api| api.keep_alive(lease)), LONG_TTL, "host {host}");
     }

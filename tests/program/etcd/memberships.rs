@@ -131,7 +131,11 @@ fn a_watch_of_the_former_mesh_is_compacted_after_a_join_with_the_agent_stopped()
     host.ok(&format!("join --hostname b --seeds {seed} {}", token(&admin)));
     while next_revision(&at_founder) <= former[0] + 1 {}
 
-    for _start in 0..2 {
+    // The record of the change outlasts a restart, and a damaged one counts as a change.
+    for is_damaged in [false, false, true] {
+        if is_damaged {
+            host.shell("echo damaged >$(find . -path '*/b/mesh/etcd.json' | grep .)");
+        }
         let agent = host.start("empty --hostname b --etcd-listen 0");
         let address = address_of(&agent);
         for start in [former[0], former[99]] {

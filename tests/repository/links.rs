@@ -163,7 +163,7 @@ fn every_path_exists() {
     assert!(missing.is_empty(), "paths that do not exist:\n{}", missing.join("\n"));
 }
 
-/// The folders that the map in `docs/architecture.md` must have, with their numbers of files: those directly in a crate.
+/// The folders that the map in `docs/internals/architecture.md` must have, with their numbers of files: those directly in a crate.
 fn main_folders(texts: &BTreeMap<String, String>) -> BTreeMap<&str, usize> {
     let mut folders = BTreeMap::new();
     for file in texts.keys().filter(|name| name.ends_with(".rs") && !name.contains("tests")) {
@@ -184,9 +184,9 @@ fn every_main_folder_is_on_the_map() {
     // A folder with a single file is explained by the file beside it.
     let missing: Vec<_> = folders
         .into_iter()
-        .filter(|(folder, files)| *files > 1 && !texts["docs/architecture.md"].contains(&format!("| `{folder}` |")))
+        .filter(|(folder, files)| *files > 1 && !texts["docs/internals/architecture.md"].contains(&format!("| `{folder}` |")))
         .collect();
-    assert!(missing.is_empty(), "docs/architecture.md has no row for these folders: {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/architecture.md has no row for these folders: {missing:?}");
 }
 
 /// Whether a test or a module of tests has this name: `lab::disks`, or `lab::disks::a_full…` for a part of the name.

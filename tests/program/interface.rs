@@ -1,12 +1,13 @@
-//! Every verb, option and key of a resource that release 3a043d3b offered is still accepted.
+//! Every verb, option and key of a resource that an earlier release offered is still accepted.
 
 use clap::{Command, CommandFactory as _};
 use mgmt::cli::args::CliArgs;
 use mgmt_testkit::directory::ProgramDirectory;
 use serde_json::Value;
 
-/// Lines of `verb WORD…`, `option WORD… --NAME` and `key KIND NAME`.
-const OFFERED: &str = include_str!("../golden/interface-v2.txt");
+/// For each release: lines of `verb WORD…`, `option WORD… --NAME` and `key KIND NAME`, and their number.
+const OFFERED: [(&str, usize); 2] =
+    [(include_str!("../golden/interface-v2.txt"), 973), (include_str!("../golden/interface-v3.txt"), 2127)];
 
 /// The parser and the schema of the program. Hidden names and aliases count, because scripts that use them still work.
 struct Interface {
@@ -55,11 +56,13 @@ fn has_option(verb: &Command, option: &str) -> bool {
 }
 
 #[test]
-fn all_verbs_options_and_keys_of_the_release_are_accepted() {
+fn all_verbs_options_and_keys_of_earlier_releases_are_accepted() {
     let interface = Interface::of_program();
-    let lost: Vec<_> = OFFERED.lines().filter(|line| !interface.accepts(line)).collect();
-    assert!(lost.is_empty(), "the program does not accept: {lost:#?}");
-    assert_eq!(OFFERED.lines().count(), 973, "the list of a release never changes");
+    for (offered, count) in OFFERED {
+        let lost: Vec<_> = offered.lines().filter(|line| !interface.accepts(line)).collect();
+        assert!(lost.is_empty(), "the program does not accept: {lost:#?}");
+        assert_eq!(offered.lines().count(), count, "the list of a release never changes");
+    }
 }
 
 #[test]

@@ -6,16 +6,65 @@ mod archives;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::UdpSocket;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_testkit::host_process::{HostProcesses, HostRecipe};
-use mgmt_testkit::wait::wait_until;
+use mgmt_testkit::wait::{WAIT_MAX, wait_until, wait_until_within};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use archives::{SITE_FILES, SiteMesh, reserve_addresses};
+use archives::SiteMesh;
+
+/// What differs between the stored meshes that obey a site.
+struct StoredSite {
+    format_version: u32,
+    /// The last entry in the history of host a, and its hash.
+    history_head: (u32, &'static str),
+    /// The number of resources of each host. A label gives a host one more.
+    vertices: [u32; 4],
+    version_messages: &'static [&'static str],
+    backup_summary: [&'static str; 2],
+}
+
+const FORMAT_2: StoredSite = StoredSite {
+    format_version: 2,
+    history_head: (18, "92f9f12ba4688d00fd344a4f29f2ab492229ff88f2ea5618fcf1126ac66819eb"),
+    vertices: [4, 4, 4, 5],
+    version_messages: &["first", "second"],
+    backup_summary: ["intact: revision 151", "keys: 60"],
+};
+
+const FORMAT_3: StoredSite = StoredSite {
+    format_version: 3,
+    history_head: (24, "c816f257e4a32d72c7975027941e48ec3ca6f291488e8a15ed13a5cbb3175552"),
+    vertices: [9, 10, 9, 10],
+    version_messages: &["first", "second", "third"],
+    backup_summary: ["intact: revision 171", "keys: 61"],
+};
+
+/// Waits until the stored addresses of these hosts are free, and keeps other tests from them until the result is
+/// dropped. Two copies of a mesh have the same addresses and keys, and would take each other's hosts for their own.
+///
+/// The lock is an abstract socket: like the ports, it is shared by all users and checkouts, and ends with its process.
+fn reserve_addresses(hosts: &[HostRecipe]) -> UnixListener {
+    let stored = |host: &HostRecipe| fs::read_to_string(host.state_dir().join("mesh/port")).unwrap();
+    let addresses: Vec<String> = hosts.iter().map(stored).collect();
+    let name = SocketAddr::from_abstract_name(format!("mgmt tests {}", addresses[0])).unwrap();
+    let mut lock = None;
+    wait_until_within(10 * WAIT_MAX, "other tests are done with this mesh", || {
+        lock = UnixListener::bind_addr(&name).ok();
+        lock.is_some()
+    });
+    for address in addresses {
+        wait_until(&format!("no other program uses UDP {address}"), || UdpSocket::bind(&address).is_ok());
+    }
+    lock.unwrap()
+}
 
 fn unpack() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
@@ -102,7 +151,8 @@ fn check_keys_and_rule(host: &HostRecipe) {
 fn start_agents(mesh: &SiteMesh) -> HostProcesses {
     let mut hosts = HostProcesses::default();
     for agent in &mesh.agents {
-        hosts.start(agent.clone().with_args(&["--noop"]));
+        // The stored settings may name the port of a real etcd.
+        hosts.start(agent.clone().with_args(&["--noop", "--etcd-listen", "127.0.0.1:0"]));
     }
     hosts.wait_until_formed(3, 1);
     hosts
@@ -127,30 +177,40 @@ fn open_secret(mesh: &SiteMesh, host: &HostRecipe) -> String {
 }
 
 #[test]
-fn a_mesh_with_a_site_opens_whole() {
+fn a_mesh_of_format_2_opens_whole() {
+    check_site_mesh(&FORMAT_2);
+}
+
+#[test]
+fn a_mesh_of_format_3_opens_whole() {
+    check_site_mesh(&FORMAT_3);
+}
+
+fn check_site_mesh(stored: &StoredSite) {
     let directory = tempfile::tempdir().unwrap();
-    let mesh = SiteMesh::unpack(directory.path());
+    let mesh = SiteMesh::unpack(stored.format_version, directory.path());
+    // The path is signed, so it cannot be changed.
+    let files = format!("/tmp/mgmt-golden-v{}/files", stored.format_version);
     let [a, _, _, d] = &mesh.agents;
     // Before the agents start, because they remove old entries of the history and old versions of files.
-    let head = "18:92f9f12ba4688d00fd344a4f29f2ab492229ff88f2ea5618fcf1126ac66819eb";
-    a.run_command(["audit", "verify", "--head", head]).shows(0, &["intact", "entries 1 to 18"]);
-    let undo = ["undo", &format!("{SITE_FILES}/a/greeting"), "--list"];
+    let (last, hash) = stored.history_head;
+    let verified = a.run_command(["audit", "verify", "--head", &format!("{last}:{hash}")]);
+    verified.shows(0, &["intact", &format!("entries 1 to {last}")]);
+    let undo = ["undo", &format!("{files}/a/greeting"), "--list"];
     assert_eq!(column(a, &undo, "versions", "/bytes"), json!([15, 11]));
 
     let _addresses = reserve_addresses(&mesh.agents);
     let _hosts = start_agents(&mesh);
     check_keys_and_rule(d);
     wait_until("the rule lets d write", || d.run_command(["kv", "put", "app/new", "x"]).code == 0);
-    for host in &mesh.agents {
-        // The label of d gives it one more file.
-        let vertices = if host.host == "d" { 5 } else { 4 };
+    for (host, vertices) in mesh.agents.iter().zip(stored.vertices) {
         wait_until(&format!("{} runs version 2 with {vertices} resources", host.host), || {
             host.status().is_some_and(|status| status["deploy"]["runs"] == 2 && status["graph"]["vertices"] == vertices)
         });
         assert_eq!(open_secret(&mesh, host), "golden-secret");
     }
-    assert_eq!(column(a, &["deploy", "list"], "versions", "/manifest/message"), json!(["first", "second"]));
-    let who = ["who", &format!("{SITE_FILES}/a/peers")];
+    assert_eq!(column(a, &["deploy", "list"], "versions", "/manifest/message"), json!(stored.version_messages));
+    let who = ["who", &format!("{files}/a/peers")];
     assert_eq!(column(a, &who, "pauses", "/message"), json!(["golden"]));
 }
 
@@ -158,7 +218,7 @@ fn a_mesh_with_a_site_opens_whole() {
 fn a_mesh_with_a_site_opens_after_its_certificates_have_expired() {
     const DAY: Duration = Duration::from_hours(24);
     let directory = tempfile::tempdir().unwrap();
-    let mesh = SiteMesh::unpack(directory.path());
+    let mesh = SiteMesh::unpack(FORMAT_2.format_version, directory.path());
     for (host, days) in [("a", 400), ("b", 400), ("c", 400), ("d", 100)] {
         mesh.reissue_certificate(host, days * DAY);
     }
@@ -168,12 +228,21 @@ fn a_mesh_with_a_site_opens_after_its_certificates_have_expired() {
 }
 
 #[test]
-fn a_backup_of_a_mesh_with_a_site_is_restored() {
+fn a_backup_of_format_2_is_restored() {
+    check_site_backup(&FORMAT_2);
+}
+
+#[test]
+fn a_backup_of_format_3_is_restored() {
+    check_site_backup(&FORMAT_3);
+}
+
+fn check_site_backup(stored: &StoredSite) {
     let directory = tempfile::tempdir().unwrap();
-    let backup = SiteMesh::unpack(directory.path()).root.join("backup");
+    let backup = SiteMesh::unpack(stored.format_version, directory.path()).root.join("backup");
     let backup = backup.to_str().unwrap();
     let host = HostRecipe::new(&directory.path().join("new"), "n");
-    host.run_plain_command(["snapshot", "inspect", backup]).shows(0, &["intact: revision 151", "keys: 60"]);
+    host.run_plain_command(["snapshot", "inspect", backup]).shows(0, &stored.backup_summary);
     host.run_command(["cluster", "init"]).expect_code(0);
     host.run_command(["snapshot", "restore", backup]).expect_code(0);
     let mut hosts = HostProcesses::default();

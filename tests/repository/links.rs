@@ -18,8 +18,10 @@ const FOLDERS: [&str; 11] = [
     "store/",
     "tests/",
 ];
-/// The page whose tables name the test for each promise.
-const PAGE_OF_TESTS: &str = "docs/reference/reliability.md";
+/// The pages whose tables name the test for each promise, by the beginning of their paths.
+const PAGES_OF_TESTS: [&str; 2] = ["docs/internals/faults", "docs/internals/simulation.md"];
+/// The page with a row for each main folder.
+const MAP: &str = "docs/internals/folders.md";
 
 /// All text files by their path in the repository. Those of git and of builds are left out.
 fn texts() -> BTreeMap<String, String> {
@@ -163,7 +165,7 @@ fn every_path_exists() {
     assert!(missing.is_empty(), "paths that do not exist:\n{}", missing.join("\n"));
 }
 
-/// The folders that the map in `docs/internals/architecture.md` must have, with their numbers of files: those directly in a crate.
+/// The folders that the map must have, with their numbers of files: those directly in a crate.
 fn main_folders(texts: &BTreeMap<String, String>) -> BTreeMap<&str, usize> {
     let mut folders = BTreeMap::new();
     for file in texts.keys().filter(|name| name.ends_with(".rs") && !name.contains("tests")) {
@@ -184,9 +186,9 @@ fn every_main_folder_is_on_the_map() {
     // A folder with a single file is explained by the file beside it.
     let missing: Vec<_> = folders
         .into_iter()
-        .filter(|(folder, files)| *files > 1 && !texts["docs/internals/architecture.md"].contains(&format!("| `{folder}` |")))
+        .filter(|(folder, files)| *files > 1 && !texts[MAP].contains(&format!("| `{folder}` |")))
         .collect();
-    assert!(missing.is_empty(), "docs/internals/architecture.md has no row for these folders: {missing:?}");
+    assert!(missing.is_empty(), "{MAP} has no row for these folders: {missing:?}");
 }
 
 /// Whether a test or a module of tests has this name: `lab::disks`, or `lab::disks::a_full…` for a part of the name.
@@ -207,7 +209,8 @@ fn every_test_that_a_page_names_exists() {
     let (mut missing, mut count) = (Vec::new(), 0);
     for (page, text) in pages(&texts) {
         // On other pages, `a::b` is usually a name of the product.
-        let is_test = |code: &&str| code.starts_with("lab::") || page == PAGE_OF_TESTS && code.contains("::");
+        let names_tests = PAGES_OF_TESTS.iter().any(|start| page.starts_with(start));
+        let is_test = |code: &&str| code.starts_with("lab::") || names_tests && code.contains("::");
         let outside_of_blocks = text.split("```").step_by(2);
         for name in outside_of_blocks.flat_map(|part| part.split('`').skip(1).step_by(2)).filter(is_test) {
             count += 1;

@@ -158,12 +158,12 @@ fn mesh_finding(mesh: &MeshStatus) -> Finding {
             mesh.why.as_deref().unwrap_or("this host was removed from the mesh"),
             "run mgmt token create on an admin, and the line that it prints here",
         ),
-        MeshStage::Stopped => Finding::bad("mesh", why, "see the manual: docs/reference/mesh.md, section Repair"),
+        MeshStage::Stopped => Finding::bad("mesh", why, "see the manual: docs/reference/mesh-repair.md"),
         _ if mesh.why.is_some() && mesh.feed().is_some() => {
             Finding::bad("mesh", why, "see the manual: docs/reference/mesh.md, section Attached hosts")
         }
         _ if mesh.why.is_some() => {
-            Finding::bad("mesh", why, "check the disk, and see the manual: docs/reference/mesh.md, section Repair")
+            Finding::bad("mesh", why, "check the disk, and see the manual: docs/reference/mesh-repair.md")
         }
         _ if !mesh.quorum => Finding::bad(
             "mesh",

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 systemd_runs() { [ -z "${DPKG_ROOT:-}" ] && [ -d /run/systemd/system ]; }
 
 # A unit that hides the package's, and does not start the package's agent. It stays in force.

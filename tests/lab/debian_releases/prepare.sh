@@ -1,5 +1,6 @@
+# shellcheck shell=sh
 # Makes what every-kind.yaml needs, and completes that graph as /srv/lab/graph.yaml. Both files are in /srv/lab.
-cd /srv/lab
+cd /srv/lab || exit
 useradd anna
 echo anna:lab-only | chpasswd
 

@@ -1,9 +1,10 @@
+# shellcheck shell=sh
 # Runs in the virtual machine of selinux.rs. Each line `== NAME` begins a part of the output, which that test judges.
-cd /srv/lab
+cd /srv/lab || exit
 export HOME=~root
 
 converge() {
-  for attempt in $(seq 100); do
+  for _ in $(seq 100); do
     if mgmt status --local --json | grep -q '"in_desired_state": true' && eval "$1"; then return; fi
     sleep 3
   done
@@ -39,6 +40,7 @@ wrong_labels | comm -13 wrong-before -
 
 echo '== log'
 repaired='/etc/hosts /var/www/index.html /var/www/start.html /opt/tool/bin/tool /var/cache/tool.tar.gz /etc/systemd/system/mgmt-backup.timer'
+# shellcheck disable=SC2086 # One argument for each path.
 rm $repaired
 converge "ls $repaired >/dev/null 2>&1"
 

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # serve.sh FILE: answers every HTTP request to 127.0.0.1:8000 with this file.
 cat >/run/systemd/system/files.socket <<END
 [Socket]

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Answers one HTTP request with a file of the maker.
 read -r _ path _
 sed -n '/^.$/q'

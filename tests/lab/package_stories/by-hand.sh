@@ -1,9 +1,11 @@
+# shellcheck shell=bash
 # The example on a host that has the source in other spellings, and a running server with data.
+# shellcheck disable=SC2164 # common.sh sets -e, and its trap reports the failure.
 cd /etc/apt
-cp $WWW/maker.asc /usr/share/keyrings/
+cp "$WWW/maker.asc" /usr/share/keyrings/
 key=/usr/share/keyrings/maker.asc
-printf '# Andr\xe9\ndeb\t[ signed-by=%s ] %s/debian/ stable main extra # ours\n' $key $SERVER >sources.list.d/maker.list
-printf 'deb-src [signed-by=%s] %s/debian stable main' $key $SERVER >>sources.list
+printf '# Andr\xe9\ndeb\t[ signed-by=%s ] %s/debian/ stable main extra # ours\n' $key "$SERVER" >sources.list.d/maker.list
+printf 'deb-src [signed-by=%s] %s/debian stable main' $key "$SERVER" >>sources.list
 printf 'Package: webd\nPin: version 2.*\nPin-Priority: 700\n' >preferences.d/webd
 chmod 640 sources.list.d/maker.list
 apt_is_content
@@ -26,9 +28,9 @@ is "$(kept)" "$before"
 
 # deb822, with a second suite and the key in the file.
 {
-  printf 'types: deb\nURIs: %s/debian/\n# both\nSuites: stable\n beta\nComponents: main\nSigned-By:\n' $SERVER
+  printf 'types: deb\nURIs: %s/debian/\n# both\nSuites: stable\n beta\nComponents: main\nSigned-By:\n' "$SERVER"
   sed 's/^$/./; s/^/ /' $key
-  printf '\nEnabled: no\nTypes: deb\nURIs: %s/debian\nSuites: stable\nComponents: main\n' $SERVER
+  printf '\nEnabled: no\nTypes: deb\nURIs: %s/debian\nSuites: stable\nComponents: main\n' "$SERVER"
 } >sources.list.d/maker.sources
 apply 'disabled in /etc/apt/sources.list.d/maker.sources'
 apt_is_content

@@ -1,9 +1,12 @@
+# shellcheck shell=bash
 # Prepares a host that has the sources of maker-repo in /srv/maker, and defines the checks of the stories.
 set -eE
 trap 'echo "failed: $BASH_COMMAND, at ${BASH_SOURCE[*]} $LINENO ${BASH_LINENO[*]}" >&2; tail -n 40 /tmp/out >&2' ERR
 export DEBIAN_FRONTEND=noninteractive no_proxy='*'
 WWW=/srv/maker/www SERVER=http://127.0.0.1:8000
+# shellcheck disable=SC2034 # The stories read $OTHER.
 MAKER=$(<$WWW/maker.fingerprint) OTHER=$(<$WWW/other.fingerprint)
+# shellcheck disable=SC2034 # The stories read it.
 SIGNED="url: '$SERVER/debian', suites: stable, key_url: '$SERVER/key.asc', fingerprint: '$MAKER'"
 
 rm -rf /var/lib/mgmt /etc/mgmt /etc/apt/{sources.list,preferences,apt.conf}.d/* /var/lib/apt/lists/*_* /var/lib/man-db/auto-update

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # A deploy that fails takes its source back, and enables the hand-made one again.
 echo "deb [signed-by=$WWW/maker.asc] $SERVER/debian/ stable main" >/etc/apt/sources.list.d/maker.list
 mkdir -p /etc/mgmt /srv/anna/.ssh

@@ -1,5 +1,7 @@
+# shellcheck shell=bash
 # A signed source, a file, weak dependencies and upgrades with dnf.
 export GNUPGHOME=/srv/gnupg
+# shellcheck disable=SC2174 # Only the last directory is private.
 mkdir -pm 700 $GNUPGHOME
 gpg -q --batch --passphrase '' --quick-generate-key maker rsa2048 sign never
 gpg --export >/srv/key.gpg

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # The example on a fresh host, and its repairs.
 apt-get update -qq
 present=$(version ca-certificates | wc -w)
@@ -8,15 +9,17 @@ plan "plan: $((5 - present)) would change, $present ok" 'source is missing; key 
 is "$(settings)" "$before"
 (umask 077 && apply "$((5 - present)) changed")
 is "$(version webd)" 2.0
-cmp /etc/apt/keyrings/mgmt-maker.gpg $WWW/maker.gpg
+cmp /etc/apt/keyrings/mgmt-maker.gpg "$WWW/maker.gpg"
 apt_is_content
 
 start_service
+# shellcheck disable=SC2034 # The condition that `eventually` evaluates reads $right.
 right=$(settings) process=$(systemctl show -p MainPID webd)
 repaired() {
   eval "$1"
   eventually '[[ $(settings) == "$right" ]] && converged'
 }
+# shellcheck disable=SC2164 # common.sh sets -e, and its trap reports the failure.
 cd /etc/apt
 repaired 'rm keyrings/mgmt-maker.gpg'
 repaired "cat $WWW/other.gpg >>keyrings/mgmt-maker.gpg"

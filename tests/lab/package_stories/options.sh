@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # The options of one package.
 pkg() { graph "pkg: [$1]"; }
 
@@ -20,7 +21,7 @@ apply purged
 test ! -e /etc/program
 
 file=debian/extra/addon_1.0_all.deb
-sum=$(sha256sum <$WWW/$file | cut -c -64)
+sum=$(sha256sum <"$WWW/$file" | cut -c -64)
 pkg "{name: addon, url: '$SERVER/key.asc', sha256: $sum}, {name: misnamed, source: $WWW/$file}"
 fails 'has the checksum' 'contains the package addon'
 pkg "{name: addon, url: '$SERVER/$file', sha256: $sum}, {name: fixed, source: /srv/maker/distribution/fixed_1.0_all.deb}"
@@ -32,6 +33,7 @@ rm -r /var/lib/mgmt
 mgmt apply --detailed-exitcode /srv/site &>/tmp/out
 systemctl stop www.socket
 plan '2 ok'
+# shellcheck disable=SC2010 # The names are only shown, and none is expected.
 is "$(ls /var/tmp | grep mgmt-pkg || true)" ''
 
 asking() { pkg "{name: asking, debconf: {asking/password: 'password hunter2 #\"\$x', $1}, $2}"; }

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # A host without lists: everything is planned as a change, and everything changes.
 graph 'pkg: [{name: webd}]' 'group: [{name: shops}]' 'user: [{name: shop, groups: [shops], homedir: /srv/shop}]' \
   "ini: [{name: port, path: /etc/webd/webd.ini, key: port, value: 81, notify: 'svc[webd]'}]" \

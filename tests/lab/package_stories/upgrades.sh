@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Fresh lists, and upgrades that respect the graph.
 apt-get update -qq
 apt-get install -qy fixed=1.0 free=1.0 library manual webd &>/tmp/out

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # A wrong source fails, and leaves the one that works in place.
 source_with() { graph "pkg_source: [{name: maker, $1}]" 'pkg: [{name: webd}]' "${@:2}"; }
 place="url: '$SERVER/debian', suites: stable"
@@ -5,7 +6,7 @@ apt-get update -qq
 source_with "$place"
 fails 'apt cannot use this source'
 is "$(version webd)" ''
-source_with "$place, pin_priority: 400, key: \"$(sed -z 's/\n/\\n/g' $WWW/maker.asc)\""
+source_with "$place, pin_priority: 400, key: \"$(sed -z 's/\n/\\n/g' "$WWW/maker.asc")\""
 apply
 is "$(version webd)" 1.0
 
@@ -23,6 +24,7 @@ wrong "${SIGNED/stable/stabel}" 'does not have a Release file'
 wrong "$SIGNED, components: mian" mian
 wrong "$SIGNED, architectures: s390x" s390x
 wrong "${SIGNED/8000/8001}" 'Could not connect'
+# shellcheck disable=SC2010 # The names are only shown, and none is expected.
 is "$(ls /var/tmp | grep mgmt-pkg || true)" ''
 apt_is_content
 

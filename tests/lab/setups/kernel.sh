@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Runs in the virtual machine of reboots.rs: examples/base-system with its kernel modules and its swap file.
 # A step prints `passed: STEP` only if all its checks hold.
 export HOME=~root
@@ -21,7 +22,7 @@ probes_hold() {
 }
 
 wait_for_repair() {
-  for attempt in $(seq 100); do
+  for _ in $(seq 100); do
     if probes_hold && mgmt status --local --json | grep -q '"in_desired_state": true'; then return; fi
     sleep 2
   done

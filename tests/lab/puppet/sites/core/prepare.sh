@@ -1,6 +1,7 @@
+# shellcheck shell=sh
 # What the host has before the site is applied.
 mkdir -p /srv/old/directory /srv/old/tree/sub /srv/old/purged/sub /srv/old/shallow/sub
-cd /srv/old
+cd /srv/old || exit
 for file in kept gone tree/sub/x purged/stray purged/sub/stray purged/a.keep shallow/near shallow/sub/far; do
   echo old >"$file"
 done

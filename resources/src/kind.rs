@@ -9,12 +9,17 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use mgmt_engine::dyn_resource::AnyResource;
+use mgmt_host::HostServices;
+use mgmt_host::safety::removals::RemovalOwner;
 
-use crate::host::HostServices;
-use crate::safety::removals::RemovalOwner;
 use crate::traits::KindTraits;
 
 pub use crate::relations::*;
+
+/// The heading of [`KindInfo::watches`], also in the notes of a script kind.
+pub const WATCHES_HEADING: &str = "What is watched";
+/// The heading of [`KindInfo::undo`], also in the notes of a script kind.
+pub const UNDO_HEADING: &str = "What can be undone";
 
 /// One kind of resource, such as `file`.
 #[derive(Debug)]
@@ -23,12 +28,18 @@ pub struct KindInfo {
     pub name: &'static str,
     /// One line: a lowercase fragment without a full stop.
     pub summary: &'static str,
-    /// A few paragraphs, separated by empty lines: what the kind does, what it watches, and what a refresh does.
+    /// What the kind does, in paragraphs that are separated by empty lines. One that starts with `## ` is a heading.
     pub notes: &'static str,
+    /// Paragraphs on what leads to a check, and on what a refresh does.
+    pub watches: &'static str,
+    /// What a deploy that goes back and `mgmt undo` restore. Empty if [`KindTraits::is_reversible`] says it all.
+    pub undo: &'static str,
     /// A short graph that uses the kind.
     pub example: &'static str,
     /// The parameters, in the order in which `mgmt explain` lists them.
     pub fields: &'static [ParamInfo],
+    /// The names of the parameters that few graphs need. They are listed after the others.
+    pub rare_fields: &'static [&'static str],
     /// What other code has to know about it.
     pub traits: KindTraits,
     /// Builds a resource from its parameters. Changes nothing on the host, because `mgmt validate` calls it too.

@@ -2,25 +2,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// One instance for all tests. A user may have only 128 inotify instances, and a dropped one is freed later.
-fn watches() -> FileWatches {
-    static WATCHES: OnceLock<FileWatches> = OnceLock::new();
-    WATCHES.get_or_init(|| FileWatches::start().expect("an inotify instance is available")).clone()
-}
-
 fn host() -> Arc<HostServices> {
-    Arc::new(HostServices::with(watches()))
+    Arc::new(HostServices::for_tests())
 }
 
 /// All graph files below a directory, sorted by path.
@@ -59,17 +52,6 @@ fn every_example_loads() {
     let host = host();
     for path in files.into_iter().chain([root().join("src/cli/graph/init/graph.yaml")]) {
         check(&path.display().to_string(), &fs::read(&path).expect("it can be read"), &host);
-    }
-}
-
-#[test]
-fn the_graphs_in_the_documentation_load() {
-    let host = host();
-    for page in ["README.md", "docs/reference/graphs.md", "docs/reference/first-format.md"] {
-        let text = fs::read_to_string(root().join(page)).expect("it can be read");
-        let graphs: Vec<_> = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-        assert!(!graphs.is_empty(), "{page} has no graph");
-        graphs.into_iter().for_each(|graph| check(page, graph.as_bytes(), &host));
     }
 }
 

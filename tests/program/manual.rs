@@ -2,55 +2,37 @@
 //!
 //! `UPDATE_EXPECT=1 cargo test --test program manual` writes the generated parts again.
 
-use std::fmt::Write as _;
+mod kind_pages;
+mod yaml_examples;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory as _};
 use expect_test::expect_file;
 
 use mgmt::cli::Exit;
 use mgmt::cli::args::CliArgs;
-use mgmt::cli::help::explain::kind::type_text;
-use mgmt::cli::help::explain::topics::{self, KeyDoc};
+use mgmt::cli::help::explain::topics::KeyDoc;
 use mgmt::cli::help::explain::{authoring, collect, edges, format, script_kinds};
-use mgmt::cli::print;
-use mgmt_agent::kinds::KINDS;
-use mgmt_resources::KindInfo;
-use mgmt_resources::kind::{ParamInfo, ParamType};
-
-/// The width of paragraphs.
-const WIDTH: usize = 120;
+use mgmt_testkit::repository_path;
 
 /// The top-level keys that only a file of the first format has.
 const FIRST_FORMAT_KEYS: [&str; 4] = ["graph", "types", "remote", "hostname"];
 
-/// The beginning of `docs/reference/kinds.md`.
-const KINDS_HEAD: &str = "\
-# Kinds
-
-<!-- Generated: change the tables in the code, then run `UPDATE_EXPECT=1 cargo test --test program manual`. -->
-
-A kind is a type of resource. This page lists the parameters of each kind, with an example. In a [graph file](graphs.md), resources
-are listed below their kind:
-
-```yaml
-resources:
-  file:                          # the kind
-  - path: /etc/motd              # its parameters
-    content: Welcome
-    meta:                        # a key that every resource has
-      retry: 3
-```
-
-Resources of all kinds have these [common keys](#every-resource), and most can be exported to [other hosts](exchange.md).
-[The library](library.md) has further kinds, such as databases and firewalls, and you can [write your own](../how-to/write-a-kind.md).
-`mgmt explain KIND` prints the same text as this page.
-
-";
-
-fn page_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference").join(name)
+/// The README and the pages below `docs`: their paths in the repository, and their texts.
+fn pages() -> BTreeMap<String, String> {
+    let (mut pages, mut left) = (BTreeMap::new(), vec!["README.md".to_owned(), "docs".to_owned()]);
+    while let Some(name) = left.pop() {
+        let path = repository_path(&name);
+        if path.is_dir() {
+            let entries = fs::read_dir(path).unwrap();
+            left.extend(entries.map(|entry| format!("{name}/{}", entry.unwrap().file_name().display())));
+        } else if name.ends_with(".md") {
+            pages.insert(name, fs::read_to_string(path).unwrap());
+        }
+    }
+    pages
 }
 
 /// A Markdown table. Pipes in cells are escaped.
@@ -62,13 +44,6 @@ fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String
 
 fn code(text: &str) -> String {
     format!("`{text}`")
-}
-
-/// The text with its first letter in upper case and a full stop.
-fn sentence(text: &str) -> String {
-    let mut chars = text.chars();
-    let first = chars.next().into_iter().flat_map(char::to_uppercase);
-    format!("{}{}.", first.collect::<String>(), chars.as_str())
 }
 
 /// Sets options in code: some Markdown renderers turn two hyphens into a dash.
@@ -88,53 +63,6 @@ fn keys(docs: &[KeyDoc]) -> String {
     }
     let default = |key: &KeyDoc| key.default.map(code).unwrap_or_default();
     table(["key", "default", "meaning"], docs.iter().map(|key| [code(key.name), default(key), doc(key)]))
-}
-
-fn parameter(field: &ParamInfo) -> [String; 4] {
-    let values = match field.param_type {
-        ParamType::Choice(words) => words.iter().map(|word| code(word)).collect::<Vec<_>>().join(", "),
-        other => type_text(other).to_lowercase(),
-    };
-    [code(field.name), values, field.default.to_owned(), field.doc.to_owned()]
-}
-
-/// The section of a kind.
-fn kind(info: &KindInfo) -> String {
-    let notes = info.notes.split("\n\n").map(|notes| print::wrap(notes, WIDTH).join("\n") + "\n\n");
-    format!(
-        "## {}\n\n{}\n\n{}\n{}```yaml\n{}```\n",
-        info.name,
-        sentence(info.summary),
-        table(["parameter", "value", "default", "meaning"], info.fields.iter().map(parameter)),
-        notes.collect::<String>(),
-        info.example
-    )
-}
-
-#[test]
-fn the_page_of_kinds_is_current() {
-    let contents = KINDS.iter().map(|info| [format!("[`{0}`](#{0})", info.name), info.summary.to_owned()]);
-    let mut page = format!("{KINDS_HEAD}{}\n", table(["kind", "purpose"], contents));
-    for info in KINDS {
-        page += &kind(info);
-        page.push('\n');
-    }
-    write!(page, "## Every resource\n\n{}\n", keys(&format::RESOURCE_KEY_DOCS)).unwrap();
-    write!(page, "### Meta parameters\n\nKeys of `meta`:\n\n{}", keys(&topics::META_KEY_DOCS)).unwrap();
-    expect_file![page_path("kinds.md")].assert_eq(&page);
-}
-
-#[test]
-fn the_page_of_the_library_is_current() {
-    let kinds = mgmt_site::assemble::shipped_kinds(&[]);
-    let head = "# The library\n\n<!-- Generated from the manifests: `UPDATE_EXPECT=1 cargo test --test program manual`. -->\n\n\
-        These [script kinds](script-kinds.md) are part of the program, and are used like the [built-in ones](kinds.md).\n\
-        Each needs only `sh` and the tool that it manages. `mgmt kind new NAME --from KIND` gives your site a copy to change.\n";
-    let contents = kinds.iter().map(|info| [format!("[`{0}`](#{0})", info.name), info.summary.to_owned()]);
-    let sections: Vec<_> = kinds.iter().map(|info| kind(info)).collect();
-    let page = format!("{head}\n{}\n{}", table(["kind", "purpose"], contents), sections.join("\n"));
-    expect_file![page_path("library.md")].assert_eq(&page);
-    check_parts("script-kinds.md", &[("manifest keys", keys(script_kinds::SCRIPT_KINDS.keys))]);
 }
 
 /// A command as it is typed, without optional options: `kv put KEY VALUE`.
@@ -189,17 +117,23 @@ fn pipe_protocol() -> String {
     format!("```text\n{}\n```\n", pipe.get_after_help().unwrap())
 }
 
-/// Compares the parts of a page between `<!-- generated: NAME -->` and `<!-- end -->` with these texts.
-fn check_parts(file: &str, parts: &[(&str, String)]) {
-    let mut page = fs::read_to_string(page_path(file)).unwrap();
-    assert_eq!(page.matches("<!-- generated: ").count(), parts.len(), "{file}: a part has no text here");
-    for (name, text) in parts {
-        let start = format!("<!-- generated: {name} -->\n");
-        let (before, rest) = page.split_once(&start).unwrap_or_else(|| panic!("{file} has no {start}"));
-        let (_, after) = rest.split_once("<!-- end -->").unwrap_or_else(|| panic!("{file}: {name} has no end"));
-        page = format!("{before}{start}{text}<!-- end -->{after}");
+/// Compares the parts between `<!-- generated: NAME -->` and `<!-- end -->`, in any page, with these texts.
+fn check_parts(parts: &BTreeMap<&str, String>) {
+    const START: &str = "\n<!-- generated: ";
+    let mut unused: BTreeSet<_> = parts.keys().copied().collect();
+    for (file, page) in pages().iter().filter(|(_, page)| page.contains(START)) {
+        let mut pieces = page.split(START);
+        let mut current = pieces.next().unwrap().to_owned();
+        for piece in pieces {
+            let (name, rest) = piece.split_once(" -->\n").unwrap();
+            let text = parts.get(name).unwrap_or_else(|| panic!("{file}: nothing generates '{name}'"));
+            let (_, after) = rest.split_once("<!-- end -->").unwrap_or_else(|| panic!("{file}: {name} has no end"));
+            current += &format!("{START}{name} -->\n{text}<!-- end -->{after}");
+            unused.remove(name);
+        }
+        expect_file![repository_path(file)].assert_eq(&current);
     }
-    expect_file![page_path(file)].assert_eq(&page);
+    assert!(unused.is_empty(), "no page has these parts: {unused:?}");
 }
 
 #[test]
@@ -208,16 +142,15 @@ fn the_tables_in_other_pages_are_current() {
     let (first_format, mut top): (Vec<_>, Vec<_>) = all_keys.partition(|key| FIRST_FORMAT_KEYS.contains(&key.name));
     top.sort_by_key(|key| key.name != "resources");
     let automatic = edges::AUTOMATIC_EDGE_DOCS.iter().map(|edge| [code(edge.name), edge.doc.to_owned()]);
-    check_parts(
-        "graphs.md",
-        &[
-            ("graph keys", keys(&top)),
-            ("edge keys", keys(&format::EDGE_KEY_DOCS)),
-            ("automatic edges", table(["resource", "waits for"], automatic)),
-        ],
-    );
-    check_parts("first-format.md", &[("first format keys", keys(&first_format))]);
-    check_parts("commands.md", &[("verbs", verbs()), ("exit codes", exit_codes())]);
-    check_parts("exchange.md", &[("collect keys", keys(&collect::ITEM_KEY_DOCS))]);
-    check_parts("mesh.md", &[("kv pipe", pipe_protocol())]);
+    check_parts(&BTreeMap::from([
+        ("graph keys", keys(&top)),
+        ("edge keys", keys(&format::EDGE_KEY_DOCS)),
+        ("automatic edges", table(["resource", "waits for"], automatic)),
+        ("first format keys", keys(&first_format)),
+        ("verbs", verbs()),
+        ("exit codes", exit_codes()),
+        ("collect keys", keys(&collect::ITEM_KEY_DOCS)),
+        ("kv pipe", pipe_protocol()),
+        ("manifest keys", keys(script_kinds::SCRIPT_KINDS.keys)),
+    ]));
 }

@@ -1,9 +1,10 @@
 protocol: 1
 summary: keeps a self-signed TLS certificate and its private key
 notes: |
-  Creates the key if it is missing, and signs the certificate again if it is missing, belongs to another key, lacks one
-  of `domains`, or expires within `renew_days`. An existing key is kept, whatever its type. An existing certificate keeps
-  its subject, its other names and its extensions: to drop a name, remove the file. Let it `notify` the server.
+  Creates the key if it is missing, and signs the certificate again if it is missing, belongs to another key, lacks one of
+  `domains`, or expires within `renew_days`. An existing key is kept, whatever its type. An existing certificate keeps its
+  subject, its other names and its extensions: to drop a name, remove the file. Give the resource a `notify` edge to the service
+  that uses the certificate.
 
   A certificate that an authority has issued is never replaced or removed. It counts as right while it matches the key,
   has the domains and has not expired. Otherwise the resource fails and says why. So a self-signed certificate can serve

@@ -5,8 +5,9 @@ notes: |
   leaves `path` in place, so it is never missing. To replace or remove it, add a `file` resource `after` this one. If a program
   reads every file of the directory, choose a `to` outside of it.
 
-  `absent` moves the package's version back, if there is one. A file that is in the way, then or at `to`, is kept as `NAME.~1~`.
-  A diversion that a package has made is never changed. A plan cannot judge the resources after a diversion that would change.
+  `absent` moves the package's version back, if there is one. A file that is in the way, at `path` or at `to`, is kept as
+  `NAME.~1~`. A diversion that a package has made is never changed. A plan cannot judge the resources after a diversion that would
+  change.
 example: |
   resources:
     diversion:

@@ -15,7 +15,9 @@ notes: |
   A container from mgmt follows the image that its tag names on this host. So `docker pull` upgrades it, and `pull_interval` does that
   regularly. Each such pull counts as a change, but only a new image replaces the container.
 
-  An agent runs one `docker events` for each container. A notify edge does not restart it.
+  ## What is watched
+
+  An agent runs one `docker events` for each container. A notify edge does not restart the container.
 example: |
   resources:
     docker_container:

@@ -2,13 +2,17 @@ protocol: 1
 summary: loads or blocks a module of the kernel, now and at boot
 notes: |
   `-` and `_` in the name are the same, and an alias stands for its module. A module that /etc/modules or a file in modules-load.d
-  lists already is not listed again. One that is built into the kernel counts as loaded. mgmt's own files are
+  lists already is not listed again. A module that is built into the kernel counts as loaded. mgmt's own files are
   /etc/modules-load.d/mgmt-NAME.conf and /etc/modprobe.d/mgmt-NAME.conf.
 
   `absent` and `blocked` unload the module, and fail while it is in use. They turn its lines in the lists below /etc into comments.
 
   A module is never unloaded to change its `options`, since it may drive the disk or the network: they apply when it is next
   loaded. The initramfs is not rebuilt.
+
+  ## What is watched
+
+  `udevadm monitor` reports when a module is loaded or unloaded.
 example: |
   resources:
     kernel_module:

@@ -5,8 +5,7 @@ notes: |
   Parameters that are not given are not managed. Only `state: absent` drops a database. `charset` and `collation` are
   the defaults for new tables: existing tables are not converted.
 
-  Watches the database in /var/lib/mysql, and asks the server every minute. A database that was dropped comes back
-  empty: use `mgmt pause` while you restore one.
+  A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
 example: |
   resources:
     mariadb_database:

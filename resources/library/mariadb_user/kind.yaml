@@ -5,16 +5,18 @@ notes: |
   An account is a `user` and a `host`. A login gets the account with the most exact host, so a new `shop@localhost`
   takes the local logins of an existing `shop@%`.
 
-  `grants` only adds. An account loses rights only by `revoked` or `state: absent`. Both lists have entries such as
-  `ALL ON shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`. An underscore in a name is no wildcard. `revoked`
-  fails if a wider grant gives the right, and does not cover narrower grants or roles. A grant on a database hides one on a pattern
-  such as `shop%`, so the rights of that pattern are granted on the database too.
+  `grants` only adds. An account loses rights only by `revoked` or `state: absent`. Both lists have entries such as `ALL ON
+  shop.*`, `SELECT, INSERT ON shop.orders` or `PROCESS ON *.*`. An underscore in a name is no wildcard. `revoked` fails if a wider
+  grant gives the right, and does not cover narrower grants or roles. A grant on a database hides a grant on a pattern such as
+  `shop%`, so the rights of that pattern are granted on the database too.
 
-  The server gets only the hash of a password, for `mysql_native_password`. A login by `unix_socket` beside it stays, and
-  an account with another method is an error. A new account without a password is only for the system user of its name.
-  A lock or an expired password is not compared, and stays.
+  The server gets only the hash of a password, for `mysql_native_password`. If the account can also log in by `unix_socket`, that
+  method stays. An account with another method is an error. A new account without a password is only for the system user of its
+  name. A lock or an expired password is not compared, and stays.
 
-  The server reports no events, so it is asked every minute, and when `password_file` changes.
+  ## What is watched
+
+  The server reports no events, so only the poll finds a changed account.
 example: |
   resources:
     password:

@@ -13,8 +13,14 @@ notes: |
   At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
   which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
 
-  Before a table is changed or deleted, it is copied to /var/backups/mgmt-nftables, under the version that the plan shows. A copy stays
-  for at least 30 days. A deploy that goes back loads it again, so rules that were made by hand come back too.
+  ## What can be undone
+
+  Before a table is changed or deleted, it is copied to /var/backups/mgmt-nftables, under the version that the plan shows. A copy
+  stays for at least 30 days. A deploy that goes back loads the copy again, so rules that were made by hand come back too.
+
+  ## What is watched
+
+  `nft monitor` reports changes of the rules in the kernel.
 example: |
   resources:
     nftables:

@@ -1,15 +1,18 @@
 protocol: 1
 summary: keeps a database of PostgreSQL, with its owner and extensions
 notes: |
-  Works on the server of this host, through its socket, as the user postgres. Parameters that are not given are not
-  managed. It waits for the `postgresql_user` that is its owner.
+  Works on the server of this host, through its socket, as the user postgres. Parameters that are not given are not managed. A
+  database waits for the `postgresql_user` that is its owner.
 
   Only `state: absent` drops a database, and that fails while a client is connected. Extensions are never dropped. The
   encoding and locale of a database cannot change, so a difference is an error. The server may see a new locale only after a
   restart, and a reload is not enough.
 
-  The server reports no events, so it is asked every minute. A database that was dropped comes back empty: use
-  `mgmt pause` while you restore one.
+  A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
+
+  ## What is watched
+
+  The server reports no events, so only the poll finds a changed database.
 example: |
   resources:
     postgresql_database:

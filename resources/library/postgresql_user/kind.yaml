@@ -11,7 +11,9 @@ notes: |
   `VALID UNTIL`, `INHERIT` and pg_hba.conf are not compared. So a role counts as right although its password has expired, or
   although it does not inherit from a role in `member_of`.
 
-  The server reports no events, so it is asked every minute, and when `password_file` changes.
+  ## What is watched
+
+  The server reports no events, so only the poll finds a changed role.
 example: |
   resources:
     password:

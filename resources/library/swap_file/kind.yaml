@@ -6,6 +6,10 @@ notes: |
 
   For another `size`, the new file is made beside the old one, so the disk needs room for both. Swap is turned off only if its
   contents fit into the available memory. If the host hibernates into the file, update `resume_offset` afterwards.
+
+  ## What is watched
+
+  The signals of systemd on D-Bus report when swap is turned on or off.
 example: |
   resources:
     swap_file:

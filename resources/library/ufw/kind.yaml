@@ -4,14 +4,20 @@ notes: |
   This resource comes after every `ufw_rule` of the graph. So the rule for SSH exists before the firewall starts, and if a rule
   fails, the firewall is not enabled. mgmt adds no rule by itself: declare the ports of SSH and of the mesh.
 
-  `enabled` is checked in the kernel: the built-in chains have the policies and lead to the chains of ufw, and the loaded rules are
-  the saved ones. After `iptables -F`, `ufw status` still prints "active". mgmt reports `damaged` and loads the rules again.
-  With iptables-legacy, the kernel sends no events, and the next poll finds the damage.
+  `enabled` is checked in the kernel: the built-in chains have the policies and lead to the chains of ufw, and the loaded rules
+  are the saved ones. After `iptables -F`, `ufw status` still prints "active". mgmt reports `damaged` and loads the rules again.
 
   Rules of other programs in the built-in chains stay. The contents of before.rules and after.rules are not compared.
 
-  When a deploy goes back, a firewall that was stopped, or open by `iptables -P INPUT ACCEPT`, is so again. Other damage stays
-  repaired, and the deploy names it as not restored.
+  ## What can be undone
+
+  A deploy that goes back restores the earlier settings. A firewall that was stopped is stopped again, and a firewall that
+  `iptables -P INPUT ACCEPT` had opened is opened again. Other damage stays repaired, and the deploy names it as not restored.
+
+  ## What is watched
+
+  `xtables-monitor` reports changes of the rules in the kernel. With iptables-legacy, the kernel sends no events, and the next
+  poll finds the damage.
 example: |
   resources:
     ufw_rule:

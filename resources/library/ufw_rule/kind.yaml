@@ -15,7 +15,9 @@ notes: |
   This kind keeps the saved rules. Add a resource of the kind `ufw`, which keeps them loaded. At a change, ufw may drop rules that
   `iptables` has put into its chains.
 
-  When a deploy goes back, each rule gets its earlier action and place. A deleted one comes back without its comment, and with
+  ## What can be undone
+
+  When a deploy goes back, each rule gets its earlier action and place. A deleted rule comes back without its comment, and with
   the port in place of a profile.
 example: |
   resources:

@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::watches::polls::USUAL_POLL;
 use serde_json::{Map, Value};
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::system::paths::normalize_path;
-use crate::system::watches::polls::USUAL_POLL;
 use crate::traits::{Identity, KindTraits};
 
 use action::{AnsibleAction, Trigger};
@@ -41,33 +41,41 @@ pub static INFO: KindInfo = KindInfo {
 For things that mgmt has no kind for. `module` and `args` are those of a task, and values mean what they mean in a
 playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt.
 
-The check is the module's check mode, also in `mgmt plan`. A plan is only as true as that mode, and a few modules create
-an empty file even then. After a change, the module is asked again. If it reports a change every time, as `file` does
-with `state: touch`, the resource fails, and the module is not run again until the resource changes or the agent
-restarts. A change cannot be undone when a deploy goes back.
+## Check mode
 
-Such a call, and a module without a check mode, needs one of `refreshonly`, `creates` and `always`. It is then like a
-command: a plan does not call it, its result is not checked, and no drift is found. With the first two, each run counts
-as a change. With `always`, the module says whether it was one, as in a playbook, so a plan says `unknown`.
+The check is the module's check mode, also in `mgmt plan`. A plan is only as true as that mode, and a few modules
+create an empty file even then. After a change, the module is asked again. If it reports a change every time, as
+`file` does with `state: touch`, the resource fails, and the module is not run again until the resource changes or the
+agent restarts.
 
-A module that needs an action plug-in, such as `copy` or `service`, is refused: the message names the kind to use. `uri`
-and `patch` work without theirs, and read `src` on the host.
+A module that always reports a change, or has no check mode, needs one of `refreshonly`, `creates` and `always`. It is
+then like a command: a plan does not call it, its result is not checked, and no drift is found. With `refreshonly` or
+`creates`, each run counts as a change. With `always`, the module says whether it has changed something, as in a
+playbook, so a plan says `unknown`.
+
+## Which modules work
+
+A module that needs an action plug-in, such as `copy` or `service`, is refused: the message names the kind to use.
+`uri` and `patch` work without their plug-ins, and read `src` on the host.
 
 Ansible has to be on the host, from a package, pip or pipx. mgmt uses the Python of the program `ansible` in
 `~/.local/bin`, `/usr/local/bin` or `/usr/bin`, and waits for a `pkg` of the same graph. Modules find the libraries of
 that Python, and those of the host's packages. Collections and your own modules are found in Ansible's usual places, or
 by `collections_path` and `library` in `~/.ansible.cfg` or `/etc/ansible/ansible.cfg`.
 
+## Calls
+
 Calls run one at a time, in the order of the edges. Once a call has taken five seconds, others run beside it, up to
 eight, except for changes by the same module or of the same known files. One Python process forks for each call, and
 ends after ten seconds without work.
 
 Arguments reach the module through a pipe, and it does not log them. Its errors and warnings may quote them, except for
-passwords and for secrets of the graph; `sensitive: true` hides those messages.
-
+passwords and for secrets of the graph; `sensitive: true` hides those messages.",
+    watches: "\
 Watches the arguments `path` and `dest`, the files of common modules such as `pamd`, and `watchfiles`. It always polls
 too, because no module says what it reads. A refresh only causes a check. With `creates` or `always`, it watches only
 `watchfiles`, and polls only if `poll` is given.",
+    undo: "",
     example: "\
 resources:
   pkg:
@@ -114,6 +122,7 @@ resources:
             "The Python in which Ansible is installed, such as `/opt/ansible/bin/python`.",
         ),
     ],
+    rare_fields: &["env", "watchfiles", "poll", "timeout", "python"],
     build,
 };
 

@@ -20,12 +20,12 @@ use tokio::sync::Semaphore;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal, StopSignal, Urgency,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::checksum::{Checksum, ChecksumCache};
 
-use crate::host::HostRef;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::download::client::DownloadSummary;
 use crate::kinds::file::{self, ContentProducer, FileResource};
-use crate::system::checksum::{Checksum, ChecksumCache};
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 use client::{DownloadClient, DownloadRequest};
@@ -60,20 +60,26 @@ With http, `sha256` is required, because the connection is not encrypted. With h
 remembers the checksum of the first download from this URL and keeps that version; a newer version on the server is not
 noticed. Change the URL or give `sha256` to update the file.
 
+## Certificates and proxies
+
 The server's certificate is verified with the CA certificates of this machine, or with those in the file that the
 environment variable SSL_CERT_FILE names. Up to 10 redirects are followed, but not from https to http. A user name and
 password in the URL are sent only to that server. Neither they nor the query (the part after `?`) appear in messages.
 
 The proxy for http is in the environment variable http_proxy, the one for https in https_proxy; all_proxy is for both.
-The names can be in upper case, but a script of a web server ignores HTTP_PROXY, which a request could set. no_proxy
-lists what is reached directly: hosts, domains with all names below them, addresses, networks such as 10.0.0.0/8, each
-with an optional port, or `*`.
+The names can be in upper case, but mgmt ignores HTTP_PROXY when it runs as a CGI script, because a request could set
+that variable. no_proxy lists what is reached directly: hosts, domains with all names below them, addresses, networks
+such as 10.0.0.0/8, each with an optional port, or `*`.
+
+## Limits
 
 A download fails if there is no connection after 20 seconds, if the server sends nothing for 60 seconds, if the response
 is not 200 OK, or if the file is larger than `bytes_max`. `retry` in `meta` sets how often mgmt tries again. At most 8
-downloads run at the same time.
-
-Watches the file. A refresh does nothing.",
+downloads run at the same time.",
+    watches: "Watches the file. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the earlier file, or removes a new one. `mgmt undo PATH` brings back an earlier
+version of the file.",
     example: "\
 resources:
   download:
@@ -87,6 +93,7 @@ resources:
       delay: 2000
 ",
     fields: FIELDS,
+    rare_fields: &["timeout", "bytes_max"],
     build,
 };
 

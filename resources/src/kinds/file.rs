@@ -39,8 +39,13 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects,
     Purpose, Resource, ResourceWatch, Signal, StopSignal,
 };
+use mgmt_host::safety::removals::RemovalOwner;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::accounts::editing;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::watches::FileWatchGuard;
+use mgmt_host::{HostRef, HostServices};
 
-use crate::host::{HostRef, HostServices};
 use crate::kind::{
     BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params, ResourceRelations, WholeContents,
     WrittenContents,
@@ -56,11 +61,6 @@ use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::tree::purge_limit::{PlannedPurge, visit_files};
-use crate::safety::removals::RemovalOwner;
-use crate::safety::undo::change::UndoChange;
-use crate::system::accounts::editing;
-use crate::system::blocking::run_blocking;
-use crate::system::watches::FileWatchGuard;
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
@@ -85,11 +85,13 @@ pub static INFO: KindInfo = KindInfo {
     summary: "manages a file, directory or symbolic link: contents, mode and owner",
     notes: "\
 Keeps a file, a directory or a symbolic link at `path` as described. A `path` that ends with a slash is a directory.
-Parameters that are not given are not managed: without `content`, `source` or `fragments`, the contents stay as they
-are; without `mode`, an existing file keeps its mode.
+Parameters that are not given are not managed: without `content`, `template`, `source` or `fragments`, the contents
+stay as they are; without `mode`, an existing file keeps its mode.
 
-A missing file is created with `state: exists`. In a graph file without `graph: NAME`, `content`, `source` or
-`fragments` are enough. In one with `graph: NAME`, they only correct an existing file.
+A missing file is created with `state: exists`. In a graph file without `graph: NAME`, `content`, `template`, `source`
+or `fragments` are enough. In a graph file with `graph: NAME`, contents alone only correct an existing file.
+
+## Writing and removing
 
 A new version is written to a temporary file in the same directory. It gets its final owner and mode there, and is then
 renamed over the old version: readers see either the old or the new file, never a part of one. The access control list,
@@ -101,10 +103,12 @@ contents replaces it, a directory does so with `force`, and it is an error if on
 purging and `force` never touch mount points, other file systems, the root directory, or the graph file and state
 directory of mgmt.
 
-A new copy of a `source` gets its permission bits, so a copy of a private file is private, but others may never write
-it. An existing copy keeps its bits, and becomes executable with its source. If all users could then read the contents
-of a private source, the plan and the log warn: set `mode` to decide. Contents that others may not read are not shown
-in plans.
+## Permissions
+
+A new copy of a `source` gets its permission bits, so a copy of a private file is private, but the copy is never
+writable for all users. An existing copy keeps its bits, and becomes executable with its source. If all users could
+then read the contents of a private source, the plan and the log warn: set `mode` to decide. Contents that others may
+not read are not shown in plans.
 
 `acl`, `default_acl`, `capabilities` and `selinux` apply to the path itself, also with `recurse`, and a new version has
 them before it appears. With `acl`, the group bits of `mode` are the rights of the owning group, and the mask lets each
@@ -112,49 +116,76 @@ entry have its full effect. `ls -l` shows that mask: `mode: '0640'` with `user:a
 kernel clears capabilities at each write and change of owner or group, and mgmt sets those of `capabilities` again. So
 let only root write such a file and its directory, or manage its contents.
 
+## Directories
+
 With `recurse`, the members of the directory `source` are copied: files, directories and symbolic links, at most 200
-levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to everything
-in the directory, whether it was copied or not. A symbolic mode does what `chmod -R` does: `u=rwX,go=rX` lets all users
-read, and makes no file executable. An octal mode is meant for directories: files get it without the executable bits,
-unless they are executable, and a member without any access for the group or for others stays so. With
-`directory_mode`, both modes apply as written. A member that another file resource manages is left to that resource, and
-so are homes of users and directories whose members another resource copies or gives an owner or mode.
+levels deep. New and existing copies get permission bits as above. `owner`, `group` and `mode` also apply to
+everything in the directory, whether it was copied or not. A symbolic mode does what `chmod -R` does: `u=rwX,go=rX`
+lets all users read, and makes no file executable. An octal mode is meant for directories: files get it without the
+executable bits, unless they are executable, and a member without any access for the group or for others gains none.
+With `directory_mode`, both modes apply as written. A member that another file resource manages is left to that
+resource, and so are homes of users and directories whose members another resource copies or gives an owner or mode.
 
 With `purge`, other members are removed, except for what resources of the graph provide or use: a file that `line`
 edits, the home of a `user`, a mount point, the directory of an `archive`, what `exec` names in `creates`, sources and
-fragments, and the units, drop-ins and links of a `svc` or `cron`. They are recognised behind symbolic links as well.
-A purge inside such a directory does remove members, except for those that a resource names or copies there. Files that
-a package has shipped are purged like others, so that its default configuration can be removed.
+fragments, and the units, drop-ins and links of a `svc` or `cron`. These paths are recognised behind symbolic links as
+well. A purge inside such a directory does remove members, except for those that a resource names or copies there.
+Files that a package has shipped are purged like others, so that its default configuration can be removed.
 
 `ignore` and `depth` limit copying, purging and attributes alike. A purge keeps a directory that contains an ignored
 member or anything beyond `depth`, and removes the other members from it.
+
+## Special cases
 
 With `replace: false`, contents are only a first version, which users and programs may change. With `any_type`, contents
 are kept in sync if the path is a regular file. With either, an entry of another type stays, and gets `owner`, `group`
 and `mode`. A symbolic link gets the owner and group itself, and has no mode.
 
 A file that was collected from another host below a `pattern` is confined to that directory. No symbolic link on the way
-is followed, and a missing directory is a failure that ends when the directory appears.
-
-Watches `path`, `source` and `fragments`. A refresh does nothing.",
+is followed, and a missing directory is a failure that ends when the directory appears.",
+    watches: "Watches `path`, `source` and `fragments`. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores files, directories and links with their owners and modes, and removes those that it
+has added. `mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is
+`sensitive`.",
     example: "\
 resources:
   file:
   - name: motd
     path: /etc/motd
-    content: |
+    content: |                   # or, from a Jinja file: template: motd.j2
       welcome
     mode: '0644'
     owner: root
     state: exists
   - name: site
-    path: /srv/site/
+    path: /srv/site/             # the slash at the end means a directory
     source: site/
     state: exists
     recurse: true
-    purge: true
+    purge: true                  # remove files that are not in the source
 ",
     fields: fields::FIELDS,
+    rare_fields: &[
+        "dirname",
+        "basename",
+        "create",
+        "encoding",
+        "fragments",
+        "replace",
+        "any_type",
+        "directory_mode",
+        "acl",
+        "default_acl",
+        "capabilities",
+        "selinux",
+        "depth",
+        "ignore",
+        "skip_managed",
+        "source_modes",
+        "keep_directories",
+        "durable",
+    ],
     build,
 };
 
@@ -517,7 +548,7 @@ impl FileResource {
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
         if let CheckResult::Drifted(drift) = &mut result {
             if is_plan {
-                let loss = self.undo_refusal(drift).map(|why| format!("{}: {why}", crate::safety::undo::NO_UNDO));
+                let loss = self.undo_refusal(drift).map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
                 drift.remark =
                     loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
             } else if let Some(wait) = self.host.packages.work_on(drift.paths()).await {

@@ -10,14 +10,14 @@ use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::accounts::editing::{self, AccountCommand};
+use mgmt_host::system::blocking::run_blocking;
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::common::account_fields;
-use crate::system::accounts::editing::{self, AccountCommand};
-use crate::system::blocking::run_blocking;
 use crate::traits::{KindTraits, MadePaths};
 
 /// The kind's table entry.
@@ -36,9 +36,10 @@ If another group already has the number in `gid`, the resource fails. When the n
 keep the old number.
 
 A group is not removed while it is the primary group of a user. The group root is never removed. A group that exists
-only in a directory service (found with getent) counts as existing. It is never changed, and `state: absent` ignores it.
-
-Watches /etc/group and /etc/passwd. A refresh does nothing.",
+only in a directory service (found with getent) counts as existing. It is never changed, and `state: absent` ignores
+it.",
+    watches: "Watches /etc/group and /etc/passwd. A refresh does nothing.",
+    undo: "",
     example: "\
 resources:
   group:
@@ -64,6 +65,7 @@ resources:
             "Create the group as a system group, with a low number. An existing group keeps its number.",
         ),
     ],
+    rare_fields: &[],
     build,
 };
 
@@ -256,14 +258,13 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::HostServices;
     use crate::kind::ParamValue;
-    use crate::system::watches::FileWatches;
+    use mgmt_host::HostServices;
 
     fn built(name: &str, pairs: &[(&'static str, ParamValue)]) -> Result<BuiltResource, Vec<ParamProblem>> {
         let mut params = Params::default();
         pairs.iter().for_each(|(field, value)| params.set(field, value.clone()));
-        let host = Arc::new(HostServices::with(FileWatches::shared()));
+        let host = Arc::new(HostServices::for_tests());
         build(&mut params, &BuildContext::new(&host, name))
     }
 
@@ -295,7 +296,7 @@ mod tests {
             name: "web".into(),
             wanted,
             system: false,
-            host: HostRef(Arc::new(HostServices::with(FileWatches::shared()))),
+            host: HostRef(Arc::new(HostServices::for_tests())),
         };
         let existing = group(WantedGroup::Exists { gid: Some(7) });
         let command =

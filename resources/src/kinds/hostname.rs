@@ -12,16 +12,16 @@ use std::sync::Arc;
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::bus::{Bus, error_text};
+use mgmt_host::system::watches::procfs;
 use zbus::Connection;
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::hostname::names::{HostnameDifference, HostnameFile, HostnameKind, STATIC};
-use crate::system::bus::{Bus, error_text};
-use crate::system::watches::procfs;
 use crate::traits::KindTraits;
 
 /// The kernel reports a change of its host name through this file.
@@ -41,10 +41,10 @@ A transient or static name has letters, digits and hyphens, in parts of at most 
 bytes in total. A pretty name is any line of at most 255 bytes.
 
 Changes are made by systemd-hostnamed over the system bus. Without it, mgmt writes the files and sets the name of the
-kernel itself. hostnamed ignores a transient name while there is a static one, so mgmt sets that in the kernel, too.
-Changes need root.
-
-Watches /etc/hostname, /etc/machine-info and the name in the kernel. A refresh does nothing.",
+kernel itself. hostnamed ignores a transient name while there is a static one, so mgmt sets the transient name in the
+kernel, too. Changes need root.",
+    watches: "Watches /etc/hostname, /etc/machine-info and the name in the kernel. A refresh does nothing.",
+    undo: "",
     example: "\
 resources:
   hostname:
@@ -63,6 +63,7 @@ resources:
         field("static_hostname", ParamType::Text, "`hostname`", "The name that the machine gets at boot."),
         field("transient_hostname", ParamType::Text, "`hostname`", "The name in the running kernel."),
     ],
+    rare_fields: &["static_hostname", "transient_hostname"],
     build,
 };
 

@@ -31,9 +31,9 @@ pub static INFO: KindInfo = KindInfo {
 Manages one key in one section of a file, and leaves every other byte as it is. A section starts with a line such as
 `[main]`. Lines that start with `#` or `;` are comments. Upper and lower case differ in sections and keys.
 
-A line has the key whatever its indentation and the blanks around the separator, and with `=` or `:`. It keeps all that
-when its value changes. The value is the rest of the line without the blanks around it, so quotes and a comment at its
-end belong to it. A key alone on its line has an empty value.
+A line has the key whatever its indentation and the blanks around the separator, and with `=` or `:`. The line keeps
+this layout when its value changes. The value is the rest of the line without the blanks around it, so quotes and a
+comment at its end belong to it. A key alone on its line has an empty value.
 
 The resource fails, and leaves the file alone, where one line is not the whole setting: if the value continues on the
 next line, after a backslash or by indentation, and if the key is in the section several times with different values,
@@ -54,9 +54,11 @@ Only this file is read. A setting that wins from an included file, or under anot
 the result with `sshd -T`.
 
 The file is written as by `line`: it keeps its encoding, line ends, mode and owner, and a symbolic link is not followed.
-Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.
-
-Watches the file. A refresh does nothing.",
+Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.",
+    watches: "Watches the file. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the whole file, not only this part. `mgmt undo PATH` brings back an earlier version
+of the file.",
     example: "\
 resources:
   ini:
@@ -68,6 +70,7 @@ resources:
     separator: '='
 ",
     fields: FIELDS,
+    rare_fields: &["repeated"],
     build,
 };
 

@@ -8,10 +8,11 @@ mod replace;
 mod text;
 pub(super) mod text_file;
 
+use mgmt_host::system::lines::pattern::LinePattern;
+use mgmt_host::system::lines::pattern::substitution::{Substitution, SubstitutionError};
+
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamInfo, ParamProblem, ParamType, Params, field};
 use crate::kinds::common::check_command::FILE_CHECK;
-use crate::system::lines::pattern::LinePattern;
-use crate::system::lines::pattern::substitution::{Substitution, SubstitutionError};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 use replace::ReplaceEdit;
@@ -32,6 +33,8 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 Manages a part of a file, and leaves every other byte as it is. The part is either one `line` or a `block` of lines.
 
+## Lines
+
 `line` is right if any line of the file is equal to it. With `starts`, every line that starts with this text counts as
 another version of `line`: the first one is replaced, the others are removed.
 
@@ -41,20 +44,28 @@ comments: one of them is replaced if there is no other version, and all others s
 With `exact_match`, comments are versions like all other lines. The file is right if any line is equal to `line`.
 Otherwise each matching line is replaced by `line`, and none is removed.
 
+## Replacing text
+
 With `replace`, every match of `match` is replaced, and nothing is added: a file without a match is right. `^` and `$`
 match in each line, and a match may cover several lines. `below` and `above` limit it to the text between two lines. A
 missing `below` is a failure, and a missing `above` means the end of the file. If
 a second pass would change the result again, as with `match: quiet` and `replace: quiet splash`, the resource fails and
 writes nothing. Expressions work on bytes, and have no look-ahead or look-behind.
 
+## Blocks
+
 A `block` is written between two marker lines, and only the lines between them are managed. If one of the markers is
 missing, doubled or in the wrong order, the resource fails and names the lines. It writes nothing until the markers are
 repaired or removed.
 
+## Where a part is added
+
 A missing part is added at the end of the file, or next to the line in `below` or `above`. An existing part is not
-moved. Only lines on that side of it count as versions of `line`. So `above: 'Match '` changes the general part of
-sshd_config and leaves its `Match` sections alone, and `below: '[mysqld]'` leaves the sections before that one alone.
-With `below_match`, all lines of the file count.
+moved. Only lines on that side of the named line count as versions of `line`. So `above: 'Match '` changes the general
+part of sshd_config and leaves its `Match` sections alone, and `below: '[mysqld]'` leaves the sections before that one
+alone. With `below_match`, all lines of the file count.
+
+## Writing the file
 
 If the file has CR LF line ends, new lines get them too. Byte-order marks and UTF-16 are kept.
 
@@ -65,9 +76,11 @@ in the last 30 seconds, the edit waits, and fails after a minute.
 
 Several resources can manage parts of the same file, unless they contradict each other: `mgmt validate` refuses two
 resources of which one removes or replaces a line that the other one wants. Do not combine them with a `file` resource
-that manages the contents of that file: the two would undo each other's changes.
-
-Watches the file. A refresh does nothing.",
+that manages the contents of that file: the two would undo each other's changes.",
+    watches: "Watches the file. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the whole file, not only this part. `mgmt undo PATH` brings back an earlier version
+of the file.",
     example: "\
 resources:
   line:
@@ -87,6 +100,7 @@ resources:
       192.0.2.2 two.lab
 ",
     fields: FIELDS,
+    rare_fields: &["exact_match", "marker", "below_match", "after", "before", "append"],
     build,
 };
 

@@ -1,7 +1,7 @@
 //! The `pkg` kind: a package that is installed, removed, up to date, or in one exact version.
 //!
 //! This file knows what is wanted of one package. How packages are checked and changed, and which ones are changed
-//! together, is decided in [`packages`](crate::system::packages). The folder also has the kinds for sources, lists and
+//! together, is decided in [`packages`](mgmt_host::system::packages). The folder also has the kinds for sources, lists and
 //! upgrades.
 
 pub mod lists;
@@ -18,8 +18,15 @@ use std::sync::Arc;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
+use mgmt_host::system::packages::SOURCE_DIRECTORIES;
+use mgmt_host::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
+use mgmt_host::system::packages::dpkg::debconf;
+use mgmt_host::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
+use mgmt_host::system::packages::wanted::WantedPackage;
+use mgmt_host::system::system_info::SystemInfo;
+use mgmt_host::{HostRef, HostServices};
 
-use crate::host::{HostRef, HostServices};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageFiles, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -27,13 +34,6 @@ use crate::kind::{
 use crate::kinds::pkg::package_file::PackageFile;
 use crate::kinds::pkg::settings::PackageSettings;
 use crate::kinds::pkg::work::{drifted, until_stopped};
-use crate::safety::removals::{HeldRemoval, RemovalOwner};
-use crate::system::machine::SystemInfo;
-use crate::system::packages::SOURCE_DIRECTORIES;
-use crate::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
-use crate::system::packages::dpkg::debconf;
-use crate::system::packages::model::{DesiredPackageState, PackageDrift, Provider, list_packages};
-use crate::system::packages::wanted::WantedPackage;
 use crate::traits::{KindTraits, MadePaths, Sharing, Subject};
 
 /// The kind's table entry.
@@ -49,8 +49,10 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "installs, updates or removes a package",
     notes: "\
-The name of the resource is the name of the package. For another architecture
-than that of the machine, add it after a colon, as in `libc6:i386`.
+The name of the resource is the name of the package. For another architecture than that of the machine, add it after a
+colon, as in `libc6:i386`. To remove a package, write `state: uninstalled`.
+
+## Versions
 
 With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. A
 `pkg_lists` resource keeps these lists fresh. Without one, mgmt refreshes them only if they lack a package or version, at
@@ -63,16 +65,22 @@ because that source may have another version. An exact version does not depend o
 An exact version has to be complete, with its release, as in `1.2-3`; only an epoch of 0 may be left out. With dnf,
 `1.2` is any release of that version.
 
+## Resources that need a package
+
 While packages are installed, other resources that lack something wait for them instead of failing: a file to edit, a
 directory, a unit, an account or a program, whatever the package is called. A `line` with `create` waits too. Units and
 files that appear during the installation are left alone until its end. Only a resource that has to come before a
 package does not wait. With an edge, as in `after: [\"pkg[sudo]\"]`, a resource also waits if it lacks nothing.
+
+## Package tools
 
 mgmt uses the package tool of the distribution, apt-get or dnf. On other machines, or with `provider: packagekit`, it
 uses PackageKit over the system bus. apt-get and dnf get the variables `http_proxy`, `https_proxy`, `ftp_proxy`,
 `all_proxy` and `no_proxy` of mgmt, in lower or upper case. No questions are asked, and changed configuration files
 are kept. A removed package may leave configuration files behind. `state: purged` deletes them too, and some packages then
 delete their data. Only the named package is purged, not those that are removed with it.
+
+## Package files, holds and debconf
 
 With `source` or `url`, the package is kept in the version of that file, and its dependencies come from the package
 sources. The file has to contain the package that the resource names. A download is not kept, and is repeated only for a
@@ -87,12 +95,16 @@ unless `reconfigure` is set. Passwords are never compared, because packages eras
 `purged`, `hold` and `debconf` need apt. `source`, `url` and `recommends` need apt or dnf. A collected package cannot
 have `source`, `url` or `debconf`.
 
+## Dependencies
+
 Packages that depend on a removed one, or that an installed one excludes or makes obsolete, are removed too, with apt
 and with dnf. The log, the events and `mgmt plan` name them. If the graph wants such a package installed, nothing is
 removed, and the change fails and names both.
 
 The name of a virtual package, such as `awk`, counts as installed if an installed package provides it. To install one,
 name the package that provides it.
+
+## Transactions
 
 Packages that have to change at the same time are changed in one transaction, and each one is reported separately. A
 package that is held, not available, or fails does not keep the others from being changed. `autogroup: false` in `meta`
@@ -102,14 +114,16 @@ mgmt never kills a running transaction, not even when mgmt itself is stopped: th
 next start finds the result. Only a PackageKit transaction without progress for 5 minutes is cancelled. If another
 package tool is running, mgmt waits for it. If dpkg was interrupted earlier, mgmt lets it finish first.
 
-While any program changes packages, repairs of packages, services and jobs wait, and so do those of files that it
-touches. `mgmt status` names the program. An apt that only downloads or asks a question delays no service.
+While any program changes packages, repairs of packages, services and jobs wait, and so do repairs of the files that
+this program touches. `mgmt status` names the program. An apt that only downloads or asks a question delays no
+service.",
+    watches: "\
+Watches the package database, with `newest` also the package lists and the sources of apt, and with PackageKit its
+signals. A refresh does nothing.
 
 With apt, a package is reinstalled if a systemd unit that belongs to it was deleted. Other deleted files are not
-detected.
-
-Watches the package database, with `newest` also the package lists and the sources of apt, and with PackageKit its
-signals. A refresh does nothing.",
+detected.",
+    undo: "To return to an earlier version of a package, write that version into `state`.",
     example: "\
 resources:
   pkg:
@@ -147,6 +161,7 @@ resources:
         field("reconfigure", ParamType::Bool, "false", "Run `dpkg-reconfigure` when the installed package has other answers than `debconf`. That may restart its \
              service, and replace its configuration."),
     ],
+    rare_fields: &["provider", "source", "url", "sha256", "debconf", "reconfigure"],
     build,
 };
 
@@ -515,8 +530,7 @@ fn is_version(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::kind::ParamValue;
-    use crate::system::packages::model::DesiredPackageState;
-    use crate::system::watches::FileWatches;
+    use mgmt_host::system::packages::model::DesiredPackageState;
 
     fn built(name: &str, state: Option<&str>) -> Result<BuiltResource, Vec<String>> {
         let mut params = Params::default();
@@ -524,7 +538,7 @@ mod tests {
             params.set("state", ParamValue::Text(state.to_owned()));
         }
         let machine = SystemInfo { package_manager: Some("apt"), ..SystemInfo::default() };
-        let host = Arc::new(HostServices { system_info: machine, ..HostServices::with(FileWatches::shared()) });
+        let host = Arc::new(HostServices { system_info: machine, ..HostServices::for_tests() });
         let context = BuildContext::new(&host, name);
         let text = |problem: ParamProblem| format!("{}: {}", problem.field, problem.message);
         build(&mut params, &context).map_err(|problems| problems.into_iter().map(text).collect())

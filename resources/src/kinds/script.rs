@@ -6,6 +6,7 @@
 
 pub mod answer;
 mod build;
+mod description;
 pub mod exercise;
 pub mod manifest;
 pub mod program;

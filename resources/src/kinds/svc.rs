@@ -15,8 +15,9 @@ use std::time::Duration;
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -28,7 +29,6 @@ use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
 use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
 use crate::kinds::svc::refresh_command::RefreshCommand;
-use crate::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
 use crate::traits::{KindTraits, Subject};
 
 /// The kind's table entry.
@@ -38,9 +38,10 @@ pub static INFO: KindInfo = KindInfo {
     summary: "manages a service or another systemd unit: running or stopped, enabled or disabled",
     notes: "\
 The name of the resource is the name of the unit. `nginx` stands for `nginx.service`; other types need their suffix
-(`fstrim.timer`, `getty@tty1.service`). Parameters that are not given are not managed. Two resources for one unit are an
-error, even if its name is spelled differently. A unit and its alias (`ssh` and `sshd`) may both be in a graph, but only
-in the same state.
+(`fstrim.timer`, `getty@tty1.service`). Parameters that are not given are not managed. A unit and its alias (`ssh` and
+`sshd`) may both be in a graph, but only in the same state.
+
+## Starting and stopping
 
 Changes are requested from systemd over D-Bus, and the resulting job is waited for. A unit that is already being
 started or stopped is waited for, too. A failed unit counts as stopped. If a start fails, the error contains the reason
@@ -51,7 +52,10 @@ again one second after its start, and reports it as failed if it has ended.
 A service that systemd restarts counts as failed after three failures within a minute. For `mgmt apply`, one failure
 within five seconds after such a restart is enough.
 
-A socket, timer or path unit can start a stopped unit again. If one is active, its name is logged: stop it, too.
+A socket, timer or path unit can start a stopped unit again. The log names such a unit if it is active: stop that unit
+too.
+
+## Unit files
 
 If the unit's file on disk has changed, systemd first reloads its unit files. That alone does not restart a
 running unit. Services that are due together share one reload, also after they are enabled, disabled or masked.
@@ -60,6 +64,8 @@ Starting or enabling a unit fails if its file is missing, unusable or masked, an
 Before a unit counts as missing, systemd reloads once, so that a generator can make it, as podman does from a quadlet.
 A masked unit that already runs satisfies `state: running`. Stopping and disabling such units is no error. An alias
 stands for the unit behind it. A template needs an instance name.
+
+## Enabling and masking
 
 `startup: masked` masks the unit, also one that is not installed yet, so that nothing can start it. A running unit keeps
 running without `state: stopped`. A unit whose file is in /etc/systemd/system cannot be masked. No value of `startup`
@@ -70,18 +76,23 @@ and is no failure. A generated unit starts at boot if the file that it is made f
 indirect or linked unit is enabled as far as systemd allows. A script in `/etc/init.d` is enabled and disabled as with
 `systemctl`. Other generated units cannot be disabled: mask them instead.
 
-Watches the unit in systemd, its file, its drop-ins, and the links that enable it. The unit waits for the files of the
-graph that are its unit file or drop-ins, and for the package that ships it. While the connection to systemd is lost, a
-warning is logged; all units are checked again when it is back.
-
-A refresh (a notify edge whose source changed) reloads the unit if it supports that and its own unit file is unchanged,
-and restarts it otherwise. Some services ignore a part of their configuration in a reload: use `refresh: restart` for
-them, or give a command in `refreshcmd`. A stopped unit is left alone, and a unit that has just been started is not
-refreshed.
+## Limits
 
 While a program changes packages, and during a shutdown, repairs and refreshes wait.
 
 On a host without systemd as its init process, the resource fails.",
+    watches: "\
+Watches the unit in systemd, its file, its drop-ins, and the links that enable it. The unit waits for the files of the
+graph that are its unit file or drop-ins, and for the package that ships it. While the connection to systemd is lost,
+a warning is logged; all units are checked again when it is back.
+
+A refresh (a notify edge whose source changed) reloads the unit if it supports that and its own unit file is
+unchanged, and restarts it otherwise. Some services ignore a part of their configuration in a reload: use `refresh:
+restart` for them, or give a command in `refreshcmd`. A stopped unit is left alone, and a unit that has just been
+started is not refreshed.",
+    undo: "\
+A deploy that goes back restores whether the unit runs, and whether it is enabled or masked. A unit that the deploy
+has refreshed is reloaded or restarted with its old files.",
     example: "\
 resources:
   file:
@@ -130,6 +141,7 @@ resources:
             "Manage a unit of the user that mgmt runs as, instead of a system unit.",
         ),
     ],
+    rare_fields: &["refreshcmd", "session"],
     build,
 };
 

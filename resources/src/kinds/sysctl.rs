@@ -19,14 +19,14 @@ use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::system::blocking::run_blocking;
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
-use crate::safety::restore_point::EarlierState;
-use crate::system::blocking::run_blocking;
 use crate::traits::{Identity, KindTraits};
 
 use boot_files::BootConflict;
@@ -57,10 +57,13 @@ example because a kernel module is not loaded, and if /proc/sys is read-only, as
 
 With `persist`, the value has to hold at boot too. The resource sets the value, and then fails if a file that is read
 later sets another one: a file in a sysctl.d directory with a later name, or /etc/sysctl.conf. The message names the
-file and the line.
-
-The kernel reports no event when a parameter changes, so mgmt checks it every 30 seconds. `poll` in `meta` sets another
-interval. The file is watched. A refresh does nothing.",
+file and the line.",
+    watches: "\
+The kernel reports no event when a parameter changes, so mgmt checks it every 30 seconds. `poll` in `meta` sets
+another interval. The file in /etc/sysctl.d is watched. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the value in the kernel and the file in /etc/sysctl.d. `mgmt undo PATH` brings back
+an earlier version of the file.",
     example: "\
 resources:
   sysctl:
@@ -83,6 +86,7 @@ resources:
         field("persist", ParamType::Bool, "true", "Set the parameter at boot too."),
         field("runtime", ParamType::Bool, "true", "Set the parameter of the running kernel too."),
     ],
+    rare_fields: &["runtime"],
     build,
 };
 
@@ -337,8 +341,7 @@ mod tests {
     use mgmt_engine::resource::Cause;
 
     use super::*;
-    use crate::HostServices;
-    use crate::system::watches::FileWatches;
+    use mgmt_host::HostServices;
 
     #[tokio::test]
     async fn a_parameter_is_read_and_set() {
@@ -346,7 +349,7 @@ mod tests {
         let proc_path = directory.path().join("swappiness");
         fs::write(&proc_path, "60\n").unwrap();
         let key = SysctlKey::parse("vm.swappiness").unwrap();
-        let host = HostRef(Arc::new(HostServices::with(FileWatches::shared())));
+        let host = HostRef(Arc::new(HostServices::for_tests()));
         let sysctl = Sysctl { key, value: "10".to_owned(), runtime: true, proc_path, boot_file: None, host };
         let context = CheckContext::for_cause(Cause::First);
         let CheckResult::Drifted(drift) = sysctl.check(&context).await.unwrap() else { panic!("it is as wanted") };

@@ -57,18 +57,23 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "writes a key that all hosts of the mesh share",
     notes: "\
-The key has this value on all hosts. It is written if it differs, and again as soon as another writer has changed it. \
-Changes are noticed in this host's copy of the store, without polling. If two hosts want different values for a key, \
-they overwrite each other again and again; this is reported as contested.\n\n\
-With `skiplessthan`, the key is a whole number that is only ever raised, even if several hosts raise it at once. With \
-`mapped`, it is this host's entry in the map `key`; every host may write its own entry. Other keys can be written by \
-admins, and by hosts with a permission: `mgmt cluster allow HOSTS PREFIX`. A refused write is repeated when the \
-permissions change.\n\n\
-With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails. \
-It is gone within 15 seconds of either, and returns by itself. A restart of the agent, a new leader and a lost quorum \
-withdraw nothing.\n\n\
-A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without \
-a quorum, writes fail; they are repeated as soon as there is a quorum. A refresh does nothing.",
+The key has this value on all hosts. It is written if it differs, and again as soon as another writer has changed it.
+If two hosts want different values for a key, they overwrite each other again and again; this is reported as
+contested.
+
+With `skiplessthan`, the key is a whole number that is only ever raised, even if several hosts raise it at once. With
+`mapped`, it is this host's entry in the map `key`; every host may write its own entry. Other keys can be written by
+admins, and by hosts with a permission: `mgmt cluster allow HOSTS PREFIX`. A refused write is repeated when the
+permissions change.
+
+With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails.
+The entry is gone within 15 seconds after the host falls silent or such a resource fails, and returns by itself. A
+restart of the agent, a new leader and a lost quorum withdraw nothing.
+
+A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without
+a quorum, writes fail; they are repeated as soon as there is a quorum.",
+    watches: "Watches the key in this host's copy of the store, without polling. A refresh does nothing.",
+    undo: "",
     example: "\
 resources:
   kv:
@@ -92,6 +97,7 @@ resources:
             "With `mapped`: withdraw the entry while this host is dead or a resource before it fails.",
         ),
     ],
+    rare_fields: &["skiplessthan"],
     build,
 };
 

@@ -6,7 +6,7 @@
 pub(crate) mod request;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,12 +18,13 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource, ResourceWatch,
     Signal,
 };
+use mgmt_host::safety::restore_point::PathChange;
+use mgmt_host::system::files::ignore_missing;
+use mgmt_host::{HostRef, HostServices};
 use mgmt_mesh::control::turns::TurnSemaphore;
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamType, Params, ResourceRelations, field};
-use mgmt_resources::safety::restore_point::PathChange;
-use mgmt_resources::system::files::ignore_missing;
 use mgmt_resources::traits::{Identity, KindTraits, MadePaths, Sharing};
-use mgmt_resources::{HostRef, HostServices, KindInfo};
 
 use request::{REQUEST_FILE, RebootRequest, uptime_s};
 
@@ -45,20 +46,20 @@ A notify edge, or a file of `if_exists`, asks for a reboot. The resource notes t
 is its whole change: resources after it run before the reboot. Any reboot fulfils all requests. To withdraw them, remove
 the files of `if_exists`, and then that file. A graph has at most one such resource.
 
-Only the service (`mgmt setup`) reboots, because only it returns afterwards. `mgmt apply` and `mgmt run` note the
-request and warn. The service runs `systemctl reboot` once the window is open, all resources are right, no pause is in
-force, no version is on trial, no package tool or `mgmt apply` is at work, and the host has its turn. Until then,
-`mgmt status` has a warning with the reason. With `noop` it never reboots.
+Only the service (`mgmt setup`) reboots, because no other agent starts again after the boot. `mgmt apply` and `mgmt
+run` note the request and warn. The service runs `systemctl reboot` once the window is open, all resources are right,
+no pause is in force, no version is on trial, no package tool or `mgmt apply` is at work, and the host has its turn.
+Until then, `mgmt status` has a warning with the reason. With `noop` it never reboots.
 
-In a mesh, a host keeps its turn until it is back and all its resources are right again, including each `wait`. The turn
-never expires, so a host that stays away stops the others. `mgmt locks` shows it, and
-`mgmt locks --break NAME --holder HOST --force` frees it. No turn begins without a quorum, or while `mgmt lock NAME` or a
-resource holds the semaphore. A turn does not block those. A host without a mesh needs no turn.
+In a mesh, a host keeps its turn until it is back and all its resources are right again, including each `wait`. The
+turn never expires, so a host that stays away stops the others. `mgmt locks` shows it, and `mgmt locks --break NAME
+--holder HOST --force` frees it. No turn begins without a quorum, or while `mgmt lock NAME` or a resource holds the
+semaphore. A turn blocks neither `mgmt lock` nor such a resource. A host without a mesh needs no turn.
 
 A request that appears during the return from such a reboot, or in the `cooldown` after it, would probably appear after
-each boot. It causes a warning and no reboot, until it is withdrawn or you reboot by hand.
-
-A deploy that goes back withdraws its notification. Watches the files.",
+each boot. It causes a warning and no reboot, until it is withdrawn or you reboot by hand.",
+    watches: "Watches the files of `if_exists` and /run/mgmt-reboot-requested. A refresh asks for a reboot.",
+    undo: "A deploy that goes back withdraws the request that its notify edge has made.",
     example: "\
 resources:
   file:
@@ -73,7 +74,12 @@ resources:
     window: Sat,Sun 02:00-05:00
 ",
     fields: &[
-        field("if_exists", ParamType::Paths, DEFAULT_MARKER, "Files that ask for a reboot. With `[]`, only notify edges do."),
+        field(
+            "if_exists",
+            ParamType::Paths,
+            DEFAULT_MARKER,
+            "Files that ask for a reboot. With `[]`, only notify edges do.",
+        ),
         field(
             "window",
             ParamType::Texts,
@@ -87,8 +93,14 @@ resources:
             "The semaphore of the hosts that take turns: `cluster/NAME`, or `cluster/NAME:COUNT` for several at a time. \
              With it, the graph needs a mesh.",
         ),
-        field("cooldown", ParamType::Seconds, "600", "For this many seconds after its return, a request counts as a loop."),
+        field(
+            "cooldown",
+            ParamType::Seconds,
+            "600",
+            "For this many seconds after its return, a request counts as a loop.",
+        ),
     ],
+    rare_fields: &["cooldown"],
     build,
 };
 
@@ -164,7 +176,8 @@ impl Resource for RebootResource {
     type Drift = RequestDrift;
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let paths = self.markers.iter().map(PathBuf::as_path).chain([Path::new(REQUEST_FILE)]);
+        let request = self.host.machine.path(REQUEST_FILE);
+        let paths = self.markers.iter().chain([&request]).map(PathBuf::as_path);
         let guards: Result<Vec<_>, _> = paths.map(|path| self.host.watches.watch_target(path, signal)).collect();
         Ok(ResourceWatch::Guard(Box::new(guards?)))
     }
@@ -174,7 +187,7 @@ impl Resource for RebootResource {
             let init = self.host.system_info.init_name();
             return Err(Fault::new(format!("this needs systemd, but the init process is {init}")));
         }
-        let present = RebootRequest::load()?;
+        let present = RebootRequest::load(&self.host.machine)?;
         let wanted = self.wanted_request(present.as_ref(), context.refresh_pending);
         if context.purpose == Purpose::Converge {
             self.hand_to_service(wanted.as_ref().and(present.as_ref()));
@@ -187,10 +200,11 @@ impl Resource for RebootResource {
     }
 
     async fn apply(&self, RequestDrift(wanted): RequestDrift, _: &ApplyContext) -> Result<Applied, Fault> {
-        let (path, restore_point) = (Path::new(REQUEST_FILE), &self.host.safety.restore_point);
+        let path = &self.host.machine.path(REQUEST_FILE);
+        let restore_point = &self.host.safety.restore_point;
         let kept = restore_point.keep_paths([(path.to_owned(), PathChange::Entry)])?;
         let (result, summary) = match &wanted {
-            Some(request) => (request.save(), "requested"),
+            Some(request) => (request.save(&self.host.machine), "requested"),
             None => (ignore_missing(std::fs::remove_file(path)), "request withdrawn"),
         };
         result.map_err(|error| Fault::path("write", path, error))?;
@@ -201,7 +215,7 @@ impl Resource for RebootResource {
 
     /// For a notification that has arrived after the check.
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
-        let present = RebootRequest::load()?;
+        let present = RebootRequest::load(&self.host.machine)?;
         match self.wanted_request(present.as_ref(), true) {
             wanted if wanted == present => Ok(Applied::Unchanged),
             wanted => self.apply(RequestDrift(wanted), context).await,

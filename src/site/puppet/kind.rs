@@ -10,10 +10,10 @@ use mgmt_engine::Id;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource, Urgency,
 };
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::traits::{KindTraits, Sharing};
 use serde_json::{Map, Value, json};
 
@@ -31,13 +31,13 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 For types that only Puppet or one of its modules knows, such as Mysql_user. A catalog makes these resources by itself.
 
-One Ruby process stays, and gets all resources that are due together as one transaction, in the order of the graph file.
-Each transaction runs in a fresh fork. A type sees the files, packages, services, accounts, mounts and jobs of the
-graph, and all resources of this kind, so a purge such as `Resources[user]` spares them.
-Without Puppet or OpenVox, the resource fails. Changes name properties, never their values. A check runs Puppet with
-`--noop`, also in `mgmt plan`.
-
-Nothing is watched: set `poll` in `meta`. A refresh does what the type does in Puppet.",
+One Ruby process keeps running, and gets all resources that are due together as one transaction, in the order of the
+graph file. Each transaction runs in a fresh fork. A type sees the files, packages, services, accounts, mounts and
+jobs of the graph, and all resources of this kind, so a purge such as `Resources[user]` spares them. Without Puppet or
+OpenVox, the resource fails. Changes name properties, never their values. A check runs Puppet with `--noop`, also in
+`mgmt plan`.",
+    watches: "Nothing is watched: set `poll` in `meta`. A refresh does what the type does in Puppet.",
+    undo: "",
     example: "\
 resources:
   puppet:
@@ -67,6 +67,7 @@ resources:
         ),
         field("tags", ParamType::Texts, "", "For an export: the tags by which Puppet code collects it."),
     ],
+    rare_fields: &["context", "with", "tags"],
     build,
 };
 

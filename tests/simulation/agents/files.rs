@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::{HostRef, HostServices};
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations,
 };
-use mgmt_resources::system::paths::normalize_path;
-use mgmt_resources::system::watches::FileWatches;
-use mgmt_resources::{HostRef, HostServices, KindInfo};
 
 use super::export_ledger::ExportLedger;
 
@@ -30,6 +30,8 @@ static FILE: KindInfo = KindInfo {
     traits: mgmt_resources::kinds::file::INFO.traits,
     summary: "",
     notes: "",
+    watches: "",
+    undo: "",
     example: "",
     fields: &[
         field("path", ParamType::Path),
@@ -39,6 +41,7 @@ static FILE: KindInfo = KindInfo {
         field("recurse", ParamType::Bool),
         field("purge", ParamType::Bool),
     ],
+    rare_fields: &[],
     build,
 };
 
@@ -60,12 +63,6 @@ struct Tree {
     watched: u64,
 }
 
-/// One instance for all hosts. Nothing on the real machine is watched.
-fn watches() -> FileWatches {
-    static WATCHES: OnceLock<FileWatches> = OnceLock::new();
-    WATCHES.get_or_init(|| FileWatches::start().expect("an inotify instance is available")).clone()
-}
-
 impl SimFiles {
     pub(crate) fn new(number: usize, ledger: Arc<ExportLedger>) -> Self {
         Self(Arc::new(Inner { number, ledger, tree: Mutex::default() }))
@@ -74,8 +71,8 @@ impl SimFiles {
     /// The host data for resources, with access to these files.
     pub(crate) fn host(&self) -> Arc<HostServices> {
         Arc::new(HostServices {
-            extensions: mgmt_resources::Extensions::default().with(self.clone()),
-            ..HostServices::with(watches())
+            extensions: mgmt_host::Extensions::default().with(self.clone()),
+            ..HostServices::for_tests()
         })
     }
 

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use crate::host::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::checksum::Checksum;
+use mgmt_host::system::paths::normalize_path;
+
 use crate::kind::{
     self, BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
 use crate::kinds::archive::{Archive, ArchiveChecksumCache, build};
-use crate::system::checksum::Checksum;
-use crate::system::paths::normalize_path;
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
@@ -26,7 +27,7 @@ pub(crate) static INFO: KindInfo = KindInfo {
     summary: "unpacks an archive into a directory",
     notes: "\
 Unpacks an archive that is on this machine, for example one that a `download` has fetched. Tar archives (plain, or
-compressed with gzip, xz or zstd) and zip archives are supported, bzip2, sparse files and single compressed files are
+compressed with gzip, xz or zstd) and zip archives are supported. bzip2, sparse files and single compressed files are
 not. The format is detected from the first bytes, not from the name.
 
 The archive is unpacked once. It is unpacked again when its contents change, when `strip`, `owner`, `group` or `setuid`
@@ -46,9 +47,11 @@ place, which are taken as UTC. The owner is the user that mgmt runs as, unless `
 
 If one member is unsafe, nothing is unpacked, and the error names the member. Unsafe are absolute paths and paths with
 `..`, symbolic links that could lead out of the directory, devices, pipes, and set-user-id and set-group-id bits without
-`setuid`. Limits: 4096 bytes a path, 150 directories deep, 2,000,000 members, and `bytes_max` for the unpacked size.
-
-Watches the archive, the directory, and the path in `creates`. A refresh does nothing.",
+`setuid`. Limits: 4096 bytes a path, 150 directories deep, 2,000,000 members, and `bytes_max` for the unpacked size.",
+    watches: "Watches the archive, the directory, and the path in `creates`. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the earlier directory. At other times the old directory is not kept, so `mgmt undo`
+cannot bring it back.",
     example: "\
 resources:
   download:
@@ -64,6 +67,7 @@ resources:
     creates: bin/tool
 ",
     fields: FIELDS,
+    rare_fields: &["drop", "setuid", "force", "bytes_max"],
     build: build::build,
 };
 

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::host::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::{normalize_path, paths_in_text};
+
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -17,7 +19,6 @@ use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::{self, CronJob};
 use crate::kinds::cron::{Cron, ScheduleValidated, UNIT_DIR};
 use crate::kinds::file::FileResource;
-use crate::system::paths::{normalize_path, paths_in_text};
 use crate::traits::KindTraits;
 
 /// The default accuracy. systemd's own default would be a minute.
@@ -52,19 +53,26 @@ runs that this concerns.
 The command never runs twice at the same time. `journalctl -u mgmt-NAME` shows its output, and `systemctl list-timers`
 the next run.
 
-Watches both unit files, the link that enables the timer, and the state of the timer. If one of them is changed,
-removed, disabled or stopped, it is restored. With `state: absent` the timer is stopped and both units are removed; a
-command that is running ends normally. A refresh does nothing.
+With `state: absent` the timer is stopped and both units are removed; a command that is running ends normally.
 
 Without systemd the resource fails, unless it has `crontab: true`.
+
+## Jobs in a crontab
 
 With `crontab: true`, the job is an entry in the crontab of `user` instead, and cron runs it. The entry is the `marker`
 line, the lines of `crontab_env`, and a line with `schedule` and `cmd` as they are given. So `schedule` has to be five
 fields or a word with `@`, and a percent sign in `cmd` needs a backslash. The name of the resource can be any one line.
 
-An existing entry ends with the first line after its marker that is neither a comment nor `NAME=value`. All other lines
-stay. The program `crontab` reads and writes the table, and its file below /var/spool/cron is watched. When `crontab`,
-`marker` or `user` changes, the former timer or entry stays: remove it with `state: absent` first.",
+An existing entry ends with the first line after its marker that is neither a comment nor `NAME=value`. All other
+lines stay. The program `crontab` reads and writes the table. When `crontab`, `marker` or `user` changes, the former
+timer or entry stays: remove it with `state: absent` first.",
+    watches: "\
+Watches both unit files, the link that enables the timer, and the state of the timer. If one of them is changed,
+removed, disabled or stopped, it is restored. With `crontab: true`, the file of the crontab below /var/spool/cron is
+watched instead. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the timer or the crontab. The effects of a job that has run stay. `mgmt undo PATH`
+brings back an earlier unit file or crontab.",
     example: "\
 resources:
   cron:
@@ -75,6 +83,7 @@ resources:
     persistent: true
 ",
     fields: FIELDS,
+    rare_fields: &["stdin", "delay", "accuracy", "marker", "crontab_env"],
     build,
 };
 

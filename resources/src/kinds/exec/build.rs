@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::host::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::{normalize_path, paths_in_text};
+
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations, field,
@@ -15,7 +17,6 @@ use crate::kinds::exec::scope::Isolation;
 use crate::kinds::exec::settings::{CommandSettings, ExecTuning, LoggedOutput};
 use crate::kinds::exec::shell_syntax::{ShellSyntax, find_shell_syntax, has_several_commands};
 use crate::kinds::exec::{Exec, build};
-use crate::system::paths::{normalize_path, paths_in_text};
 use crate::traits::{Identity, KindTraits, Sharing, Subject};
 
 /// The kind's table entry.
@@ -36,23 +37,17 @@ Runs `cmd` once after each start of mgmt, and again on every event: a change in 
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
 the last success. With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
 
-In a graph file without `graph: NAME`, an agent watches `creates`: if the path has been gone for 3 seconds, the
-command runs again, unless it has `refreshonly`. That run waits while the resource is paused, while a program changes
-packages, during a shutdown, and while the file system of the path is not mounted. If the path keeps vanishing within
-ten minutes of the last time, the delay doubles from the seventh loss on, up to 51 minutes.
-
-No event tells that a guard would answer differently. So an agent asks the guards again: after the first run of the
-command, every 30 minutes, and at `mgmt recheck`. If one wants the command to run, `mgmt status` reports that, and the
-command does not run. To have it run, set `poll` in `meta`.
-Commands with `poll` or `refreshonly` are left out of these rounds.
-
 With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
 the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.
+
+## Environment and output
 
 A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its
 environment contains PATH, HOME, USER, LANG=C.UTF-8 and `env`, and MGMT_FENCE with the fencing token if the resource
 holds a semaphore that hosts share. The output goes to the log line by line, up to 1,000 lines or 256 KiB a run. The
-error of a failed command contains its last lines of output, and an earlier one that seems to name the cause.
+error of a failed command contains its last lines of output, and an earlier line that seems to name the cause.
+
+## Stopping a command
 
 If mgmt stops the command, or it runs longer than `timeout`, its whole process group gets SIGTERM, and SIGKILL 10
 seconds later. Background processes of a command that ends by itself keep running and do not delay it. Redirect their
@@ -65,6 +60,20 @@ logged, and the command runs in its process group only; of `unit`, only `Nice` a
 
 If mgmt crashes after a command has ended and before its result is recorded, the command may run twice. Use a guard if
 that would do harm.",
+    watches: "\
+Watches `watchfiles`, `mtimes` and the output of `watchcmd`.
+
+In a graph file without `graph: NAME`, an agent watches `creates`: if the path has been gone for 3 seconds, the
+command runs again, unless it has `refreshonly`. That run waits while the resource is paused, while a program changes
+packages, during a shutdown, and while the file system of the path is not mounted. If the path keeps vanishing within
+ten minutes of the last time, the delay doubles from the seventh loss on, up to 51 minutes.
+
+No event tells that a guard would answer differently. So an agent asks the guards again: after the first run of the
+command, every 30 minutes, and at `mgmt recheck`. If a guard then wants the command to run, `mgmt status` reports
+that, and the command does not run. To have it run, set `poll` in `meta`. Commands with `poll` or `refreshonly` are
+left out of these rounds.",
+    undo: "\
+To reverse a command, name another one under `undo` in the `deploy` key of the graph file (`mgmt explain deploy`).",
     example: "\
 resources:
   exec:
@@ -76,6 +85,36 @@ resources:
     creates: /opt/app/bin
 ",
     fields: FIELDS,
+    rare_fields: &[
+        "args",
+        "stdin",
+        "group",
+        "umask",
+        "returns",
+        "isolate",
+        "unit",
+        "tries",
+        "try_sleep",
+        "log_output",
+        "refreshcmd",
+        "once",
+        "watchcmd",
+        "watchshell",
+        "watchcwd",
+        "ifshell",
+        "ifcwd",
+        "ifequals",
+        "nifshell",
+        "nifcwd",
+        "guard_timeout",
+        "strict_guards",
+        "mtimes",
+        "donecmd",
+        "doneshell",
+        "donecwd",
+        "state",
+        "pollint",
+    ],
     build: build::build,
 };
 

@@ -23,8 +23,6 @@ const BODY_BYTES_MAX: usize = 48 * 1024;
 /// The names of the syslog priorities; their positions are the numbers.
 const PRIORITIES: [&str; 8] = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
 
-pub use journal::push_field as push_journal_field;
-
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
     name: "msg",
@@ -39,7 +37,9 @@ pub static INFO: KindInfo = KindInfo {
     summary: "sends a message to the journal or syslog",
     notes: "\
 Sends the message once after mgmt starts or after a new graph adds the resource, and again on each refresh (a notify
-edge whose source changed). If no journal is running, the message goes to the log of mgmt. Nothing is watched.",
+edge whose source changed). If no journal is running, the message goes to the log of mgmt.",
+    watches: "Nothing is watched. A refresh sends the message again.",
+    undo: "A message stays in the log when a deploy goes back.",
     example: "\
 resources:
   file:
@@ -71,6 +71,7 @@ resources:
         field("journal", ParamType::Bool, "true", "Send the message to the journal."),
         field("syslog", ParamType::Bool, "false", "Send the message to syslog (/dev/log)."),
     ],
+    rare_fields: &["fields", "journal", "syslog"],
     build,
 };
 
@@ -202,7 +203,8 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     }
     let (journal, syslog) = (params.bool("journal").unwrap_or(true), params.bool("syslog").unwrap_or(false));
     let Some(priority) = number.filter(|_| problems.is_empty()) else { return Err(problems) };
-    let sockets = LogSockets { journal: "/run/systemd/journal/socket".into(), syslog: "/dev/log".into() };
+    let machine = &context.host.machine;
+    let sockets = LogSockets { journal: machine.path("/run/systemd/journal/socket"), syslog: machine.path("/dev/log") };
     let name = context.name.to_owned();
     let resource = Msg {
         name,

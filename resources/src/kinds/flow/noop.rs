@@ -21,8 +21,10 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "does nothing; gives edges a common point",
     notes: "\
-Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before
-one noop, and others after it. Nothing is watched. A refresh does nothing, unless `pass` is set.",
+Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come
+before one noop, and others after it.",
+    watches: "Nothing is watched. A refresh does nothing, unless `pass` is set.",
+    undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:
   noop:
@@ -33,6 +35,7 @@ resources:
         field("comment", ParamType::Text, "", "A note for readers of the file."),
         field("pass", ParamType::Bool, "false", "Pass a refresh on to the resources that this one notifies."),
     ],
+    rare_fields: &[],
     build,
 };
 

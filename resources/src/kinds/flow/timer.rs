@@ -22,9 +22,11 @@ pub static INFO: KindInfo = KindInfo {
     summary: "makes the resources after it run again at an interval",
     notes: "\
 Ticks every `interval` seconds. On each tick, the resources directly after the timer are checked again, over plain and
-notify edges alike; an `exec` there runs its command again. A tick is no refresh, so it never runs one with
+notify edges alike; an `exec` there runs its command again. A tick is no refresh, so it never runs an `exec` with
 `refreshonly`. The first tick comes one interval after the start. Ticks that are missed while the machine sleeps are
-not made up for: only one follows. A refresh restarts the interval. The timer itself is always in the desired state.",
+not made up for: only one tick follows. The timer itself is always in the desired state.",
+    watches: "Only the clock is watched. A refresh restarts the interval.",
+    undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:
   timer:
@@ -41,6 +43,7 @@ resources:
         "",
         "The time between two ticks: more than 0 seconds, at most ten years.",
     )],
+    rare_fields: &[],
     build,
 };
 

@@ -5,17 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::watches::polls::USUAL_POLL;
+
 use super::program::GitSource;
 use super::url::GitUrl;
 use super::work_tree::LocalWork;
 use super::{Checkout, PACKAGED_PROGRAM};
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DIRECTORY, DependencyKey, KindInfo, OwnedState, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::system::paths::normalize_path;
-use crate::system::watches::polls::USUAL_POLL;
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -37,20 +38,22 @@ or a commit if later resources must not depend on the server.
 
 Without `force`, no local work is lost. At the wanted commit, changed files stay, with a warning. The move to another
 commit fails if there are changed files, an unfinished merge or rebase, commits that no other branch or tag keeps, or
-untracked or ignored files in the way. With `force`, all of these yield. Other untracked and ignored files always stay.
-An edit that `--skip-worktree` or `--assume-unchanged` hides never yields: a move that changes its file fails.
+untracked or ignored files in the way. With `force`, all of these are discarded. Other untracked and ignored files
+always stay. An edit that `--skip-worktree` or `--assume-unchanged` hides is never discarded: a move that changes its
+file fails.
 
 An existing clone is adopted if its origin has the same host and path as `url`, in any protocol. A clone of another
-repository, or a directory with other files, needs `force`. One that does not belong to `owner` is refused. A new clone
-appears when it is complete, and the next run clears up an interrupted one.
+repository, or a directory with other files, needs `force`. A directory that does not belong to `owner` is refused. A
+new clone appears when it is complete, and the next run clears up an interrupted one.
 
 Git runs as the owner of the directory, so root never runs what another user has configured. Hooks do not run. A user
 name and password in `url` are sent only to that server. They are in no message, argument list or file, but the owner
-can read them from the environment of git while it runs. Proxies are set as for `download`.
-
-Watches HEAD, the index and the local branches. Edited files, submodules and the source are checked every `interval`. A
-plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. When a
-deploy goes back, the earlier graph checks out its own `ref`. A refresh only causes a check.",
+can read them from the environment of git while it runs. Proxies are set as for `download`.",
+    watches: "\
+Watches HEAD, the index and the local branches. Edited files, submodules and the source are checked every `interval`.
+A plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. A
+refresh only causes a check.",
+    undo: "But the earlier graph then checks out its own `ref`.",
     example: "\
 resources:
   pkg:
@@ -101,6 +104,7 @@ resources:
         field("interval", ParamType::Seconds, "300", "The seconds between the polls of an agent. 0: none."),
         field("timeout", ParamType::Seconds, "1800", "The time limit for a clone or a fetch, in seconds."),
     ],
+    rare_fields: &["depth", "submodules", "known_hosts", "interval", "timeout"],
     build,
 };
 

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::host::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::{normalize_path, paths_in_text};
+
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -11,8 +13,6 @@ use crate::kind::{
 use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::mount::fstab::{FstabEntry, MountSpec};
 use crate::kinds::mount::{Mount, WantedMount, is_protected};
-use crate::safety::mounts::FSTAB;
-use crate::system::paths::{normalize_path, paths_in_text};
 use crate::traits::{Identity, KindTraits, MadePaths};
 
 /// The kind's table entry.
@@ -35,8 +35,9 @@ is unmounted then. Symbolic links on the way to `path` are followed. An unused a
 `options` has x-systemd.automount.
 
 If the file system is mounted with other options, it is remounted. Only options that the kernel shows can be compared,
-and values that a server or driver negotiates are not. An option such as noexec that is not listed leaves the mount,
-except for FUSE and `rbind`, and for /tmp, /run and /dev/shm. Other options leave it when it is mounted again.
+and values that a server or driver negotiates are not. If the mount has a flag such as noexec that `options` does not
+list, the remount removes the flag, except for FUSE and `rbind`, and for /tmp, /run and /dev/shm. Other unlisted
+options stay until the file system is unmounted and mounted again.
 
 mount and umount may take a minute each. After that the resource fails, for example because a server does not answer. A
 file system that is in use is not unmounted by force: the resource fails, names the processes that use it, and tries
@@ -45,12 +46,17 @@ again. The root directory and directories that contain files of mgmt itself are 
 With `state: unmounted` the entry in /etc/fstab is left as it is. With `state: absent` it is removed. systemd reads
 /etc/fstab again after each change.
 
-Swap has no mount point, and is refused: write its entry into /etc/fstab with `line`.
+Swap has no mount point, and is refused. Use the kind `swap_file` for a file. For a swap partition, write the entry
+into /etc/fstab with `line`.
 
 `state: in_fstab` manages only the entry, and neither mounts nor unmounts. `state: only_in_fstab` also unmounts. Give
-such an entry the option noauto, or the next boot mounts it, and files below `path` are not written until it is mounted.
-
+such an entry the option noauto, or the next boot mounts it, and files below `path` are not written until it is
+mounted.",
+    watches: "\
 Watches the kernel's table of mounts and /etc/fstab. A refresh does nothing, unless `refresh: remount` is given.",
+    undo: "\
+A deploy that goes back restores the mount, its options and /etc/fstab. `mgmt undo /etc/fstab` brings back an earlier
+version of that file.",
     example: "\
 resources:
   file:
@@ -64,6 +70,7 @@ resources:
     options: [noatime, nodev]
 ",
     fields: FIELDS,
+    rare_fields: &["dump", "pass", "refresh"],
     build,
 };
 
@@ -116,7 +123,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
     }
     let is_mount_point = !path.ends_with("none") && !path.ends_with("swap") && state != "mounted";
     if spec.as_ref().is_some_and(|spec| spec.fstype == "swap") && !is_mount_point {
-        let why = "swap has no mount point, so `mount` cannot manage it: write its entry into /etc/fstab with `line`";
+        let why = "swap has no mount point, so `mount` cannot manage it: use `swap_file`, or `line` for /etc/fstab";
         problems.push(ParamProblem::new("fstype", why));
     }
     let numbers = ["dump", "pass"].map(|field| parse_number(params, field, persist, &mut problems));
@@ -125,8 +132,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         return Err(problems);
     }
     let host = HostRef(Arc::clone(context.host));
-    let entry =
-        |spec| PartlyManagedFile::new(Path::new(FSTAB), FstabEntry { path: path.clone(), spec, numbers }, context);
+    let fstab = host.machine.fstab();
+    let entry = |spec| PartlyManagedFile::new(&fstab, FstabEntry { path: path.clone(), spec, numbers }, context);
     let (wanted, fstab_entry) = match (state.as_str(), spec) {
         ("absent", _) => (WantedMount::Unmounted, Some(entry(None))),
         ("mounted", Some(spec)) => (WantedMount::Mounted(spec.clone()), persist.then(|| entry(Some(spec)))),
@@ -135,7 +142,8 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         _ => (WantedMount::Unmounted, None),
     };
     let edited_file = fstab_entry.as_ref().map(PartlyManagedFile::edited_file);
-    let relations = ResourceRelations { edited_file, ..relations(&path, &wanted, fstab_entry.is_some()) };
+    let relations =
+        ResourceRelations { edited_file, ..relations(&path, &wanted, fstab_entry.is_some().then_some(fstab)) };
     let mount = Mount { path, wanted, fstab_entry, remounts, host };
     Ok(BuiltResource { resource: Arc::new(mount), relations, warnings: Vec::new() })
 }
@@ -186,13 +194,11 @@ fn parse_spec(params: &mut Params, problems: &mut Vec<ParamProblem>) -> Option<M
     Some(MountSpec { device: device?, fstype, options })
 }
 
-fn relations(path: &Path, wanted: &WantedMount, persisted: bool) -> ResourceRelations {
+fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> ResourceRelations {
     let exclusive_name = Some(format!("the mount point {}", path.display()));
     let mut wants = vec![DependencyKey::Path(path.to_path_buf()), DependencyKey::NearestParent(path.to_path_buf())];
     wants.push(DependencyKey::PackageOf(path.to_path_buf()));
-    if persisted {
-        wants.push(DependencyKey::Path(FSTAB.into()));
-    }
+    wants.extend(fstab.map(DependencyKey::Path));
     let WantedMount::Mounted(spec) = wanted else {
         return ResourceRelations { wants, exclusive_name, ..ResourceRelations::default() };
     };

@@ -9,14 +9,14 @@ use mgmt_engine::Clock;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::system::packages::model::Provider;
+use mgmt_host::{HostRef, HostServices};
 
-use crate::host::{HostRef, HostServices};
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
-use crate::system::packages::model::Provider;
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 /// The kind's table entry.
@@ -37,10 +37,11 @@ do not need it: they refresh the lists by themselves.
 
 Refreshes by other programs do not count, because the tools keep no record of whether all sources have answered.
 
-It comes after each `pkg_source` and before the packages. If a source cannot be read, it fails, and the packages
-continue with the lists that the host has.
-
+This resource comes after each `pkg_source` and before the packages. If a source cannot be read, the resource fails,
+and the packages continue with the lists that the host has.",
+    watches: "\
 Watches the time, and tries again every five minutes after a failure. A notify edge refreshes the lists at once.",
+    undo: "Refreshed lists stay when a deploy goes back. A refresh changes no installed package.",
     example: "\
 resources:
   pkg_lists:
@@ -54,6 +55,7 @@ resources:
         field("max_age", ParamType::Count, "86400 (a day)", "The greatest age of the lists in seconds, at least 60."),
         NATIVE_PROVIDER,
     ],
+    rare_fields: &["provider"],
     build,
 };
 

@@ -22,14 +22,14 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::if_present;
+use mgmt_host::system::packages::model::Provider;
 
-use crate::host::HostRef;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params};
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartlyManagedFile};
 use crate::kinds::pkg::work::{drifted, until_stopped};
-use crate::system::checksum::short_digest;
-use crate::system::files::if_present;
-use crate::system::packages::model::Provider;
 use crate::traits::KindTraits;
 
 use definition::SourceDefinition;
@@ -43,7 +43,8 @@ pub static INFO: KindInfo = KindInfo {
     notes: "\
 With apt, it keeps /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
 /etc/apt/preferences.d/00-mgmt-NAME.pref. The key counts for this source alone. With dnf, it keeps
-/etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, those of the host are used.
+/etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the keys that the host already
+trusts are used.
 
 The tool first reads a new or changed source in a scratch directory. If it cannot fetch or verify the lists, the resource
 fails and nothing is changed. Otherwise the files are written and the lists are refreshed. A plan contacts no server.
@@ -57,12 +58,16 @@ If another file has the same source, that entry becomes a comment. The format, t
 and a trailing slash make no difference. Further suites, components and `deb-src` of such an entry stay, and get the
 key of the resource where apt requires that. With dnf, a section with the same name or `baseurl` is the same source.
 
-`key_url` is fetched only while the host lacks the key. When its maker has extended it, delete the key on the host.
+`key_url` is fetched only while the host lacks the key. When the publisher has extended the validity of the key,
+delete the key file on the host, so that mgmt fetches it again.
 
-`state: absent` removes the three files. With `url`, it also disables the source in other files. Packages stay installed.
-After a rename, add the old name with `state: absent` and without `url`, or its pin stays in force.
-
-Watches its files, `key_file`, and the other sources. A refresh does nothing.",
+`state: absent` removes the three files. With `url`, it also disables the source in other files. Packages stay
+installed. After a rename, add the old name with `state: absent` and without `url`, or the pin of the old name stays
+in force.",
+    watches: "Watches its files, `key_file`, and the other sources. A refresh does nothing.",
+    undo: "\
+A deploy that goes back restores the files of the source, its key and its pin. Packages that were installed from the
+source stay. `mgmt undo PATH` brings back an earlier version of one of these files.",
     example: "\
 resources:
   pkg_source:
@@ -76,6 +81,7 @@ resources:
   - name: webd
 ",
     fields: parameters::FIELDS,
+    rare_fields: &["trusted", "architectures", "types", "pin", "pin_packages", "options", "provider"],
     build,
 };
 

@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
+use mgmt_host::system::packages::change::{RemovalAllowance, UpgradePreview, UpgradeStep};
+use mgmt_host::system::packages::model::{Provider, list_packages};
 
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, PackageStep, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
 use crate::kinds::pkg::work::{NATIVE_PROVIDER, drifted, until_stopped};
-use crate::safety::removals::{HeldRemoval, RemovalOwner};
-use crate::system::packages::change::{RemovalAllowance, UpgradePreview, UpgradeStep};
-use crate::system::packages::model::{Provider, list_packages};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 /// The kind's table entry.
@@ -34,13 +34,13 @@ pub static INFO: KindInfo = KindInfo {
 Upgrades every installed package of which the package lists have a newer version. `pkg_lists` keeps these lists fresh.
 Packages restart their services when they are upgraded, so consider a `window` in `meta`.
 
-It comes after all `pkg` resources, and never works against them. A package keeps its version if the graph gives a
-version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and one that it
-wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
+This resource comes after all `pkg` resources, and never works against them. A package keeps its version if the graph
+gives a version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and
+one that it wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
 
-The plan and the log name the packages. The limit on removals applies, and nothing is purged.
-
-Watches the package lists. A refresh does nothing.",
+The plan and the log name the packages. The limit on removals applies, and nothing is purged.",
+    watches: "Watches the package lists. A refresh does nothing.",
+    undo: "",
     example: "\
 resources:
   pkg_lists:
@@ -64,6 +64,7 @@ resources:
         ),
         NATIVE_PROVIDER,
     ],
+    rare_fields: &["provider"],
     build,
 };
 

@@ -5,18 +5,19 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::redaction::add_secret;
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
 use tokio::sync::Semaphore;
 
 use super::answer::Argument;
+use super::description::Description;
 use super::manifest::{Comparison, Manifest, Parameter, ValueType};
 use super::program::ScriptFolder;
 use super::resource::{ScriptKind, ScriptResource, program_paths};
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
 };
-use crate::system::paths::normalize_path;
 use crate::traits::{Identity, KindTraits};
 
 /// The parameter that gets the name of the resource.
@@ -59,12 +60,16 @@ fn table_entry(ScriptKind { manifest, folder, .. }: &'static ScriptKind) -> Kind
         _ if manifest.parameters.iter().any(|parameter| parameter.name == NAME) => Identity::Name,
         keys => Identity::Keys(keys),
     };
+    let Description { notes, watches, undo } = Description::of(manifest);
     KindInfo {
         name: &folder.name,
         summary: &manifest.summary,
-        notes: [manifest.notes.trim(), &behaviour(manifest)].join("\n\n").leak().trim(),
+        notes: notes.leak(),
+        watches: watches.leak(),
+        undo: undo.leak(),
         example: &manifest.example,
         fields: manifest.parameters.iter().map(table_field).collect::<Vec<_>>().leak(),
+        rare_fields: &[],
         traits: KindTraits {
             identity,
             is_reversible: manifest.undo,
@@ -74,21 +79,6 @@ fn table_entry(ScriptKind { manifest, folder, .. }: &'static ScriptKind) -> Kind
         },
         build,
     }
-}
-
-/// A paragraph on what the manifest says besides the parameters.
-fn behaviour(Manifest { needs, watch, owns, undo, .. }: &Manifest) -> String {
-    let sentence = |start: &str, items: BTreeSet<&String>| {
-        let items: Vec<_> = items.iter().map(|item| format!("`{item}`")).collect();
-        if items.is_empty() { String::new() } else { format!("{start} {}. ", items.join(", ")) }
-    };
-    format!(
-        "{}{}Polled every {} s. A deploy that goes back {} its changes.",
-        sentence("Needs", needs.programs.iter().collect()),
-        sentence("Watches", watch.paths.iter().chain(owns).chain(&watch.units).chain(&watch.command).collect()),
-        watch.poll.as_secs_f64(),
-        if *undo { "takes back" } else { "does not take back" },
-    )
 }
 
 fn table_field(parameter: &'static Parameter) -> ParamInfo {
@@ -102,7 +92,7 @@ fn table_field(parameter: &'static Parameter) -> ParamInfo {
     };
     let marks = [
         parameter.is_required.then_some("Required."),
-        (parameter.comparison == Comparison::Key).then_some("A key."),
+        (parameter.comparison == Comparison::Key).then_some("Identifies the resource."),
         (parameter.value_type == ValueType::Secret).then_some("A secret."),
     ];
     let doc = parameter.doc.split_whitespace().chain(marks.into_iter().flatten());

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::host::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
+
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamInfo, ParamProblem, ParamType, Params,
     ResourceRelations, field,
@@ -12,7 +14,6 @@ use crate::kind::{
 use crate::kinds::common::account_fields;
 use crate::kinds::user::compare::{Desired, Expiry, is_own_home};
 use crate::kinds::user::{KeysWatch, User, WantedUser, authorized_keys, password};
-use crate::system::paths::normalize_path;
 use crate::traits::{KindTraits, Subject};
 
 /// The kind's table entry.
@@ -38,21 +39,25 @@ directory that many users share, such as / or /srv, is not created, and neither 
 later, only the entry in /etc/passwd changes: no directory is created or moved. When `uid` changes, the files in the
 home directory get the new owner, and other files do not.
 
+## Passwords and SSH keys
+
 `password` is a hash, never a plain password. It appears in no message, plan or process list.
 
 `authorized_keys` are written into .ssh/authorized_keys in the home directory. Other keys there stay unless
-`exact_keys` is set. A listed key has exactly the listed lines, because sshd tries each line, and an old one would
+`exact_keys` is set. Other lines with a listed key are removed, because sshd tries each line, and an old line would
 bypass a new restriction. To give a key two lines, list it twice with different options, such as `from=`. The
 directory and the file belong to the user, with modes 0700 and 0600. Symbolic links below the home directory are not
 followed.
+
+## Removing a user
 
 A removed user leaves its home directory behind. A user that is logged in or has running processes is not removed, and
 its `uid` and `homedir` are not changed. The resource fails, and mgmt tries again.
 
 The user root is never removed. A user that exists only in a directory service (found with getent) counts as existing.
-It is never changed, and `state: absent` ignores it.
-
-Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
+It is never changed, and `state: absent` ignores it.",
+    watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
+    undo: "`mgmt undo PATH` brings back an earlier authorized_keys file.",
     example: "\
 resources:
   group:
@@ -71,6 +76,7 @@ resources:
     homedir: /nonexistent
 ",
     fields: FIELDS,
+    rare_fields: &["gid", "allowduplicateuid", "create_home", "expires"],
     build,
 };
 

@@ -28,10 +28,11 @@ pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
     key_doc(
         "order_after",
         "",
-        "Resources that come before this one, which runs even if they fail. Dependencies that contradict it count more.",
+        "Like `after`, but this resource also runs if the earlier ones fail. An entry is ignored if other edges demand \
+         the opposite order.",
     ),
     key_doc("notify", "", "Resources that come after this one, and are refreshed when it changed something."),
-    key_doc("hosts", "", "A list of host names, with `*` and `?`: the resource applies only to these hosts."),
+    key_doc("hosts", "", "The resource applies only to these hosts: a list of names with `*` and `?`, or of labels."),
     key_doc(
         "sensitive",
         "false",
@@ -84,8 +85,8 @@ const RULES: [&str; 5] = [
     "Values keep their spelling where text is expected: mode: 0644 is 0644. Booleans follow YAML 1.1, so yes and on \
      are true. An empty text in a parameter of exec means that it is not set.",
     "--strict makes all unknown keys of the first format errors. validate is strict unless --no-strict is given.",
-    "Errors are: edges to unknown resources, cycles, different resources with the same name, and two resources for the \
-     same path. All problems of a file are reported together.",
+    "Errors are: edges to unknown resources, cycles, and resources that contradict each other about one thing, such as \
+     a path. All problems of a file are reported together.",
     "A resource whose name starts with @@ is not created here, but exported to all hosts that collect it. That may \
      include this host (mgmt explain collect).",
 ];

@@ -1,42 +1,125 @@
-//! Explains one kind from its table.
+//! Explains one kind from its table. The terminal and the page in the manual show the same [`sections`].
 
 use serde::Serialize;
 
 use mgmt_resources::KindInfo;
-use mgmt_resources::kind::{ParamInfo, ParamType};
+use mgmt_resources::kind::{ParamInfo, ParamType, UNDO_HEADING, WATCHES_HEADING, field};
+use mgmt_resources::traits::Subject;
 
-use crate::cli::help::explain::topics::paragraph;
+use super::topics::{KeyDoc, paragraph};
+use super::{authoring, format};
 use crate::cli::print;
-
-const COMMON: &str =
-    "Every resource also has: name, meta, after, order_after, notify, hosts, sensitive (mgmt explain graph).";
 
 /// Column where the descriptions of parameters start.
 pub(super) const DESCRIPTION_COLUMN: usize = 18;
 
+/// A parameter of files that their table lacks, because it has become `content` before a resource is built.
+static TEMPLATE: ParamInfo = field(
+    "template",
+    ParamType::Path,
+    "",
+    "A Jinja file that makes the contents (`mgmt explain templates`). Not allowed with `content`, `source` or \
+     `fragments`, or in a graph file with `graph: NAME`.",
+);
+
+const MERGED: &str = "Several resources may describe the same thing, for example in two modules. They are merged into \
+    one resource, and parameters that contradict each other are an error. A graph file with `graph: NAME` merges nothing.";
+
+/// A part of the description of a kind.
+pub struct KindSection {
+    /// Without punctuation at its end.
+    pub heading: &'static str,
+    /// Never empty.
+    pub blocks: Vec<KindBlock>,
+}
+
+/// A part of a section.
+pub enum KindBlock {
+    /// A graph file.
+    Example(&'static str),
+    /// A table.
+    Parameters(Vec<&'static ParamInfo>),
+    /// Text that is not wrapped yet.
+    Paragraph(&'static str),
+}
+
+/// The description of a kind, with the parts that most readers need first.
+pub fn sections(info: &KindInfo) -> Vec<KindSection> {
+    let section = |heading, blocks| KindSection { heading, blocks };
+    let table = |fields: Vec<_>| if fields.is_empty() { Vec::new() } else { vec![KindBlock::Parameters(fields)] };
+    let (rare, common): (Vec<_>, Vec<_>) = parameters(info).partition(|field| info.rare_fields.contains(&field.name));
+    let example = (!info.example.is_empty()).then_some(KindBlock::Example(info.example));
+    let mut sections = vec![
+        section("Example", example.into_iter().collect()),
+        section(if rare.is_empty() { "Parameters" } else { "Common parameters" }, table(common)),
+        section("Rare parameters", table(rare)),
+    ];
+    let mut current = section("How it works", Vec::new());
+    for text in notes(info) {
+        match heading(text) {
+            Some(heading) => sections.push(std::mem::replace(&mut current, section(heading, Vec::new()))),
+            None => current.blocks.push(KindBlock::Paragraph(text)),
+        }
+    }
+    sections.extend([
+        current,
+        section(WATCHES_HEADING, paragraphs(info.watches).map(KindBlock::Paragraph).collect()),
+        section(UNDO_HEADING, undo(info).map(KindBlock::Paragraph).collect()),
+    ]);
+    sections.retain(|section| !section.blocks.is_empty());
+    sections
+}
+
+/// The keys that resources of all kinds have.
+pub fn common_keys() -> Vec<KeyDoc> {
+    let keys = format::RESOURCE_KEY_DOCS.into_iter().chain(authoring::RESOURCE_KEY_DOCS);
+    keys.filter(|key| key.name != TEMPLATE.name).collect()
+}
+
+fn parameters(info: &KindInfo) -> impl Iterator<Item = &'static ParamInfo> {
+    let is_file = info.traits.subject == Subject::File;
+    let template_after = move |field: &ParamInfo| (is_file && field.name == "content").then_some(&TEMPLATE);
+    info.fields.iter().flat_map(move |field| std::iter::once(field).chain(template_after(field)))
+}
+
+fn paragraphs(text: &'static str) -> impl Iterator<Item = &'static str> {
+    text.split("\n\n").map(str::trim).filter(|text| !text.is_empty())
+}
+
+fn heading(paragraph: &str) -> Option<&str> {
+    paragraph.strip_prefix("## ").filter(|heading| !heading.contains('\n'))
+}
+
+fn notes(info: &KindInfo) -> impl Iterator<Item = &'static str> {
+    let mut notes = paragraphs(info.notes);
+    notes.next().into_iter().chain(info.traits.is_merged.then_some(MERGED)).chain(notes)
+}
+
+fn undo(info: &KindInfo) -> impl Iterator<Item = &'static str> {
+    let rule = match info.traits.is_reversible {
+        true => info.undo.is_empty().then_some("A deploy that goes back undoes the changes of this kind."),
+        false => Some("A deploy that goes back does not undo the changes of this kind."),
+    };
+    rule.into_iter().chain(paragraphs(info.undo))
+}
+
 /// The text about a kind.
 pub(super) fn text(info: &KindInfo, width: usize) -> String {
-    let mut out = paragraph(&format!("{}: {}", info.name, info.summary), width);
-    for notes in info.notes.split("\n\n") {
-        out.push('\n');
-        out += &paragraph(notes, width);
-    }
-    if !info.fields.is_empty() {
-        out += "\nParameters:\n";
-        for field in info.fields {
-            out += &parameter(field, width);
+    let indented = |line: &str| format!("  {line}").trim_end().to_owned() + "\n";
+    let block = |block: &KindBlock| -> String {
+        match block {
+            KindBlock::Example(graph) => graph.lines().map(indented).collect(),
+            KindBlock::Parameters(fields) => fields.iter().map(|field| parameter(field, width)).collect(),
+            KindBlock::Paragraph(text) => paragraph(text, width.saturating_sub(2)).lines().map(indented).collect(),
         }
+    };
+    let mut parts = vec![paragraph(&format!("{}: {}", info.name, info.summary), width)];
+    for KindSection { heading, blocks } in sections(info) {
+        parts.push(format!("{heading}:\n{}", blocks.iter().map(block).collect::<Vec<_>>().join("\n")));
     }
-    out.push('\n');
-    out += &paragraph(COMMON, width);
-    if !info.example.is_empty() {
-        out += "\nExample:\n";
-        for line in info.example.lines() {
-            out += format!("  {line}").trim_end();
-            out.push('\n');
-        }
-    }
-    out
+    let keys: Vec<_> = common_keys().iter().map(|key| key.name).collect();
+    parts.push(paragraph(&format!("Every resource also has: {} (mgmt explain graph).", keys.join(", ")), width));
+    parts.join("\n")
 }
 
 fn parameter(field: &ParamInfo, width: usize) -> String {
@@ -93,7 +176,10 @@ const fn type_name(param_type: ParamType) -> &'static str {
 pub(super) struct KindRecord {
     name: &'static str,
     summary: &'static str,
+    /// All paragraphs, also those of `watches` and `undo`.
     notes: Vec<String>,
+    watches: Vec<String>,
+    undo: Vec<String>,
     parameters: Vec<Parameter>,
     example: &'static str,
 }
@@ -106,27 +192,33 @@ struct Parameter {
     choices: Option<&'static [&'static str]>,
     default: Option<&'static str>,
     doc: &'static str,
+    rare: bool,
 }
 
 impl KindRecord {
     pub(super) fn of(info: &KindInfo) -> Self {
+        let line = |paragraph| print::wrap(paragraph, usize::MAX).concat();
+        let notes = notes(info).filter(|text| heading(text).is_none());
         Self {
             name: info.name,
             summary: info.summary,
-            notes: info.notes.split("\n\n").map(|paragraph| print::wrap(paragraph, usize::MAX).concat()).collect(),
-            parameters: info.fields.iter().map(Parameter::of).collect(),
+            notes: notes.chain(paragraphs(info.watches)).chain(undo(info)).map(line).collect(),
+            watches: paragraphs(info.watches).map(line).collect(),
+            undo: undo(info).map(line).collect(),
+            parameters: parameters(info).map(|field| Parameter::of(field, info)).collect(),
             example: info.example,
         }
     }
 }
 
 impl Parameter {
-    fn of(field: &ParamInfo) -> Self {
+    fn of(field: &ParamInfo, info: &KindInfo) -> Self {
         let choices = match field.param_type {
             ParamType::Choice(words) => Some(words),
             _ => None,
         };
         let default = Some(field.default).filter(|default| !default.is_empty());
-        Self { name: field.name, shape: type_name(field.param_type), choices, default, doc: field.doc }
+        let rare = info.rare_fields.contains(&field.name);
+        Self { name: field.name, shape: type_name(field.param_type), choices, default, doc: field.doc, rare }
     }
 }

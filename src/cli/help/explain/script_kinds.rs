@@ -15,7 +15,13 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
     ],
     keys: &[
         key_doc("protocol", "", "Required, and always 1."),
-        key_doc("summary", "", "One line for `mgmt explain`, which also shows the texts of `notes` and `example`."),
+        key_doc("summary", "", "One line for `mgmt explain`, which also shows the graph in `example`."),
+        key_doc(
+            "notes",
+            "",
+            "Paragraphs for `mgmt explain`. Those after `## What is watched` or `## What can be undone` go into these \
+             sections.",
+        ),
         key_doc(
             "parameters.P.type",
             "text",

@@ -80,24 +80,32 @@ fn a_kind_is_explained_from_its_table() {
         expect![[r#"
             noop: does nothing; gives edges a common point
 
-            Changes nothing and is always in the desired state. Use it
-            to order groups of resources: let many resources come before
-            one noop, and others after it. Nothing is watched. A refresh
-            does nothing, unless `pass` is set.
+            Example:
+              resources:
+                noop:
+                - name: all-users-exist
+                  comment: all users exist from here on
 
             Parameters:
               comment         Text. A note for readers of the file.
               pass            Boolean; default: false. Pass a refresh on
                               to the resources that this one notifies.
 
-            Every resource also has: name, meta, after, order_after,
-            notify, hosts, sensitive (mgmt explain graph).
+            How it works:
+              Changes nothing and is always in the desired state. Use it
+              to order groups of resources: let many resources come
+              before one noop, and others after it.
 
-            Example:
-              resources:
-                noop:
-                - name: all-users-exist
-                  comment: all users exist from here on
+            What is watched:
+              Nothing is watched. A refresh does nothing, unless `pass`
+              is set.
+
+            What can be undone:
+              The resource changes nothing, so there is nothing to undo.
+
+            Every resource also has: name, names, meta, after,
+            order_after, notify, hosts, sensitive, for, when (mgmt
+            explain graph).
         "#]],
     );
 }
@@ -114,7 +122,15 @@ fn a_kind_is_printed_as_json() {
                 "name": "noop",
                 "summary": "does nothing; gives edges a common point",
                 "notes": [
-                  "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it. Nothing is watched. A refresh does nothing, unless `pass` is set."
+                  "Changes nothing and is always in the desired state. Use it to order groups of resources: let many resources come before one noop, and others after it.",
+                  "Nothing is watched. A refresh does nothing, unless `pass` is set.",
+                  "The resource changes nothing, so there is nothing to undo."
+                ],
+                "watches": [
+                  "Nothing is watched. A refresh does nothing, unless `pass` is set."
+                ],
+                "undo": [
+                  "The resource changes nothing, so there is nothing to undo."
                 ],
                 "parameters": [
                   {
@@ -122,14 +138,16 @@ fn a_kind_is_printed_as_json() {
                     "shape": "text",
                     "choices": null,
                     "default": null,
-                    "doc": "A note for readers of the file."
+                    "doc": "A note for readers of the file.",
+                    "rare": false
                   },
                   {
                     "name": "pass",
                     "shape": "bool",
                     "choices": null,
                     "default": "false",
-                    "doc": "Pass a refresh on to the resources that this one notifies."
+                    "doc": "Pass a refresh on to the resources that this one notifies.",
+                    "rare": false
                   }
                 ],
                 "example": "resources:\n  noop:\n  - name: all-users-exist\n    comment: all users exist from here on\n"
@@ -153,8 +171,9 @@ fn texts_are_wrapped_to_the_width() {
             explain(&args, KINDS, width, &mut out).expect("the topic exists");
             let text = String::from_utf8(out).expect("texts are text");
             // Examples are not wrapped.
-            let prose = text.split("\nExample:").next().unwrap_or_default();
-            let long: Vec<_> = prose.lines().filter(|line| line.chars().count() > width).collect();
+            let (before, rest) = text.split_once("\nExample:").unwrap_or((&text, ""));
+            let after = rest.lines().skip_while(|line| line.is_empty() || line.starts_with(' '));
+            let long: Vec<_> = before.lines().chain(after).filter(|line| line.chars().count() > width).collect();
             assert!(long.is_empty(), "{topic}: {long:?}");
         }
     }

@@ -68,8 +68,8 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
     key_doc(
         "window",
         "always",
-        "Local times at which it is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. At other \
-         times it counts as right. A refresh waits for the next window, unless mgmt ends before.",
+        "Local times at which the resource is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. \
+         At other times it counts as right. A refresh waits for the next window, unless mgmt ends before.",
     ),
     key_doc(
         "period",
@@ -80,13 +80,14 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
     key_doc(
         "pass_refresh",
         "false",
-        "Hand each refresh on over its own `notify` edges, also if it changes nothing, as when a guard holds a command \
-         back.",
+        "Hand each refresh on over its own `notify` edges, also if it changes nothing, as when a guard prevents a \
+         command.",
     ),
     key_doc(
         "removals",
         "20 in the service",
-        "Hold a purge or package change that removes more unnamed things. .inf: no limit.",
+        "The most files or packages that a purge or a package change may remove without the graph naming them. A \
+         larger removal is held until you accept it. `.inf`: no limit.",
     ),
 ];
 

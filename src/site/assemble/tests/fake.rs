@@ -3,27 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource};
+use mgmt_host::HostServices;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations,
 };
 use mgmt_resources::kinds::flow::noop;
-use mgmt_resources::system::paths::normalize_path;
-use mgmt_resources::system::watches::FileWatches;
-use mgmt_resources::{HostServices, KindInfo};
-
-/// One inotify instance for all tests, because a user may have only 128, and the kernel closes them late.
-fn watches() -> FileWatches {
-    static WATCHES: OnceLock<FileWatches> = OnceLock::new();
-    WATCHES.get_or_init(|| FileWatches::start().expect("the tests need an inotify instance")).clone()
-}
 
 /// This machine as a host.
 pub(in crate::assemble) fn host() -> Arc<HostServices> {
-    Arc::new(HostServices::with(watches()))
+    Arc::new(HostServices::for_tests())
 }
 
 pub(super) static KINDS: &[&KindInfo] = &[&noop::INFO, &FILE, &EXEC, &USER];
@@ -68,6 +62,8 @@ static FILE: KindInfo = KindInfo {
     traits: mgmt_resources::kinds::file::INFO.traits,
     summary: "",
     notes: "",
+    watches: "",
+    undo: "",
     example: "",
     fields: &[
         field("path", ParamType::Path),
@@ -81,6 +77,7 @@ static FILE: KindInfo = KindInfo {
         field("recurse", ParamType::Bool),
         field("purge", ParamType::Bool),
     ],
+    rare_fields: &[],
     build: file,
 };
 
@@ -89,6 +86,8 @@ static EXEC: KindInfo = KindInfo {
     traits: mgmt_resources::kinds::exec::build::INFO.traits,
     summary: "",
     notes: "",
+    watches: "",
+    undo: "",
     example: "",
     fields: &[
         field("cmd", ParamType::Text),
@@ -99,6 +98,7 @@ static EXEC: KindInfo = KindInfo {
         field("state", ParamType::Ignored),
         field("pollint", ParamType::Ignored),
     ],
+    rare_fields: &[],
     build: exec,
 };
 
@@ -107,8 +107,11 @@ static USER: KindInfo = KindInfo {
     traits: mgmt_resources::kinds::user::INFO.traits,
     summary: "",
     notes: "",
+    watches: "",
+    undo: "",
     example: "",
     fields: &[],
+    rare_fields: &[],
     build: user,
 };
 

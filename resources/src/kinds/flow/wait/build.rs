@@ -4,14 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
+
 use super::condition::Condition;
 use super::{SharedReadiness, WaitResource};
-use crate::host::HostRef;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::download::probe::HttpProbe;
-use crate::system::paths::normalize_path;
 use crate::traits::{Identity, KindTraits, MadePaths, Sharing};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,16 +35,19 @@ pub(crate) static INFO: KindInfo = KindInfo {
 Give one of `port`, `url`, `path` and `command`. The resources after it run once the condition holds. Until then it is
 tested at least once a second, and after `timeout` the resource fails. It never counts as a change.
 
-In an agent it is a health check: the condition is tested again every `interval`, and whenever a resource directly before
-it has changed. If it no longer holds, `mgmt status` shows the resource as waiting, and after `timeout` as failed. It
-recovers by itself. A deploy tests all conditions at the start and the end of its soak, and goes back if one fails.
-
 A plan tests the condition once, as it runs a guard, so a command must change nothing. If the condition does not hold,
 the answer is `unknown`; the resources after it are planned all the same. `--noop` does not wait either.
 
-A URL is requested with GET and without a proxy. Redirects are not followed. Its password and query appear in no message.
+A URL is requested with GET and without a proxy. Redirects are not followed. Its password and query appear in no
+message.",
+    watches: "\
+In an agent, the resource is a health check: the condition is tested again every `interval`, and whenever a resource
+directly before it has changed. If it no longer holds, `mgmt status` shows the resource as waiting, and after
+`timeout` as failed. It recovers by itself. A deploy tests all conditions at the start and the end of its soak, and
+goes back if a condition fails.
 
 A refresh is passed on over its own notify edges, once the condition holds.",
+    undo: "The resource changes nothing, so there is nothing to undo.",
     example: "\
 resources:
   svc:
@@ -65,10 +69,16 @@ resources:
         field("path", ParamType::Path, "", "A path that has to exist, such as a socket. Symbolic links are followed."),
         field("command", ParamType::Text, "", "A line for `sh` that has to exit with 0, such as `pg_isready`."),
         field("user", ParamType::Text, "the user of mgmt", "With `command`: the user that it runs as."),
-        field("timeout", ParamType::Seconds, "60", "The seconds after which a failed test is final. With 0, the first test decides."),
+        field(
+            "timeout",
+            ParamType::Seconds,
+            "60",
+            "The seconds after which a failed test is final. With 0, the first test decides.",
+        ),
         field("attempt_timeout", ParamType::Seconds, "10", "The time limit for one test, in seconds."),
         field("interval", ParamType::Seconds, "10", "The seconds between the health checks of an agent. 0: none."),
     ],
+    rare_fields: &["status", "verify", "attempt_timeout", "interval"],
     build,
 };
 

@@ -3,12 +3,12 @@
 //!
 //! The next version is this program with one more level. This test program runs it: see [`hosts_of_both_versions_join`].
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use mgmt::cli;
 use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
+use mgmt_store::model::limits::LEVEL_RANGES;
 use mgmt_store::model::record::FeatureLevels;
 use mgmt_testkit::clients;
 use mgmt_testkit::grpc::GrpcError;
@@ -20,6 +20,7 @@ use rustix::process::Signal;
 
 use crate::etcd::endpoint::{self, UNAVAILABLE, when_available};
 use crate::tools::network::NETWORK_NEEDS;
+use crate::tools::releases::{EarlierRelease, LAST_RELEASE, RELEASE_1, RELEASE_2};
 use crate::tools::requirements::{self, Requirement};
 use crate::tools::slots::MEDIUM;
 use crate::tools::test_mesh::{TestMesh, check_outcome, expect_success, lab_recipe};
@@ -31,8 +32,6 @@ const OUTDATED_EXIT_CODE: i32 = 76;
 const NEXT_VERSION_VARIABLE: &str = "LAB_IS_NEXT_VERSION";
 const OLD: u32 = SUPPORTED_LEVELS.max;
 const NEXT: u32 = OLD + 1;
-/// The highest level of the last release.
-const LAST_RELEASE_LEVEL: u32 = 4;
 /// The time from the last upgrade to the rise of the level, with the real timers.
 const RISE_DELAY: Duration = Duration::from_millis(mgmt_store::state::feature_level::LEVEL_STABLE_MS);
 
@@ -208,17 +207,9 @@ fn hosts_of_both_versions_join() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The program of an earlier release, whose path is in this variable.
-pub(crate) fn old_release(variable: &str, commit: &str) -> String {
-    let path = std::env::var(variable).ok().filter(|path| Path::new(path).is_file());
-    path.unwrap_or_else(|| {
-        panic!("this test needs the program of {commit}: export {variable}=$(.ci/old-release {commit})")
-    })
-}
-
 /// Turns a recipe into one whose agent is the first release.
 fn first_release() -> impl Fn(HostRecipe) -> HostRecipe {
-    let program = old_release("MGMT_FIRST_RELEASE", "fb10ff7");
+    let program = RELEASE_1.program();
     let words = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(str::to_owned);
     move |recipe| HostRecipe { replacement_program: words.to_vec(), ..recipe }
 }
@@ -265,9 +256,19 @@ fn deploy(field: &TestMesh, anna: &SiteOperator, version: usize) {
     }
 }
 
+/// Restarts a host, and checks that it repairs the deployed file from what the other program has stored.
+fn restart_and_repair(field: &mut TestMesh, host: &str, to: impl Fn(HostRecipe) -> HostRecipe) {
+    restart_with_version(field, host, to);
+    let file = format!("deployed-{host}");
+    let deployed = field.scratch.read(&file);
+    field.scratch.write(&file, "damaged");
+    field.peers.get(host).process().wait_until("it repairs its file", || field.scratch.read(&file) == deployed);
+    field.peers.wait_until_formed(3, 2);
+}
+
 /// Checks that the etcd API of these hosts names the upgrade that it waits for.
-fn expect_no_etcd_api(field: &TestMesh, hosts: &[usize]) {
-    let words = format!("the mesh has {LAST_RELEASE_LEVEL}: upgrade mgmt on all hosts");
+fn expect_no_etcd_api(field: &TestMesh, hosts: &[usize], level: u32) {
+    let words = format!("the mesh has {level}: upgrade mgmt on all hosts");
     for host in hosts {
         let refused = |result: Result<(), GrpcError>| match result.expect_err("an old host remains") {
             GrpcError::Status(UNAVAILABLE, text) if text.contains(&words) => Ok(()),
@@ -281,7 +282,7 @@ fn expect_no_etcd_api(field: &TestMesh, hosts: &[usize]) {
     }
 }
 
-/// Checks that the etcd API of each host has the key that the last release wrote, and writes for the others.
+/// Checks that the etcd API of each host has the key that the earlier release wrote, and writes for the others.
 fn expect_etcd_api(field: &TestMesh) {
     let get = |host, key| when_available(field.network(), host, |api| api.get(key)).kvs;
     for host in 1..=5 {
@@ -295,11 +296,24 @@ fn expect_etcd_api(field: &TestMesh) {
 #[test]
 fn the_last_release_is_upgraded_under_load_between_deploys() {
     needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
-    let program = old_release("MGMT_LAST_RELEASE", "3a043d3b");
-    let (mut field, mut anna) = site_of_release(&program);
-    let originals = field.recipes();
-    let last = |recipe: HostRecipe| originals.iter().find(|original| original.host == recipe.host).unwrap().clone();
-    let current = |recipe| old(recipe).with_args(&["--etcd-listen", endpoint::ADDRESS]);
+    upgrade_between_deploys(&LAST_RELEASE);
+}
+
+#[test]
+#[ignore = "long: .ci/release earlier-releases"]
+fn the_second_release_is_upgraded_under_load_between_deploys() {
+    needs!(MEDIUM.long(), NETWORK_NEEDS, &[Requirement::Program("ssh-keygen", "openssh-client")]);
+    upgrade_between_deploys(&RELEASE_2);
+}
+
+fn upgrade_between_deploys(release: &EarlierRelease) {
+    let (mut field, mut anna) = site_of_release(&release.program());
+    wait_for_level(&mut field, release.level);
+    let (originals, has_etcd_api) = (field.recipes(), release.level >= LEVEL_RANGES);
+    let original = |recipe: HostRecipe| originals.iter().find(|it| it.host == recipe.host).unwrap().clone();
+    let with_etcd_api = |recipe| original(recipe).with_args(&["--etcd-listen", endpoint::ADDRESS]);
+    let earlier = |recipe| if has_etcd_api { with_etcd_api(recipe) } else { original(recipe) };
+    let current = |recipe| old(with_etcd_api(recipe));
     expect_success(&originals[0].run_command(["kv", "put", "lab/old", "kept"]));
     deploy(&field, &anna, 1);
     let peers: Vec<_> = field.recipes().into_iter().map(old).collect();
@@ -307,13 +321,7 @@ fn the_last_release_is_upgraded_under_load_between_deploys() {
     let before: Vec<_> = peers.iter().map(identity).collect();
     let outcome = clients::run(&peers, background_load(4), |progress| {
         let restart = |field: &mut TestMesh, host: &str, to: &dyn Fn(HostRecipe) -> HostRecipe| {
-            restart_with_version(field, host, to);
-            // The host repairs the deployed file from what the other program has stored.
-            let file = format!("deployed-{host}");
-            let deployed = field.scratch.read(&file);
-            field.scratch.write(&file, "damaged");
-            field.peers.get(host).process().wait_until("it repairs its file", || field.scratch.read(&file) == deployed);
-            field.peers.wait_until_formed(3, 2);
+            restart_and_repair(field, host, to);
             assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());
         };
         // An old leader with new hosts, then a new leader with old hosts.
@@ -325,33 +333,43 @@ fn the_last_release_is_upgraded_under_load_between_deploys() {
         wait_until("the new program leads", || admin.run_command(["cluster", "transfer", follower]).code == 0);
         deploy(&field, &anna, 2);
         // The old program reads what the new one has stored.
-        restart(&mut field, "p4", &last);
-        restart(&mut field, follower, &last);
+        restart(&mut field, "p4", &earlier);
+        restart(&mut field, follower, &earlier);
         for host in ["p1", "p5", "p2", "p3"] {
             restart(&mut field, host, &current);
         }
         // One attached host holds the level back.
         delay_for(2 * RISE_DELAY / *TIMER_DIVISOR);
-        expect_no_etcd_api(&field, &[1, 2, 3, 5]);
+        wait_for_level(&mut field, release.level);
+        if has_etcd_api {
+            expect_etcd_api(&field);
+        } else {
+            expect_no_etcd_api(&field, &[1, 2, 3, 5], release.level);
+        }
         restart(&mut field, "p4", &current);
         wait_for_level(&mut field, OLD);
         expect_etcd_api(&field);
         progress.stop();
     });
-    check_outcome("from the last release", &outcome);
+    check_outcome(&format!("from the release '{}'", release.name), &outcome);
     anna.via = old(anna.via);
     deploy(&field, &anna, 3);
     wait_until("the agents are attached", || attached(&peers) == ["p4", "p5"]);
     assert_eq!(peers.iter().map(identity).collect::<Vec<_>>(), before);
-    let words = format!("the mesh uses feature level {OLD}, but this mgmt supports 0 to {LAST_RELEASE_LEVEL}");
+    let words = format!("the mesh uses feature level {OLD}, but this mgmt supports 0 to {}", release.level);
     for (host, before) in [("p3", &before[2]), ("p4", &before[3])] {
-        restart_with_version(&mut field, host, last);
-        expect_outdated_exit(&mut field, host, before, &words);
+        // The way back is open unless the level has risen.
+        if release.level == OLD {
+            restart_and_repair(&mut field, host, earlier);
+        } else {
+            restart_with_version(&mut field, host, earlier);
+            expect_outdated_exit(&mut field, host, before, &words);
+        }
     }
 }
 
 #[test]
-#[ignore = "long: .ci/release first-release"]
+#[ignore = "long: .ci/release earlier-releases"]
 fn the_first_release_has_its_agents_attached_after_the_upgrade() {
     needs!(MEDIUM);
     let first = first_release();
@@ -396,7 +414,7 @@ fn the_first_release_has_its_agents_attached_after_the_upgrade() {
 }
 
 #[test]
-#[ignore = "long: .ci/release first-release"]
+#[ignore = "long: .ci/release earlier-releases"]
 fn the_first_release_is_upgraded_in_both_orders_under_load() {
     needs!(MEDIUM);
     let first = first_release();
@@ -409,14 +427,18 @@ fn the_first_release_is_upgraded_in_both_orders_under_load() {
         }
         field.peers.wait_until_formed(3, 0);
         field.allow_test_keys();
-        wait_for_level(&mut field, 1);
+        wait_for_level(&mut field, RELEASE_1.level);
         let (leader, peers) = (field.leader(), field.recipes());
         order.sort_by_key(|host| (*host == leader) != leader_first);
         let before: Vec<_> = peers.iter().map(identity).collect();
         let outcome = clients::run(&peers, background_load(16), |progress| {
             let [one, two, three] = order;
             for (host, upgrade) in [(one, true), (two, true), (one, false), (three, true), (one, true)] {
-                assert_eq!(level_of_all(&mut field), Some(1), "while one host has the first release");
+                assert_eq!(
+                    level_of_all(&mut field),
+                    Some(RELEASE_1.level.into()),
+                    "while one host has the first release"
+                );
                 restart_with_version(&mut field, host, |recipe| if upgrade { old(recipe) } else { first(recipe) });
                 field.peers.wait_until_formed(3, 0);
                 assert!(progress.wait_for_change(WAIT_MAX).is_some(), "after {host}\n{}", field.peers.describe());

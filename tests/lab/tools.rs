@@ -6,6 +6,7 @@ pub(crate) mod disk;
 pub(crate) mod network;
 pub(crate) mod one_host_site;
 pub(crate) mod packet_delay;
+pub(crate) mod releases;
 pub(crate) mod requirements;
 pub(crate) mod rogue_client;
 pub(crate) mod site_hosts;

@@ -16,11 +16,12 @@ use tokio::time::Instant;
 
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::resource::{ApplyContext, Cause, CheckContext, CheckResult};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::saved_state::SavedState;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_resources::kind::{BuildContext, ParamValue, Params};
 use mgmt_resources::kinds::exec::build::INFO;
-use mgmt_resources::system::saved_state::SavedState;
-use mgmt_resources::system::watches::FileWatches;
 
 const RUNS: usize = 1_000;
 const THREADS: usize = 2;
@@ -100,7 +101,7 @@ fn bare(piped: bool) {
 fn resource(cwd: Option<&str>) -> AnyResource {
     let host = Arc::new(HostServices {
         saved_state: SavedState::new(PathBuf::from("/nonexistent")),
-        ..HostServices::with(FileWatches::start().unwrap())
+        ..HostServices::new(Machine::of_process(), FileWatches::start().unwrap())
     });
     let mut params = Params::default();
     params.set("cmd", ParamValue::Text("true".to_owned()));

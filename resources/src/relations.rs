@@ -7,7 +7,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::system::lines::pattern::EditedLines;
+use mgmt_host::system::lines::pattern::EditedLines;
+
 use crate::traits::KindTraits;
 
 /// How a resource relates to the others of its graph. Automatic edges and conflicts are derived from this.

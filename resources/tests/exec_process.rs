@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{ApplyContext, Cause, CheckContext, CheckResult};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::bus::{Bus, BusAddress};
+use mgmt_host::system::reaper;
+use mgmt_host::system::saved_state::SavedState;
+use mgmt_host::system::system_info::SystemInfo;
+use mgmt_host::system::systemd::Systemd;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_resources::kind::{BuildContext, ParamValue, Params};
 use mgmt_resources::kinds::exec::build::INFO;
 use mgmt_resources::kinds::exec::identity;
-use mgmt_resources::system::accounts::Accounts;
-use mgmt_resources::system::bus::{Bus, BusAddress};
-use mgmt_resources::system::machine::SystemInfo;
-use mgmt_resources::system::reaper;
-use mgmt_resources::system::saved_state::SavedState;
-use mgmt_resources::system::systemd::Systemd;
-use mgmt_resources::system::watches::FileWatches;
 use mgmt_testkit::wait::WAIT_MAX;
 use rustix::process::{Pid, Signal, Uid, geteuid, kill_process};
 
@@ -65,7 +66,7 @@ fn exec_with(directory: &Path, set: &[(&'static str, &str)], more: impl FnOnce(&
     let host = Arc::new(HostServices {
         saved_state: SavedState::new(directory.join("memory")),
         systemd,
-        ..HostServices::with(watches)
+        ..HostServices::new(Machine::empty(), watches)
     });
     let mut params = Params::default();
     more(&mut params);

@@ -39,10 +39,10 @@ use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_engine::{Clock, Graph};
+use mgmt_host::HostServices;
 use mgmt_mesh::control::api::{MeshControl, MeshStartRequest};
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::state::{Mesh, MeshExit};
-use mgmt_resources::HostServices;
 use mgmt_site::assemble::GraphExchange;
 use mgmt_site::assemble::GraphSite;
 

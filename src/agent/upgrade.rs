@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::Severity;
-use mgmt_resources::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
 
 use crate::service::index::IndexRules;

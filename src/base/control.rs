@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
-use mgmt_resources::system::files::ignore_missing;
+use mgmt_host::system::files::ignore_missing;
 
 use crate::control::event_lines::EventLine;
 use crate::event_log::{EventHistory, EventRecord};

@@ -6,7 +6,7 @@ use mgmt_consensus::{ClusterId, PeerId};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use mgmt_resources::system::hex::{hex, unhex};
+pub use mgmt_host::system::hex::{hex, unhex};
 
 /// A fixed number of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args as ArgGroup;
+use mgmt_host::Machine;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -91,7 +92,7 @@ pub fn default_prefix() -> Option<PathBuf> {
         return directories.to_string_lossy().split(':').next().map(PathBuf::from);
     }
     if rustix::process::geteuid().is_root() {
-        return Some(PathBuf::from("/var/lib/mgmt"));
+        return Some(Machine::of_process().path("/var/lib/mgmt"));
     }
     directory_variable("XDG_STATE_HOME")
         .or_else(|| Some(directory_variable("HOME")?.join(".local/state")))

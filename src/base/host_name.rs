@@ -4,7 +4,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::system::files::{Durability, replace_file};
 
 use crate::failure::{Exit, Failure};
 

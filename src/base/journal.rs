@@ -2,6 +2,8 @@
 
 use std::os::fd::AsFd;
 
+use mgmt_host::Machine;
+
 /// The priority of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
@@ -47,9 +49,9 @@ pub fn send_to_journal(priority: Priority, fields: &[(&str, &str)]) -> std::io::
     let mut entry = Vec::new();
     let common = [("PRIORITY", priority.prefix().trim_matches(['<', '>'])), ("SYSLOG_IDENTIFIER", "mgmt")];
     for (key, value) in common.iter().chain(fields).filter(|(_, value)| !value.is_empty()) {
-        mgmt_resources::kinds::flow::msg::push_journal_field(&mut entry, key, value);
+        mgmt_host::system::systemd::journal::push_field(&mut entry, key, value);
     }
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(std::time::Duration::from_secs(1)))?;
-    socket.send_to(&entry, "/run/systemd/journal/socket").map(drop)
+    socket.send_to(&entry, Machine::of_process().path("/run/systemd/journal/socket")).map(drop)
 }

@@ -2,8 +2,6 @@
 //!
 //! Messages of one shape share a type. A `oneof` is written as separate fields, which has the same encoding.
 
-#![expect(missing_docs, reason = "the fields are those of etcd's API")]
-
 use bytes::Bytes;
 use serde_json::Value;
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
-use mgmt_resources::HostServices;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;

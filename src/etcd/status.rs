@@ -10,7 +10,6 @@ use mgmt_store::{CommandError, StoreCallError};
 
 /// The codes of gRPC that this API uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "gRPC defines them")]
 pub enum Code {
     InvalidArgument = 3,
     DeadlineExceeded = 4,

@@ -10,9 +10,7 @@ use std::path::{Path, PathBuf};
 use mgmt_base::failure::Failure;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::replica::stored_state::find_newer_file;
-use mgmt_resources::system::files::{
-    Durability, create_private_directory, ignore_missing, replace_file, sync_directory,
-};
+use mgmt_host::system::files::{Durability, create_private_directory, ignore_missing, replace_file, sync_directory};
 
 /// Size limit of a file: enough for the address book of a mesh of ten thousand hosts.
 const BYTES_MAX: u64 = 8 << 20;

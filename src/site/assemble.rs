@@ -30,8 +30,9 @@ use std::sync::Arc;
 
 use mgmt_engine::graph::meta::Semaphore;
 use mgmt_engine::graph::{Edge, Graph, Vertex};
+use mgmt_host::HostServices;
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::{HostServices, KindInfo};
 
 pub use crate::assemble::options::AssembleOptions;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity, SourceLocation};

@@ -12,7 +12,6 @@ pub const DEPLOY_KEYS: [&str; 9] = ["site", "first", "soak", "limit", "failures"
 
 /// What an author has set. `mgmt explain deploy` describes the fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are the keys")]
 pub struct DeploySettings {
     pub site: Option<String>,
     pub first: Option<String>,

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use mgmt_resources::system::machine::{HostRoot, SystemInfo};
+use mgmt_host::system::system_info::{HostRoot, SystemInfo};
 
 /// Facts about this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use mgmt_engine::Id;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_resources::kind::BuiltResource;
 
 pub use crate::puppet::catalog::exports::{collectable, fingerprint};

@@ -1,7 +1,7 @@
 //! What the entries of `hosts` mean in files without `graph:`.
 
 use mgmt_base::host_name::normalize_hostname;
-use mgmt_resources::system::paths::glob;
+use mgmt_host::system::paths::glob;
 
 /// A name with `*` and `?`, or `LABEL=VALUE` with such a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

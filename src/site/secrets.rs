@@ -17,7 +17,7 @@ use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, Recipient}
 use age_core::format::{FileKey, Stanza};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use mgmt_resources::system::paths::RealPaths;
+use mgmt_host::system::paths::RealPaths;
 use sha2::{Digest as _, Sha256};
 
 use crate::document::{self, YamlNode, YamlValue};

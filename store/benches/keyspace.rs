@@ -2,13 +2,7 @@
 //!
 //! `cargo bench -p mgmt-store --bench keyspace [-- quick]`
 
-#![allow(
-    missing_docs,
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    clippy::unwrap_used,
-    reason = "a bench measures and prints"
-)]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench measures and prints")]
 
 use std::collections::BTreeMap;
 use std::hint::black_box;

@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p mgmt-store --bench watch`
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 
 use std::cell::Cell;
 use std::rc::Rc;

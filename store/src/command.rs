@@ -83,7 +83,6 @@ pub struct IdempotencyKey {
 
 /// What a request does.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are what their commands need; the types say which")]
 pub enum CommandBody {
     /// Writes a key of `k/` or `m/`.
     Put { key: Key, value: ValueBytes, lease: Option<LeaseId> },
@@ -281,7 +280,6 @@ pub enum Test {
 
 /// One change of a transaction. Changes are applied in their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "as in `CommandBody`")]
 pub enum TxnOp {
     /// As [`CommandBody::Put`].
     Put { key: Key, value: ValueBytes, lease: Option<LeaseId> },

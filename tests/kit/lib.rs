@@ -2,7 +2,6 @@
 //!
 //! This crate knows the program only from the outside, and depends on none of its crates.
 
-#![allow(missing_docs, reason = "only tests use this crate, and a comment that repeats a name does not help them")]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 #![allow(clippy::disallowed_methods, reason = "real processes use the real clock")]
 
@@ -12,6 +11,7 @@ pub mod grpc;
 pub mod host_process;
 pub mod kv_pipe;
 pub mod linearizability;
+pub mod mount;
 pub mod proc_folder;
 pub mod process;
 pub mod random;

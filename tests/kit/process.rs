@@ -8,6 +8,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
@@ -29,13 +30,32 @@ const COMMAND_TIME_MAX: Duration = Duration::from_secs(300);
 /// Lines of a log that are shown when something fails.
 const LOG_TAIL_LINES: usize = 40;
 
-/// A command without input, and with no environment but `PATH`.
+/// The variable that hands the program its machine: package locks, fstab, systemd, and the mgmt service.
+pub const MACHINE_ROOT: &str = "MGMT_TEST_MACHINE_ROOT";
+/// A machine without any of that, and a user without settings. Without `HOME`, programs ask the account files.
+const EMPTY_MACHINE: [(&str, &str); 3] = [
+    (MACHINE_ROOT, "/nonexistent/mgmt-test-machine"),
+    ("HOME", "/nonexistent/mgmt-test-home"),
+    ("GIT_CONFIG_NOSYSTEM", "1"),
+];
+
+static USES_REAL_MACHINE: AtomicBool = AtomicBool::new(false);
+
+/// Lets all later commands of this process see the real machine. Only the lab and the benches call this.
+pub fn use_real_machine() {
+    USES_REAL_MACHINE.store(true, Ordering::Relaxed);
+}
+
+/// A command without input, on an empty machine. It inherits no variable but `PATH`.
 ///
 /// `words` is the program, or a launcher (`ip netns exec NAME`, `strace …`) followed by the program.
 pub fn clean_command<S: AsRef<OsStr>>(words: impl IntoIterator<Item = S>) -> Command {
     let mut words = words.into_iter();
     let mut command = Command::new(words.next().expect("the program at least"));
     command.args(words).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).stdin(Stdio::null());
+    if !USES_REAL_MACHINE.load(Ordering::Relaxed) {
+        command.envs(EMPTY_MACHINE);
+    }
     command
 }
 
@@ -252,7 +272,7 @@ impl Drop for TestProcess {
     }
 }
 
-pub(crate) fn last_lines(log: &str) -> String {
+pub fn last_lines(log: &str) -> String {
     let lines: Vec<_> = log.lines().collect();
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }

@@ -17,7 +17,7 @@ const MOTD: &str = "resources: {file: [{path: /etc/motd, content: hello}]}";
 /// A directory with the releases `1` and `2`.
 pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
     let directory = format!("{}/packages", env!("CARGO_TARGET_TMPDIR"));
-    mgmt_resources::system::files::ignore_missing(std::fs::remove_dir_all(&directory)).unwrap();
+    mgmt_host::system::files::ignore_missing(std::fs::remove_dir_all(&directory)).unwrap();
     for release in ["1", "2"] {
         build_packages(release, &format!("{directory}/{release}"));
     }

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use mgmt_engine::resource::{Signal, SignalReceiver, StopSignal, Urgency, VertexTicket};
-use mgmt_resources::system::bus::{Bus, BusAddress};
-use mgmt_resources::system::systemd::{
+use mgmt_host::system::bus::{Bus, BusAddress};
+use mgmt_host::system::systemd::{
     ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, UnitProperty,
 };
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_testkit::wait;
 
 use crate::services::{HANGING_UNIT, IDLE_UNIT};

@@ -16,7 +16,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[path = "../fuzz/seeds.rs"]
 mod seeds;
 #[path = "../fuzz/targets.rs"]
-#[allow(dead_code, missing_docs, unreachable_pub, reason = "libFuzzer uses the rest")]
+#[allow(dead_code, unreachable_pub, reason = "libFuzzer uses the rest")]
 mod targets;
 
 use targets::{TARGETS, Target};

@@ -11,6 +11,7 @@
 
 mod authoring;
 mod batch_mesh;
+mod bench_processes;
 mod bench_verdicts;
 mod cli;
 mod crowded_files;
@@ -24,6 +25,7 @@ mod invalid_graphs;
 mod kind_parameters;
 mod kv_resources;
 mod locks;
+mod machine;
 mod manual;
 mod mesh_commands;
 mod mesh_forming;

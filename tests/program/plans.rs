@@ -13,7 +13,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mgmt_agent::kinds::KINDS;
@@ -23,9 +23,8 @@ use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Config, Engine, Observer, PendingRefreshStore};
 use mgmt_engine::schedule::ScheduleOptions as EngineOptions;
 use mgmt_engine::{Graph, Id};
-use mgmt_resources::HostServices;
-use mgmt_resources::system::saved_state::SavedState;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
+use mgmt_host::system::saved_state::SavedState;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::process::{MGMT, ProgramOutput, clean_command};
@@ -165,15 +164,9 @@ fn first_usable_pair(seed: u64, root: &Path) -> HostAndGraph {
         .expect("most pairs are usable")
 }
 
-/// One instance for all tests. A user may have only 128 inotify instances, and a dropped one is freed later.
-fn watches() -> FileWatches {
-    static WATCHES: OnceLock<FileWatches> = OnceLock::new();
-    WATCHES.get_or_init(|| FileWatches::start().expect("an inotify instance is available")).clone()
-}
-
 fn assemble_pair(pair: &HostAndGraph, root: &Path) -> Option<Graph> {
     let host =
-        Arc::new(HostServices { saved_state: SavedState::new(root.join("memory")), ..HostServices::with(watches()) });
+        Arc::new(HostServices { saved_state: SavedState::new(root.join("memory")), ..HostServices::for_tests() });
     let options = AssembleOptions {
         file: "random".into(),
         directory: root.into(),

@@ -18,7 +18,7 @@ use modules::{Crate, Files, Import};
 use source::Source;
 
 /// The source folders of the program's crates. The first contains the next five.
-const CRATES: [&str; 10] = [
+const CRATES: [&str; 11] = [
     "src",
     "src/agent",
     "src/base",
@@ -27,6 +27,7 @@ const CRATES: [&str; 10] = [
     "src/site",
     "consensus/src",
     "engine/src",
+    "resources/host/src",
     "resources/src",
     "store/src",
 ];
@@ -37,16 +38,16 @@ const DOORS: &[(&str, &[&str])] = &[
     ("age", &["src/site/secrets"]),
     ("notify", &["src/agent/run/site_watch"]),
     ("petgraph", &["engine/src/graph"]),
-    ("inotify", &["resources/src/system/watches"]),
+    ("inotify", &["resources/host/src/system/watches"]),
     ("shlex", &["resources/src/kinds/common/check_command", "resources/src/kinds/exec"]),
     ("libc", &["resources/src/kinds/exec"]),
     (
         "zbus",
         &[
             "resources/src/kinds/hostname",
-            "resources/src/system/bus",
-            "resources/src/system/packages/packagekit",
-            "resources/src/system/systemd",
+            "resources/host/src/system/bus",
+            "resources/host/src/system/packages/packagekit",
+            "resources/host/src/system/systemd",
         ],
     ),
     ("saphyr_parser", &["src/site/document"]),
@@ -78,14 +79,18 @@ const DOORS: &[(&str, &[&str])] = &[
     ("ruzstd", &["resources/src/kinds/archive/format"]),
     (
         "regex",
-        &["src/site/jinja/filters", "resources/src/system/lines/pattern", "resources/src/system/selinux/file_contexts"],
+        &[
+            "src/site/jinja/filters",
+            "resources/host/src/system/lines/pattern",
+            "resources/host/src/system/selinux/file_contexts",
+        ],
     ),
     ("ureq", &["resources/src/kinds/download"]),
     (
         "sha2",
         &[
             "src/site/secrets",
-            "resources/src/system/checksum",
+            "resources/host/src/system/checksum",
             "src/cli/host/page",
             "src/base/diff",
             "src/agent/content_hash",
@@ -102,7 +107,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("tracing_subscriber", &["src/cli/logging"]),
     ("bincode", &["consensus/src/wire", "store/src/command"]),
     ("data_encoding", &["consensus/src/pki/token"]),
-    ("slab", &["resources/src/system/watches/trie"]),
+    ("slab", &["resources/host/src/system/watches/trie"]),
     ("sled", &["consensus/src/log_store/index"]),
     ("rcgen", &["consensus/src/pki", "resources/src/kinds/download/tests"]),
     ("x509_parser", &["consensus/src/pki"]),

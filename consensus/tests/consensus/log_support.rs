@@ -1,5 +1,5 @@
 //! Platforms without a network, and helpers for tests of the log.
-#![allow(dead_code, unreachable_pub, missing_docs, reason = "each test uses some of it")]
+#![allow(dead_code, unreachable_pub, reason = "each test uses some of it")]
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -26,14 +26,14 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Resource, ResourceWatch,
     Signal, StopSignal, Urgency,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::restore_point::PathChange;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp};
+use mgmt_host::system::files::fsync::SyncDirectory;
 
-use crate::host::HostRef;
 use crate::kinds::archive::target_dir::MARKER_FILE;
 use crate::kinds::file;
-use crate::safety::restore_point::PathChange;
-use crate::system::blocking::run_blocking;
-use crate::system::checksum::{Checksum, ChecksumCache, FileStamp};
-use crate::system::files::fsync::SyncDirectory;
 
 use format::read::ReadLimit;
 use member::MemberChecker;

@@ -19,18 +19,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::system::accounts::editing;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit};
+use mgmt_host::system::tools::{self, Tool};
 
-use crate::host::HostRef;
 use crate::kinds::common::unit_state::keep_unit_state;
 use crate::kinds::cron::clock_change::{ClockChanges, LOCAL_ZONE};
 use crate::kinds::cron::schedule::Schedule;
 use crate::kinds::cron::units::CronJob;
 use crate::kinds::file::{self, FileResource};
-use crate::safety::restore_point::EarlierState;
-use crate::system::accounts::editing;
-use crate::system::blocking::run_blocking;
-use crate::system::systemd::{ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit};
-use crate::system::tools::{self, Tool};
 
 pub use build::INFO;
 

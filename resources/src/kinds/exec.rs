@@ -333,9 +333,9 @@ mod tests;
 
 /// A host for tests, with its saved state below `directory`.
 #[cfg(test)]
-pub(crate) fn test_host(directory: &Path) -> Arc<crate::HostServices> {
-    Arc::new(crate::HostServices {
-        saved_state: crate::system::saved_state::SavedState::new(directory.join("memory")),
-        ..crate::HostServices::with(crate::system::watches::FileWatches::shared())
+pub(crate) fn test_host(directory: &Path) -> Arc<mgmt_host::HostServices> {
+    Arc::new(mgmt_host::HostServices {
+        saved_state: mgmt_host::system::saved_state::SavedState::new(directory.join("memory")),
+        ..mgmt_host::HostServices::for_tests()
     })
 }

@@ -21,13 +21,13 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
     ResourceWatch, Signal, StopSignal, Wait,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::accounts::editing::PlannedAccount;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::tools::is_installed;
+use mgmt_host::system::watches::polls::poll;
 
-use crate::host::HostRef;
 use crate::kinds::exec::identity::CommandIdentity;
-use crate::system::accounts::editing::PlannedAccount;
-use crate::system::blocking::run_blocking;
-use crate::system::tools::is_installed;
-use crate::system::watches::polls::poll;
 
 use directory::{Contents, LockedDirectory};
 use program::{GitProgram, GitSource};

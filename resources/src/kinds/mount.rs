@@ -7,7 +7,6 @@ mod build;
 mod fstab;
 mod identity;
 mod options;
-mod table;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -18,19 +17,18 @@ use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::paths::mount_table::{MOUNT_TABLE, MountTable, MountTableEntry, processes_using};
+use mgmt_host::system::tools::Tool;
+use mgmt_host::system::watches::procfs;
+use mgmt_host::{HostRef, HostServices};
 
-use crate::host::{HostRef, HostServices};
 use crate::kinds::file::edited::{PartDrift, PartlyManagedFile};
 use crate::kinds::mount::fstab::MountSpec;
-use crate::kinds::mount::table::MOUNT_TABLE;
-use crate::safety::restore_point::EarlierState;
-use crate::system::blocking::run_blocking;
-use crate::system::tools::Tool;
-use crate::system::watches::procfs;
 
 use fstab::FstabEntry;
 use options::{MountFacts, OptionDifference};
-use table::{MountTable, MountTableEntry};
 
 pub use build::INFO;
 
@@ -319,7 +317,7 @@ impl Mount {
             return output.require_success("umount").map(drop);
         }
         let path = MountTable::read()?.resolve(&self.path);
-        let users = run_blocking(move || table::processes_using(&path)).await?;
+        let users = run_blocking(move || processes_using(&path)).await?;
         let users = if users.is_empty() { "is something mounted below it?".to_owned() } else { users.join(", ") };
         Err(Fault::new(format!("{} is busy ({users}). End what uses it; mgmt tries again", self.path.display())))
     }

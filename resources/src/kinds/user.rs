@@ -20,16 +20,16 @@ use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Purpose, Resource,
     ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::accounts::editing::{self, AccountCommand};
+use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::tools::ToolOutput;
+use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 
-use crate::host::HostRef;
 use crate::kinds::user::compare::Desired;
-use crate::safety::undo::change::UndoChange;
-use crate::system::accounts::database::AccountUser;
-use crate::system::accounts::editing::{self, AccountCommand};
-use crate::system::accounts::shadow::{self, SHADOW_FILE};
-use crate::system::blocking::run_blocking;
-use crate::system::tools::ToolOutput;
-use crate::system::watches::{FileWatchGuard, FileWatches};
 
 use compare::{GroupNumbers, UserDifference};
 

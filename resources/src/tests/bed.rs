@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, CheckContext, CheckResult, StopSignal};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use mgmt_host::HostServices;
+use mgmt_host::system::saved_state::SavedState;
 
-use crate::host::HostServices;
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, ParamValue, Params};
-use crate::system::saved_state::SavedState;
-use crate::system::watches::FileWatches;
 
 /// The function that builds a resource of one kind.
 pub(crate) type Build<'a> = dyn Fn(&mut Params, &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> + 'a;
@@ -26,7 +24,7 @@ impl TestBed {
     pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let memory = SavedState::new(directory.path().join("memory"));
-        let host = Arc::new(HostServices { saved_state: memory, ..HostServices::with(FileWatches::shared()) });
+        let host = Arc::new(HostServices { saved_state: memory, ..HostServices::for_tests() });
         Self { directory, host, sensitive: false }
     }
 
@@ -83,23 +81,6 @@ impl TestBed {
             let lines: Vec<_> = problems.into_iter().map(|p| format!("{}: {}", p.field, p.message)).collect();
             self.without_dir(lines.join("\n"))
         })
-    }
-}
-
-/// A file system of 64 KiB in memory, mounted until this is dropped. Only root can mount.
-pub(crate) struct TestMount(pub(crate) PathBuf);
-
-impl TestMount {
-    pub(crate) fn at(path: PathBuf) -> Self {
-        std::fs::create_dir_all(&path).unwrap();
-        mount("none", &path, "tmpfs", MountFlags::empty(), Some(c"size=64k")).expect("this user may mount");
-        Self(path)
-    }
-}
-
-impl Drop for TestMount {
-    fn drop(&mut self) {
-        unmount(&self.0, UnmountFlags::DETACH).unwrap();
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{ApplyContext, Cause, CheckContext, CheckResult};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_resources::kind::{BuildContext, ParamType, ParamValue, Params};
 use mgmt_resources::kinds::file;
 
@@ -157,7 +157,7 @@ fn converge(scenario: &Scenario, root: &Path) {
         };
         params.set(field.name, value);
     }
-    let host = Arc::new(HostServices::with(mgmt_resources::system::watches::FileWatches::start().unwrap()));
+    let host = Arc::new(HostServices::for_tests());
     let beneath = scenario.beneath.map(|name| root.join(name));
     let context = BuildContext { confined_to: beneath.as_deref(), ..BuildContext::new(&host, "x") };
     let resource = (file::INFO.build)(&mut params, &context).unwrap().resource;

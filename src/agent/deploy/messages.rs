@@ -23,7 +23,6 @@ pub const HOST_ANSWER_BYTES_MAX: usize = 64 << 10;
 /// A signed text for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "`instead` is the option of `mgmt deploy`")]
 pub enum Publication {
     /// The next list of keys.
     Keys(Signed<KeyList>),
@@ -159,7 +158,6 @@ pub struct ReachResult {
 /// A request of a command to its agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum OperatorRequest {
     /// → the site that this host obeys, if any.
     Obeyed,

@@ -9,7 +9,7 @@ use mgmt_base::time::unix_ms;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::CheckEffect;
-use mgmt_resources::system::tools::Tool;
+use mgmt_host::system::tools::Tool;
 use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};

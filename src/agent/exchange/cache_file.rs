@@ -25,7 +25,7 @@ use mgmt_base::hex::hex;
 use mgmt_base::time::unix_ms;
 use mgmt_consensus::ClusterId;
 use mgmt_consensus::mutant::{self, Mutant};
-use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
+use mgmt_host::system::files::{Durability, if_present, ignore_missing, replace_file};
 use mgmt_site::assemble::KnownExports;
 use mgmt_store::{ExportView, Key, Revision, ValueBytes};
 

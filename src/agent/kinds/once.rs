@@ -11,13 +11,14 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, StopSignal,
     Urgency,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::hex::hex;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::lease::lease_deadlines;
 use mgmt_mesh::node::Node;
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, Params};
 use mgmt_resources::kinds::exec::build::INFO;
-use mgmt_resources::system::hex::hex;
-use mgmt_resources::{HostRef, KindInfo};
 use mgmt_store::client::LockError;
 use mgmt_store::client::ReadConsistency;
 use mgmt_store::{Key, Keyspace, Space, StoreCallError};

@@ -12,12 +12,12 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Fault, Purpose, Resource, ResourceWatch,
     Signal,
 };
-use mgmt_resources::HostRef;
+use mgmt_host::HostRef;
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in};
+use mgmt_host::system::system_info::boot_id;
 use mgmt_resources::kind::{BuildContext, BuiltResource, ParamProblem, ParamValue, Params};
 use mgmt_resources::kinds::exec::build::INFO;
-use mgmt_resources::system::checksum::short_digest;
-use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in};
-use mgmt_resources::system::machine::boot_id;
 
 /// The directory `ran/BOOT_ID`. Each command that has succeeded has a link there, from a hash of its name to a hash of
 /// its parameters. A link needs no block of a full disk.

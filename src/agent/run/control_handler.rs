@@ -22,10 +22,10 @@ use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::{Engine, EngineSnapshot};
+use mgmt_host::HostServices;
 use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus};
 use mgmt_mesh::messages::printable;
 use mgmt_mesh::queries::server::{HostConvergence, StatusProvider};
-use mgmt_resources::HostServices;
 use mgmt_site::assemble::AssembleOptions;
 use mgmt_site::facts::HostFacts;
 

@@ -9,8 +9,8 @@ use mgmt_engine::Clock;
 use mgmt_engine::runner::{Config, Engine};
 use mgmt_engine::schedule::ScheduleOptions;
 use mgmt_engine::schedule::backoff::FLAPPING_QUIET_TIME;
+use mgmt_host::HostServices;
 use mgmt_mesh::control::api::MeshControl;
-use mgmt_resources::HostServices;
 use tokio::runtime::Handle;
 
 use super::control_handler::guards::GuardAnswers;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::diagnostic::GraphProblems;
 use mgmt_base::plural::counted;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::{Collection, ExportedResource, GraphExchange};
 use mgmt_store::{HostExports, HostName};
 

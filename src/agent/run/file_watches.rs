@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::system::watches::FileWatches;
 use tokio::sync::Notify;
 
 use mgmt_engine::resource::{Signal, SignalReceiver, VertexTicket};
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatchGuard;
+use mgmt_host::HostServices;
+use mgmt_host::system::watches::FileWatchGuard;
 
 /// Delay after the last event before the file is read, because editors write in several steps.
 const SETTLE_TIME: Duration = Duration::from_millis(50);

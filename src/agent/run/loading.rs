@@ -7,7 +7,7 @@ use mgmt_base::diagnostic::{GraphProblems, Severity};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_engine::Graph;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
 use mgmt_site::assemble::{self, AssembledGraph, Collection, GraphExchange};
 

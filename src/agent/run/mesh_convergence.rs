@@ -7,9 +7,9 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use mgmt_engine::runner::core::EngineState;
+use mgmt_host::HostServices;
 use mgmt_mesh::control::convergence::{self, MeshConvergence};
 use mgmt_mesh::control::handle::MeshHandle;
-use mgmt_resources::HostServices;
 
 use crate::run::event_reporter::append_status;
 use crate::settings::RunSettings;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use mgmt_engine::report::VertexState;
 use mgmt_etcd::server::EtcdServer;
-use mgmt_resources::safety::mounts::FSTAB;
 
 use super::control_handler::etcd_listener::EtcdListener;
 use super::control_handler::guards::GUARD_INTERVAL;
@@ -55,7 +54,7 @@ impl Agent {
     /// Lets an edit of the table end the wait for a mount. `run` calls it only when a resource waits.
     pub(super) fn follow_fstab(&mut self) {
         if !self.settings.exit_when_converged && !std::mem::replace(&mut self.operator.follows_fstab, true) {
-            self.operator.fstab = FileSetWatch::of_paths(&self.host, [FSTAB.into()]);
+            self.operator.fstab = FileSetWatch::of_paths(&self.host, [self.host.machine.fstab()]);
             if self.has_graph {
                 self.operator.fstab.changes.raise();
             }

@@ -14,7 +14,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use mgmt_engine::Id;
 use mgmt_engine::runner::PendingRefreshStore;
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::system::files::{Durability, replace_file};
 
 /// Longest file that is read, in bytes. The program never writes a longer one.
 const REFRESH_FILE_BYTES_MAX: u64 = 16 << 20;

@@ -11,7 +11,7 @@ use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};

@@ -8,7 +8,7 @@ use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::Urgency;
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_engine::runner::core::EngineState;
-use mgmt_resources::system::reaper;
+use mgmt_host::system::reaper;
 use mgmt_resources::traits::Subject;
 
 use crate::kinds::subject_of;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::GraphSite;
 
 use self::fact_events::FactEvents;

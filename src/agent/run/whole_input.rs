@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::Clock;
-use mgmt_resources::system::files::writers::{FileWriter, find_writers};
+use mgmt_host::system::files::writers::{FileWriter, find_writers};
 use mgmt_site::assemble::GraphSite;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use mgmt_base::diagnostic::{Escaped, GraphProblems};
-use mgmt_resources::system::files::{Durability, replace_file};
-use mgmt_resources::{HostServices, KindInfo};
+use mgmt_host::HostServices;
+use mgmt_host::system::files::{Durability, replace_file};
+use mgmt_resources::KindInfo;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_site::document;
 use mgmt_site::front_end::{self, CodeFiles, CompileNotes, FOREIGN_KIND, SourceCode, collectable};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
 use mgmt_engine::resource::Fault;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
+use mgmt_host::system::tools::{self, Tool};
 use mgmt_resources::kinds::exec::identity::RUN_AS_VERB;
-use mgmt_resources::system::tools::{self, Tool};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
+use mgmt_host::system::files::{Durability, if_present, replace_file};
 use mgmt_resources::kind::ResourceRelations;
-use mgmt_resources::system::files::{Durability, if_present, replace_file};
 use mgmt_resources::traits::KindTraits;
 use serde::{Deserialize, Serialize};
 

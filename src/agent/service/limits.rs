@@ -4,8 +4,8 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use mgmt_resources::safety::undo::UndoLimits;
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::safety::undo::UndoLimits;
+use mgmt_host::system::files::{Durability, replace_file};
 use serde::{Deserialize, Serialize};
 
 use super::history::files::HistoryLimits;

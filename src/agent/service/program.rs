@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
-use mgmt_resources::system::tools::Tool;
+use mgmt_host::system::tools::Tool;
 use nix::sys::signal::{SigSet, Signal};
 
 /// The program that runs, even after its file was replaced.

@@ -4,9 +4,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::Id;
-use mgmt_resources::system::paths::RealPaths;
-use mgmt_resources::system::paths::glob;
-use mgmt_resources::system::paths::{normalize_path, split_path};
+use mgmt_host::system::paths::RealPaths;
+use mgmt_host::system::paths::glob;
+use mgmt_host::system::paths::{normalize_path, split_path};
 use mgmt_site::assemble::canonical_kind;
 use serde::{Deserialize, Serialize};
 

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, suggest_word};
 use mgmt_etcd::access::EtcdSettings;
-use mgmt_resources::safety::removals::DEFAULT_REMOVALS_MAX;
-use mgmt_resources::safety::undo::UndoLimits;
-use mgmt_resources::system::files::writers::find_writers;
-use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_host::safety::removals::DEFAULT_REMOVALS_MAX;
+use mgmt_host::safety::undo::UndoLimits;
+use mgmt_host::system::files::writers::find_writers;
+use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::document::{self, YamlNode, YamlValue};
 use mgmt_site::front_end::FrontEndOptions;
 use mgmt_site::site_files::{is_graph_member, is_misnamed_member};

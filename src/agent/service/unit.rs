@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use mgmt_host::Machine;
+
 /// The unit as packages ship it.
 pub const UNIT_TEXT: &str = include_str!("mgmt.service");
 /// The place of a unit that `mgmt setup` or an administrator has written. It hides that of a package.
@@ -11,7 +13,7 @@ pub const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system/mgmt.service", "
 
 /// Whether the service starts at boot.
 pub fn is_enabled() -> bool {
-    std::path::Path::new("/etc/systemd/system/multi-user.target.wants/mgmt.service").is_symlink()
+    Machine::of_process().path("/etc/systemd/system/multi-user.target.wants/mgmt.service").is_symlink()
 }
 
 /// The beginnings of directives that commands inherit, or that give the agent file systems of its own.

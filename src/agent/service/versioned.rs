@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::files::{Durability, create_private_directories, if_present, replace_file, sync_directory};
+use mgmt_host::system::files::{Durability, create_private_directories, if_present, replace_file, sync_directory};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use mgmt_engine::Graph;
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::system::files::{Durability, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::HostIndex;

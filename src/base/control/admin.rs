@@ -1,6 +1,5 @@
 //! The answers to commands that administer a mesh: its masters, rules, tokens and backups. The names of the fields are
 //! the keys that `--json` prints. Times are in RFC 3339, and the role of a host is `agent`, `master` or `admin`.
-#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
 
 use std::collections::BTreeMap;
 

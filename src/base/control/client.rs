@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use mgmt_host::Machine;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
@@ -79,7 +80,7 @@ fn no_agent(host_dir: &HostDir, error: &io::Error) -> Failure {
 /// Looks for an agent of another user on this machine, and describes it with the remedy.
 pub fn find_agent_of_other_user() -> Option<String> {
     let own_uid = rustix::process::geteuid().as_raw();
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
+    let processes = std::fs::read_dir(Machine::of_process().path("/proc")).ok()?.flatten();
     let (pid, uid) = processes.take(PROCESSES_MAX).find_map(|process| {
         let pid: u32 = process.file_name().to_str()?.parse().ok()?;
         let uid = process.metadata().ok()?.uid();

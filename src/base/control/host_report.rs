@@ -1,7 +1,6 @@
 //! What a host reports about itself for the page: a summary that every member may read, and its details.
 //!
 //! Both cross the mesh, so each field has a default for the hosts of other releases. Times are in RFC 3339.
-#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
 //! The answers about keys and locks. The names of the fields are the keys that `--json` prints.
-#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
 
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,6 @@ use crate::hex::{hex, unhex};
 /// A request about the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the fields are the arguments of the commands, described in `cli::args`")]
 pub enum MeshControlRequest {
     /// Lists the members.
     Members,

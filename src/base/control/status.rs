@@ -2,7 +2,6 @@
 //!
 //! The names of the fields are its keys, and scripts depend on them. Fields that an older agent lacks have defaults.
 //! Times are in RFC 3339.
-#![expect(missing_docs, reason = "a field is described only if its name does not say enough")]
 
 use std::collections::BTreeMap;
 

@@ -118,7 +118,6 @@ pub struct SiteQueryArgs {
 
 /// The commands of `mgmt deploy`.
 #[derive(Debug, Subcommand)]
-#[expect(missing_docs, reason = "the flattened fields have no text of their own")]
 pub enum DeployCommand {
     /// Show the keys of a site, or change them
     #[command(args_conflicts_with_subcommands = true)]
@@ -190,7 +189,6 @@ pub enum DeployCommand {
 
 /// The commands of `mgmt deploy keys`.
 #[derive(Debug, Subcommand)]
-#[expect(missing_docs, reason = "the flattened fields have no text of their own")]
 pub enum DeployKeysCommand {
     /// Create a site, and print its id
     Init {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use mgmt_agent::deploy::messages::{ClosedLogin, HostPlan};
 use mgmt_base::plural::some_of;
-use mgmt_resources::system::paths::glob;
+use mgmt_host::system::paths::glob;
 
 use super::session::SiteSession;
 

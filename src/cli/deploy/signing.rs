@@ -71,7 +71,7 @@ impl SigningKey {
     /// The keys in `~/.ssh` and in `ssh-agent`.
     pub(super) fn usual() -> Vec<Self> {
         let files = home_directory()
-            .and_then(|home| mgmt_resources::system::files::paths_in(&home.join(".ssh")).ok())
+            .and_then(|home| mgmt_host::system::files::paths_in(&home.join(".ssh")).ok())
             .unwrap_or_default();
         let files = files
             .into_iter()

@@ -9,7 +9,8 @@ use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_engine::graph::Graph;
-use mgmt_resources::{HostServices, KindInfo};
+use mgmt_host::HostServices;
+use mgmt_resources::KindInfo;
 use mgmt_site::assemble::options::AssembleOptions;
 use mgmt_site::assemble::{self, AssembledGraph, KnownExports};
 

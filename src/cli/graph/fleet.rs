@@ -10,7 +10,8 @@ use mgmt_base::control::mesh::MeshControlRequest;
 use mgmt_base::diagnostic::suggest_word;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, resolve_hostname};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::assemble::{self, AssembleOptions, AssembledGraph, GraphSite, KnownExports};
 use mgmt_site::document;
@@ -50,7 +51,7 @@ impl SiteReader {
     pub fn new(args: &FleetArgs) -> Result<Self, Failure> {
         let hostname = resolve_hostname(args.agent.host_dir.hostname.as_deref())?;
         let host = source::local_host(
-            &HostDir { hostname: hostname.clone(), prefix: "/var/lib/mgmt".into() },
+            &HostDir { hostname: hostname.clone(), prefix: Machine::of_process().path("/var/lib/mgmt") },
             &GraphSource::Empty,
             true,
         )?;

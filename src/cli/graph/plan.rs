@@ -110,7 +110,7 @@ pub(in crate::cli) fn make(
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut results = runtime.block_on(async {
         let results = plan_graph(&graph, !args.no_guards, &refreshes).await;
-        mgmt_resources::system::reaper::wait_for_stopping_groups().await;
+        mgmt_host::system::reaper::wait_for_stopping_groups().await;
         results
     });
     for (id, reason) in &assembled.exchange.waiting {

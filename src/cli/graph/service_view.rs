@@ -10,6 +10,7 @@ use mgmt_agent::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, default_prefix};
+use mgmt_host::Machine;
 use mgmt_site::assemble::options::SiteOptions;
 use mgmt_site::site_files::graph_path;
 
@@ -36,7 +37,7 @@ impl ServiceView {
         // The service has not started yet, or this user cannot read its state.
         let is_this_machine = args.hostname.is_none() && Some(&host_dir.prefix) == default_prefix().as_ref();
         let record = record.or_else(|| {
-            let settings = SettingsSource { file: SETTINGS_FILE.into(), options: Vec::new() };
+            let settings = SettingsSource { file: Machine::of_process().path(SETTINGS_FILE), options: Vec::new() };
             (is_this_machine && settings.file.parent()?.is_dir()).then_some(ServiceRecord {
                 settings,
                 set: Vec::new(),

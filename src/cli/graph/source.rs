@@ -14,10 +14,11 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, LockedHostDir};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
+use mgmt_host::Machine;
+use mgmt_host::system::files::writers::find_writers;
+use mgmt_host::system::watches::FileWatches;
+use mgmt_host::{Extensions, HostServices};
 use mgmt_mesh::control::handle::MeshHandle;
-use mgmt_resources::system::files::writers::find_writers;
-use mgmt_resources::system::watches::FileWatches;
-use mgmt_resources::{Extensions, HostServices};
 use mgmt_site::assemble::options::AssembleOptions;
 use mgmt_site::assemble::{GraphExchange, GraphSite, KnownExports};
 use mgmt_site::front_end::SourceCode;
@@ -215,7 +216,8 @@ impl KnownExportsAge {
 /// # Errors
 /// The kernel provides no further thread or descriptor.
 pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Result<Arc<HostServices>, Failure> {
-    let safety = mgmt_resources::safety::Safeguards::in_directory(&host_dir.path());
+    let machine = Machine::of_process();
+    let safety = mgmt_host::safety::Safeguards::in_directory(&machine, &host_dir.path());
     safety
         .undo
         .iter()
@@ -226,10 +228,10 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
     if let GraphSource::File(path) = source
         && let Ok(path) = std::path::absolute(path)
     {
-        protected_paths.push(mgmt_resources::system::paths::normalize_path(&path));
+        protected_paths.push(mgmt_host::system::paths::normalize_path(&path));
     }
     Ok(Arc::new(HostServices {
-        saved_state: mgmt_resources::system::saved_state::SavedState::new(host_dir.path().join("memory")),
+        saved_state: mgmt_host::system::saved_state::SavedState::new(host_dir.path().join("memory")),
         noop,
         protected_paths,
         safety,
@@ -237,7 +239,7 @@ pub fn local_host(host_dir: &HostDir, source: &GraphSource, noop: bool) -> Resul
             .with(MeshHandle::new())
             .with(WithheldEntries::default())
             .with(CheckedReboot::default()),
-        ..HostServices::with(watches)
+        ..HostServices::new(machine, watches)
     }))
 }
 

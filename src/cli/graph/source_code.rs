@@ -9,7 +9,7 @@ use mgmt_agent::settings::GraphSource;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::{AssembleOptions, KnownExports};
 use mgmt_site::front_end::{CodeFiles, SourceCode, private_directory};
 use tempfile::TempDir;

@@ -13,7 +13,7 @@ use mgmt_base::control::{ControlStream, connect_to_agent};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::LeaseDeadlines;
-use mgmt_resources::system::keeper::{self, LeaseNews, SignalListener, Terminator};
+use mgmt_host::system::keeper::{self, LeaseNews, SignalListener, Terminator};
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use mgmt_agent::settings::ConsentPrompt;
 use mgmt_agent::upgrade::{NEEDS_EDIT, UPGRADE_HOLD};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_resources::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 
 use super::dialog::{confirm, print_line};
 use super::local::OperatedHost;

@@ -15,10 +15,10 @@ use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::unix_ms;
 use mgmt_engine::resource::ContentChange;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::undo::{UndoStore, copy_beside};
+use mgmt_host::system::files::{ignore_missing, sync_directory};
 use mgmt_resources::kinds::file::DRAFT_PREFIX;
-use mgmt_resources::safety::undo::change::UndoChange;
-use mgmt_resources::safety::undo::{UndoStore, copy_beside};
-use mgmt_resources::system::files::{ignore_missing, sync_directory};
 
 use crate::cli::args::EditArgs;
 use crate::cli::editor::editor_command;

@@ -14,7 +14,7 @@ use mgmt_base::control::status::PauseStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rfc3339;
-use mgmt_resources::system::paths::RealPaths;
+use mgmt_host::system::paths::RealPaths;
 use serde::Serialize;
 
 use crate::cli::args::{EventsArgs, VerifyArgs, WhoArgs};

@@ -18,8 +18,8 @@ use mgmt_base::diagnostic::{Printable, closest_word};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::plural::some_of;
-use mgmt_resources::system::accounts::Accounts;
-use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_resources::traits::Subject;
 use serde::de::DeserializeOwned;
 

@@ -10,7 +10,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::wording::describe_drift;
-use mgmt_resources::system::paths::RealPaths;
+use mgmt_host::system::paths::RealPaths;
 use serde::Serialize;
 
 use crate::cli::args::{PauseArgs, ResumeArgs};

@@ -14,10 +14,10 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::rfc3339;
 use mgmt_engine::Clock;
-use mgmt_resources::safety::undo::UndoLimits;
-use mgmt_resources::safety::undo::change::UndoChange;
-use mgmt_resources::safety::undo::{KeptVersion, UndoStore};
-use mgmt_resources::system::paths::{RealPaths, normalize_path};
+use mgmt_host::safety::undo::UndoLimits;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::undo::{KeptVersion, UndoStore};
+use mgmt_host::system::paths::{RealPaths, normalize_path};
 use serde::Serialize;
 
 use crate::cli::args::UndoArgs;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use mgmt_agent::obeyed_site::check_name;
 use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::accounts::Accounts;
-use mgmt_resources::system::files::paths_in;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::files::paths_in;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::login::SshTarget;

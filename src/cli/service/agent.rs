@@ -13,7 +13,7 @@ use mgmt_agent::settings::{GraphSource, RunSettings, ServiceStart};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
-use mgmt_resources::system::files::ignore_missing;
+use mgmt_host::system::files::ignore_missing;
 use mgmt_site::front_end::SourceCode;
 use mgmt_site::site_files::graph_path;
 use mgmt_store::model::record::FeatureLevels;

@@ -7,8 +7,8 @@ use std::path::Path;
 use mgmt_agent::service::program::RUNNING_PROGRAM;
 use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, UNIT_TEXT};
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::files::{Durability, if_present, ignore_missing, replace_file};
-use mgmt_resources::system::selinux;
+use mgmt_host::system::files::{Durability, if_present, ignore_missing, replace_file};
+use mgmt_host::system::selinux;
 use rustix::fs::FileType;
 
 use crate::cli::args::SetupArgs;

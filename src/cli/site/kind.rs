@@ -12,12 +12,14 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::Fault;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::watches::FileWatches;
+use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
 use mgmt_resources::kinds::script::exercise::exercise;
 use mgmt_resources::kinds::script::program::RUN_FILE;
 use mgmt_resources::kinds::script::{LIBRARY, LibraryKind};
-use mgmt_resources::system::watches::FileWatches;
-use mgmt_resources::{HostServices, KindInfo};
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports, check_kind_name};
 use mgmt_site::site_files::{KIND_MANIFEST, KINDS_FOLDER};
 use serde_json::{Value, json};
@@ -120,7 +122,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
         return Err(usage(format!("there is no {place}: name the directory of the site with --site")));
     };
     let watches = FileWatches::start().map_err(|error| Failure::new(Exit::Unavailable, error.to_string()))?;
-    let host = Arc::new(HostServices::with(watches));
+    let host = Arc::new(HostServices::new(Machine::of_process(), watches));
     let resource = build(info, args.parameters.iter(), &site, &host)?;
     let mut spellings = Vec::new();
     for other @ (key, value) in &args.spelling {

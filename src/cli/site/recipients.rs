@@ -45,7 +45,7 @@ pub(super) struct SecretAudience {
 
 /// An absolute path without symbolic links, as far as it exists.
 pub(super) fn real_path(path: &Path) -> PathBuf {
-    use mgmt_resources::system::paths::{RealPaths, normalize_path};
+    use mgmt_host::system::paths::{RealPaths, normalize_path};
     RealPaths::default().of_target(&normalize_path(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_agent::run::signals::ProcessSignals;
 use mgmt_base::failure::{Exit, Failure, print_message};
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::system::files::{Durability, replace_file};
 use mgmt_site::document;
 use mgmt_site::secrets::merge::merge_values;
 use mgmt_site::secrets::{self, OperatorIdentities, SecretError, SecretHeader, is_secret_file};

@@ -23,7 +23,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::rfc3339;
 use mgmt_consensus::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use mgmt_consensus::machine::FrozenState as _;
-use mgmt_resources::system::files::{Durability, replace_file};
+use mgmt_host::system::files::{Durability, replace_file};
 use mgmt_store::command::DecodeError;
 use mgmt_store::state::portable_state::{PortableState, StateCounts};
 use mgmt_store::state::snapshot::{self, FrozenStore};

@@ -20,9 +20,7 @@ use mgmt_consensus::platform::{NativePlatform, random_u64};
 use mgmt_consensus::replica::recover::{self, NewGroupError, SalvageError, SalvagedState};
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
 use mgmt_consensus::{ClusterId, PeerId};
-use mgmt_resources::system::files::{
-    Durability, create_private_directory, ignore_missing, replace_file, sync_directory,
-};
+use mgmt_host::system::files::{Durability, create_private_directory, ignore_missing, replace_file, sync_directory};
 use mgmt_store::command::DecodeError;
 use mgmt_store::state::portable_state::PortableState;
 use mgmt_store::state::snapshot::FrozenStore;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 
 use crate::node::Node;
 use crate::state::{Mesh, MeshState};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mgmt_engine::resource::LeaseDeadlines;
-use mgmt_resources::system::keeper::monotonic_ms;
+use mgmt_host::system::keeper::monotonic_ms;
 use mgmt_store::client::LeaseState;
 
 /// The deadlines of a state that was read just now.

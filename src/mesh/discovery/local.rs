@@ -24,7 +24,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
 
 use mgmt_consensus::identity::{FILE, IdentityFile, check_host_name, parse};
-use mgmt_resources::system::files::{Durability, create_private_directory, replace_file};
+use mgmt_host::system::files::{Durability, create_private_directory, replace_file};
 
 pub use announcement::Announcement;
 pub use decide::{DiscoveryDecision, HostWithIdentity, LocalHosts, decide_discovery};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::resource::Fault;
-use mgmt_resources::system::blocking::run_blocking;
-use mgmt_resources::system::host_names::resolve_host;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::host_names::resolve_host;
 
 /// The port that members listen at by default.
 pub const DEFAULT_PORT: u16 = 6468;

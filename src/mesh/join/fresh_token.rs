@@ -13,7 +13,7 @@ use mgmt_consensus::pki::KeyPair;
 use mgmt_consensus::pki::token::JoinToken;
 use mgmt_consensus::quic::{Endpoint, QuicOptions};
 use mgmt_consensus::snapshots::ATTACHED_FOLDER;
-use mgmt_resources::system::files::{create_private_directory, ignore_missing, sync_directory};
+use mgmt_host::system::files::{create_private_directory, ignore_missing, sync_directory};
 
 use crate::credentials::host_key::peer_id_of_key;
 use crate::credentials::member_credentials::MemberCredentials;

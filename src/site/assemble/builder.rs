@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 
 use crate::assemble::options::AssembleOptions;
 use crate::known_exports::KnownExports;

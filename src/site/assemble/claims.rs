@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashSet};
 use mgmt_engine::graph::id::Id;
+use mgmt_host::system::paths::{RealPaths, is_within};
 use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
-use mgmt_resources::system::paths::{RealPaths, is_within};
 
 use lines::LineIndex;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
 use mgmt_engine::graph::id::Kind;
+use mgmt_host::system::paths::glob;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::KindInfo;
-use mgmt_resources::system::paths::glob;
-use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::traits::{Sharing, Subject};
 
 use super::unknown_keys::DELETE_GRAPH_LINE;

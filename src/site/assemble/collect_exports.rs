@@ -13,9 +13,9 @@ use foldhash::{HashSet, HashSetExt as _};
 use mgmt_base::diagnostic::Printable;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
+use mgmt_host::system::paths::{normalize_path, overlap};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, ParamValue, Params};
-use mgmt_resources::system::paths::{normalize_path, overlap};
 use mgmt_resources::traits::Subject;
 
 use crate::assemble::builder::VertexBuilder;

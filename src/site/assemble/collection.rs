@@ -8,7 +8,7 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::graph::Graph;
 use mgmt_engine::graph::id::Id;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_store::Key;
 

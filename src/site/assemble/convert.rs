@@ -9,8 +9,8 @@ use std::path::Path;
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
 use mgmt_base::host_name::normalize_hostname;
 use mgmt_engine::graph::id::Id;
+use mgmt_host::system::paths::glob;
 use mgmt_resources::kind::{ParamType, ParamValue};
-use mgmt_resources::system::paths::glob;
 
 use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;

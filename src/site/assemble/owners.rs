@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity};
 use mgmt_engine::graph::Graph;
+use mgmt_host::system::paths::{RealPaths, split_path};
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
-use mgmt_resources::system::paths::{RealPaths, split_path};
 
 use crate::assemble::claims::real_paths_of;
 use crate::assemble::model::VertexTable;

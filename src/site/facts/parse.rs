@@ -54,9 +54,9 @@ pub(super) fn fqdn(hostname: &str, hosts: &str) -> String {
 /// Device, mount point and type of each line of `/proc/mounts`, except below the directories of the kernel.
 pub(super) fn mounts(text: &str) -> impl Iterator<Item = [String; 3]> {
     text.lines().filter_map(|line| {
-        let mut fields = line.split(' ').map(|field| {
-            String::from_utf8_lossy(&mgmt_resources::system::paths::unescape(field.as_bytes())).into_owned()
-        });
+        let mut fields = line
+            .split(' ')
+            .map(|field| String::from_utf8_lossy(&mgmt_host::system::paths::unescape(field.as_bytes())).into_owned());
         let mount = [fields.next()?, fields.next()?, fields.next()?];
         (!["/proc", "/sys", "/dev", "/run"].iter().any(|kernel| std::path::Path::new(&mount[1]).starts_with(kernel)))
             .then_some(mount)

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use mgmt_base::diagnostic::{SourceLocation, SourceText};
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::system::paths::normalize_path;
 use minijinja::machinery::Token;
 use minijinja::{Environment, Error, ErrorKind, Value};
 

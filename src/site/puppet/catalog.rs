@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::Id;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 
 pub(super) use awaited::ANY_TYPE;
 pub use choice::CatalogOptions;

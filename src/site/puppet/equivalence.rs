@@ -7,7 +7,7 @@ use std::fs::FileType;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 
 /// Why a host is in no such state.
 #[derive(Debug, Clone, PartialEq, Eq)]

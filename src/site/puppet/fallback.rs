@@ -13,9 +13,9 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
     PackageOverlap, PlannedEffect, Resource, ResourceWatch, Signal, Urgency,
 };
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::{HostRef, HostServices};
 use mgmt_resources::kind::BuiltResource;
-use mgmt_resources::system::blocking::run_blocking;
-use mgmt_resources::{HostRef, HostServices};
 use serde_json::Value;
 
 use super::batches::PuppetAction;

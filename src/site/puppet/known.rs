@@ -3,8 +3,8 @@
 use std::fmt;
 
 use mgmt_engine::Id;
+use mgmt_host::system::checksum::short_digest;
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
-use mgmt_resources::system::checksum::short_digest;
 use serde_json::{Value, json};
 
 /// The types that Puppet has for our kinds whose name is that of the thing itself.

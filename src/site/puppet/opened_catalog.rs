@@ -32,7 +32,7 @@ pub(crate) struct TranslationInput<'a> {
     pub(crate) is_review: bool,
     pub(crate) known: &'a KnownExports,
     pub(crate) kinds: &'a [&'static KindInfo],
-    pub(crate) host: &'a mgmt_resources::HostServices,
+    pub(crate) host: &'a mgmt_host::HostServices,
 }
 
 impl OpenedCatalog {

@@ -57,6 +57,7 @@ fn runs(program: &str, arguments: &[&str]) -> bool {
 pub(crate) fn require(needs: &[&[Requirement]]) {
     static LIMIT_RAISED: Once = Once::new();
     assert!(rustix::process::geteuid().is_root(), "the lab needs root");
+    mgmt_testkit::process::use_real_machine();
     let missing: Vec<_> = needs.iter().copied().flatten().filter_map(|need| need.missing()).collect();
     assert!(missing.is_empty(), "this test needs {}", missing.join(", "));
     LIMIT_RAISED.call_once(|| {

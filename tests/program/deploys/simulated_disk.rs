@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use mgmt_agent::deploy::host::directory::{DeployDirectory, RESTORE_POINT};
 use mgmt_agent::deploy::host::machine::DeployAction;
 use mgmt_agent::deploy::host::state::{HostDeployState, StateChange};
-use mgmt_resources::safety::restore_point::{PathChange, RestorePoint};
+use mgmt_host::safety::restore_point::{PathChange, RestorePoint};
 
 const VERSIONS: std::ops::RangeInclusive<u64> = 1..=4;
 

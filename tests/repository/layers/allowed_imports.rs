@@ -5,7 +5,7 @@ use crate::layers::rules::Row;
 
 /// The modules of each folder, lowest first, with what they may import from each other. The file beside a folder may
 /// import all of its modules. Folders that are not listed have no order; they only must not have circles.
-pub(crate) const TABLE: [(&str, &[Row]); 6] = [
+pub(crate) const TABLE: [(&str, &[Row]); 7] = [
     (
         "src/agent",
         &[
@@ -32,11 +32,18 @@ pub(crate) const TABLE: [(&str, &[Row]); 6] = [
         ],
     ),
     (
+        "resources/host/src",
+        &[
+            (&["machine"], ImportAbove),
+            (&["system"], ImportAbove),
+            (&["safety"], ImportAbove),
+            (&["services"], ImportAbove),
+        ],
+    ),
+    (
         "resources/src",
         &[
-            (&["system", "traits"], ImportAbove),
-            (&["safety"], ImportAbove),
-            (&["host"], ImportAbove),
+            (&["traits"], ImportAbove),
             (&["relations"], ImportAbove),
             (&["kind"], ImportAbove),
             (&["kinds"], ImportAbove),

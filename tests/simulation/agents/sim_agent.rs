@@ -55,7 +55,7 @@ pub(super) struct SimAgent {
     estate: Arc<SimAgentState>,
     board: ExchangeState,
     options: assemble::AssembleOptions,
-    host: Arc<mgmt_resources::HostServices>,
+    host: Arc<mgmt_host::HostServices>,
     schedule: Schedule,
     graph: Graph,
     collection: Option<Collection>,

@@ -8,11 +8,11 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PackageOverlap, Purpose,
     Resource, ResourceWatch, Signal,
 };
+use mgmt_host::system::watches::polls;
 
 use super::invocation::{CallMode, Invocation, differences_text};
 use super::resident::CallTurn;
 use crate::kinds::exec::creates::path_exists;
-use crate::system::watches::polls;
 
 /// When the module runs.
 #[derive(Debug, PartialEq)]

@@ -5,9 +5,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
-
-use crate::system::accounts::Accounts;
-use crate::system::tools::find_tool;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::tools::find_tool;
 
 /// `pipx install ansible` links only the second one.
 const PROGRAMS: [&str; 2] = ["ansible", "ansible-community"];

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{CheckContext, Fault, Purpose, StopSignal, Urgency, Wait};
+use mgmt_host::HostRef;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::checksum::short_digest;
 
 use super::installation::Installation;
 use super::modules::replacing_kind;
 use super::paths::CallPaths;
 use super::resident::{CallOutcome, CallTurn, ModuleCall, ModuleResult};
-use crate::host::HostRef;
 use crate::kinds::file::edited::lock_edits;
-use crate::system::blocking::run_blocking;
-use crate::system::checksum::short_digest;
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(600);

@@ -4,12 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffect, PlannedEffects, Signal};
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use serde_json::{Map, Value};
 
 use super::modules::{PathCoverage, paths_of};
-use crate::system::files::paths_in;
-use crate::system::paths::normalize_path;
-use crate::system::watches::{FileWatchGuard, FileWatches};
 
 /// The inode, size and change time of each watched entry, and of its target.
 pub(super) type PathVersions = Vec<Option<(u64, u64, i64, i64)>>;

@@ -9,6 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::system::reaper::ensure_sweeper;
+use mgmt_host::system::tools::{PROXY_VARIABLES, TOOL_PATH};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -18,8 +20,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::installation::Installation;
-use crate::system::reaper::ensure_sweeper;
-use crate::system::tools::{PROXY_VARIABLES, TOOL_PATH};
 
 const SOURCES: [(&str, &str); 2] = [
     ("mgmt_lookup", include_str!("python/mgmt_lookup.py")),

@@ -10,13 +10,13 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Drift, Fault, PackageOverlap,
     PlannedEffect, Purpose, Resource, ResourceWatch, Signal, StopSignal,
 };
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::watches::polls;
 use tokio::time::Instant;
 
 use super::invocation::{ACTION_REMEDY, CallMode, Invocation, differences_text};
 use super::paths::{PathVersions, planned_change};
 use super::resident::{CallTurn, ModuleResult};
-use crate::system::blocking::run_blocking;
-use crate::system::watches::polls;
 
 /// For this long, a check stays valid if no watched file differs. Some modules open a file for writing even in check
 /// mode, and each check would cause the next.

@@ -13,11 +13,11 @@ use rustix::fs::{CWD, FlockOperation, Mode, OFlags, RenameFlags, flock, open, op
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
+use mgmt_host::system::selinux;
 
 use crate::kinds::file;
-use crate::safety::undo::change::UndoChange;
-use crate::system::checksum::{Checksum, ChecksumHasher};
-use crate::system::selinux;
 
 /// The file in an unpacked directory that records which archive it came from.
 pub(crate) const MARKER_FILE: &str = ".mgmt-archive";

@@ -1,7 +1,8 @@
 //! Fields that the kinds `user` and `group` read alike.
 
+use mgmt_host::system::accounts::editing::NAME_BYTES_MAX;
+
 use crate::kind::{ParamProblem, Params};
-use crate::system::accounts::editing::NAME_BYTES_MAX;
 
 /// Removes and returns the number of a user or group.
 pub(crate) fn take_account_number(
@@ -33,4 +34,19 @@ pub(crate) fn account_name_problem(name: &str) -> Option<String> {
         _ => return None,
     };
     Some(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_account_names_are_rejected() {
+        for valid in ["web", "_apt", "www-data", "Debian-exim", "samba$", "a.b", "7zip"] {
+            assert_eq!(account_name_problem(valid), None, "{valid}");
+        }
+        for invalid in ["", "42", "-x", "a:b", "a b", "a,b", "a/b", "a\nb", &"x".repeat(33)] {
+            assert!(account_name_problem(invalid).is_some(), "{invalid:?}");
+        }
+    }
 }

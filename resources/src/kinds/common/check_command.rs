@@ -4,9 +4,9 @@ use std::path::Path;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::system::tools::{Tool, format_status};
 
 use crate::kind::{ParamInfo, ParamProblem, ParamType, Params, field};
-use crate::system::tools::{Tool, format_status};
 
 /// The parameter for `file` and `line`.
 pub(crate) const FILE_CHECK: ParamInfo = field(

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
-
-use crate::host::HostServices;
-use crate::safety::restore_point::{EarlierState, EarlierUnit, PathChange};
-use crate::system::systemd::ActiveState;
+use mgmt_host::HostServices;
+use mgmt_host::safety::restore_point::{EarlierState, EarlierUnit, PathChange};
+use mgmt_host::system::systemd::ActiveState;
 
 const UNIT_LINK_DIRECTORIES: [&str; 2] = ["/etc/systemd/system", "/run/systemd/system"];
 

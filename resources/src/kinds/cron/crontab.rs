@@ -10,15 +10,15 @@ use tokio::sync::Mutex;
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::HostRef;
+use mgmt_host::safety::restore_point::PathChange;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::accounts::editing;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::tools::{Tool, format_status};
 
-use crate::host::HostRef;
 use crate::kind::BuildContext;
 use crate::kinds::cron::crontab_entry::{CrontabEntry, EditedCrontab};
-use crate::safety::restore_point::PathChange;
-use crate::safety::undo::change::UndoChange;
-use crate::system::accounts::editing;
-use crate::system::blocking::run_blocking;
-use crate::system::tools::{Tool, format_status};
 
 /// The directories with the crontabs of users: on Debian, on Red Hat, and on SUSE.
 const SPOOL_DIRS: [&str; 3] = ["/var/spool/cron/crontabs", "/var/spool/cron", "/var/spool/cron/tabs"];

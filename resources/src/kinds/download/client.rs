@@ -24,10 +24,10 @@ use ureq::unversioned::transport::{Connector as _, RustlsConnector, TcpConnector
 use ureq::{Agent, Error, Timeout};
 
 use mgmt_engine::resource::{StopSignal, Urgency};
+use mgmt_host::system::checksum::{Checksum, ChecksumHasher, FileStamp};
 
 use crate::kinds::download::client::proxy::ProxySettings;
 use crate::kinds::download::url::DownloadUrl;
-use crate::system::checksum::{Checksum, ChecksumHasher, FileStamp};
 
 /// Size and checksum of a finished download.
 #[derive(Debug, Clone, Copy)]

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::blocking::run_blocking;
 
 use crate::kinds::download::client::{DownloadRequest, shared_client};
 use crate::kinds::download::url::DownloadUrl;
-use crate::system::blocking::run_blocking;
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct RemoteFile(Arc<DownloadUrl>);

@@ -2,10 +2,9 @@
 
 use std::fmt::{self, Write as _};
 
+use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
+use mgmt_host::system::hex::percent_decode;
 use ureq::http::Uri;
-
-use crate::system::checksum::{Checksum, ChecksumHasher};
-use crate::system::hex::percent_decode;
 
 /// The limit for a URL. A longer one is a mistake.
 const URL_BYTES_MAX: usize = 8 * 1024;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mgmt_engine::resource::{ApplyContext, Fault, Signal, StopSignal, Urgency};
+use mgmt_host::HostRef;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -12,7 +13,6 @@ use super::child::BackgroundProcesses;
 use super::command::CommandLine;
 use super::output::{OutputLevel, OutputStream, logged_output};
 use super::settings::{CommandSettings, ExecTuning, LoggedOutput, describe_exit};
-use crate::host::HostRef;
 
 /// The most output of a question, and of a change. Installers print much more than any state needs.
 const QUESTION_BYTES_MAX: usize = 1 << 20;

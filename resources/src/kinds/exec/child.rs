@@ -10,6 +10,8 @@ use std::process::ExitStatus;
 use std::task::Poll;
 use std::time::Duration;
 
+use mgmt_host::system::keeper::signal_below;
+use mgmt_host::system::reaper;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncWriteExt as _, ReadBuf};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
@@ -19,8 +21,6 @@ use tokio::time::{sleep, timeout};
 use crate::kinds::exec::group::ProcessGroup;
 use crate::kinds::exec::output::OutputStream;
 use crate::kinds::exec::scope::SystemdScope;
-use crate::system::keeper::signal_below;
-use crate::system::reaper;
 
 /// The time between SIGTERM and SIGKILL.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);

@@ -17,13 +17,13 @@ use rustix::stdio::dup2_stdin;
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::HostRef;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::keeper::feed::run_fed_keeper;
+use mgmt_host::system::tools::Tool;
 
-use crate::host::HostRef;
 use crate::kinds::exec::start_errors::explain_start_error;
-use crate::system::accounts::Accounts;
-use crate::system::accounts::database::AccountUser;
-use crate::system::keeper::feed::run_fed_keeper;
-use crate::system::tools::Tool;
 
 /// The hidden first argument that selects [`become_and_exec`].
 pub const RUN_AS_VERB: &str = "__as";

@@ -10,8 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
-
-use crate::system::saved_state::SavedState;
+use mgmt_host::system::saved_state::SavedState;
 
 const RECORD_KIND: &str = "exec-mtimes";
 

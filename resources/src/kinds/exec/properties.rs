@@ -4,7 +4,7 @@
 //! Whatever is accepted here is valid for systemd. Unknown names are refused with the nearest known one. This module
 //! must not know how a scope is created.
 
-use crate::system::systemd::UnitProperty;
+use mgmt_host::system::systemd::UnitProperty;
 
 /// The supported properties and their values. They limit all processes of the scope together, except for the last two:
 /// those are set on the process itself, because a scope does not have them.

@@ -1,23 +1,19 @@
 //! Gives this process a read-only view of the files, as far as the kernel allows. It catches slips, and is no sandbox:
 //! sockets stay open, and root can mount again.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
-
+use mgmt_host::system::paths::mount_table::{MountTable, MountTableEntry};
+use mgmt_host::system::paths::remote_mounts;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind_recursive, mount_change, mount_remount};
 use rustix::thread::UnshareFlags;
-
-use crate::system::paths::{remote_mounts, unescape};
 
 /// Tools keep their locks and scratch files here, also when they only read.
 const WRITABLE: [&str; 5] = ["/tmp", "/run", "/dev", "/proc", "/sys"];
 /// A remount clears those of these flags that it does not repeat.
-const KEPT_FLAGS: [(&[u8], MountFlags); 4] = [
-    (b"nosuid", MountFlags::NOSUID),
-    (b"nodev", MountFlags::NODEV),
-    (b"noexec", MountFlags::NOEXEC),
-    (b"nosymfollow", MountFlags::NOSYMFOLLOW),
+const KEPT_FLAGS: [(&str, MountFlags); 4] = [
+    ("nosuid", MountFlags::NOSUID),
+    ("nodev", MountFlags::NODEV),
+    ("noexec", MountFlags::NOEXEC),
+    ("nosymfollow", MountFlags::NOSYMFOLLOW),
 ];
 
 /// The process must have a single thread. Most containers refuse the first step, and the files then stay writable.
@@ -28,8 +24,8 @@ pub(super) fn enter() {
     if !has_namespace || mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC).is_err() {
         return;
     }
-    let Ok(table) = std::fs::read("/proc/self/mountinfo") else { return };
-    let mounts: Vec<_> = table.split(|byte| *byte == b'\n').filter_map(mount_of).collect();
+    let Ok(table) = MountTable::read() else { return };
+    let mounts: Vec<_> = table.entries().iter().map(|mount| (mount.point.as_path(), kept_flags(mount))).collect();
     let is_separate = |path: &&str| {
         mounts.iter().any(|(point, _)| point.as_os_str() == *path) || mount_bind_recursive(*path, *path).is_ok()
     };
@@ -38,16 +34,14 @@ pub(super) fn enter() {
     }
     for (point, flags) in mounts {
         // A dead server would block the look-up of its mount point.
-        if !WRITABLE.iter().any(|top| point.starts_with(top)) && !remote_mounts::any_remote(std::iter::once(&*point)) {
+        if !WRITABLE.iter().any(|top| point.starts_with(top)) && !remote_mounts::any_remote(std::iter::once(point)) {
             // A mount that another one covers cannot be reached, by this call or by the command.
-            mount_remount(&point, flags | MountFlags::BIND | MountFlags::RDONLY, "").ok();
+            mount_remount(point, flags | MountFlags::BIND | MountFlags::RDONLY, "").ok();
         }
     }
 }
 
-fn mount_of(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let (point, options) = (fields.nth(4)?, fields.next()?);
-    let kept = KEPT_FLAGS.iter().filter(|(name, _)| options.split(|byte| *byte == b',').any(|option| option == *name));
-    Some((OsString::from_vec(unescape(point)).into(), kept.map(|(_, flag)| *flag).collect()))
+fn kept_flags(mount: &MountTableEntry) -> MountFlags {
+    let kept = KEPT_FLAGS.iter().filter(|(name, _)| mount.mount_options.iter().any(|option| option == name));
+    kept.map(|(_, flag)| *flag).collect()
 }

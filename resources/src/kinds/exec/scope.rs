@@ -12,11 +12,11 @@ use rustix::process::{Pid, Signal, geteuid};
 use tokio::time::timeout;
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::HostServices;
+use mgmt_host::system::cgroup::CommandCgroup;
+use mgmt_host::system::systemd::{ActiveState, ServiceManager, UnitProperty};
 
-use crate::host::HostServices;
 use crate::kinds::exec::properties::{self, ScopeSetting};
-use crate::system::cgroup::CommandCgroup;
-use crate::system::systemd::{ActiveState, ServiceManager, UnitProperty};
 
 /// How long to wait for an answer from systemd before the cgroup is used directly.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,15 +12,15 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::process::Command;
 
 use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
+use mgmt_host::HostRef;
+use mgmt_host::system::keeper::feed::LeaseFeed;
 
-use crate::host::HostRef;
 use crate::kinds::exec::child::{ChildProcess, STOP_GRACE};
 use crate::kinds::exec::command::{CommandLine, find_program};
 use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
 use crate::kinds::exec::output::{CommandOutput, OutputLevel, OutputStream};
 use crate::kinds::exec::scope::{Isolation, SystemdScope};
 use crate::kinds::exec::start_errors::explain_start_error;
-use crate::system::keeper::feed::LeaseFeed;
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The environment variable for the fencing token; `mgmt lock` uses the same name.

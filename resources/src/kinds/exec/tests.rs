@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use mgmt_host::system::reaper;
 use mgmt_testkit::wait::WAIT_MAX;
 use rustix::process::Pid;
 use tokio::sync::Notify;
@@ -19,7 +20,6 @@ use super::*;
 use crate::kind::{BuildContext, BuiltResource, DependencyKey, ParamValue, Params};
 use crate::kinds::exec::build;
 use crate::kinds::exec::settings;
-use crate::system::reaper;
 
 /// For commands that ignore SIGTERM, so that the test waits all of it.
 const GRACE: Duration = Duration::from_millis(200);
@@ -67,7 +67,7 @@ fn shell(script: &str, change: impl FnOnce(&mut Exec, &mut CommandSettings, &Pat
         sensitive: false,
         log_output: settings::LoggedOutput::Always,
         isolation: None,
-        host: crate::HostRef(test_host(directory.path())),
+        host: mgmt_host::HostRef(test_host(directory.path())),
         tuning: settings::ExecTuning {
             grace: GRACE,
             restart_delay: Duration::from_millis(10),

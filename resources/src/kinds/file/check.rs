@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::resource::{CheckResult, Fault};
+use mgmt_host::HostServices;
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use rustix::thread::CapabilitySet;
 
-use crate::host::HostServices;
 use crate::kinds::file::attributes::{self, OwnerIds, file_type};
 use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};

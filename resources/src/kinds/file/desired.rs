@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_host::system::paths::{normalize_path, remote_mounts, split_path};
 use rustix::fs::FileType;
 
 use crate::kind::{
@@ -20,7 +21,6 @@ use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::contents::DesiredContents;
 use crate::kinds::file::desired::options::{FileOptions, parse_mode};
 use crate::kinds::file::modes::FileMode;
-use crate::system::paths::{normalize_path, remote_mounts, split_path};
 
 /// The permission bits of a new file without a given mode.
 pub(super) const FILE_MODE: u32 = 0o644;

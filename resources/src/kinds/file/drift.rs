@@ -13,6 +13,8 @@ use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect};
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::files::security::SecurityAttribute;
 
 use crate::kinds::file::attributes::{self, OwnerIds, executable_as, file_type, kept_bits, permission_bits};
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
@@ -20,8 +22,6 @@ use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
-use crate::system::accounts::Accounts;
-use crate::system::files::security::SecurityAttribute;
 
 /// The desired permission bits of an existing file, once it has the desired owners.
 pub(super) fn wanted_bits(desired: &FileSpec, ids: OwnerIds, stat: &Stat) -> u32 {

@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mgmt_engine::resource::BoxedFuture;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::paths::remote_mounts;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
 use tokio::sync::{Mutex, MutexGuard};
@@ -38,9 +41,6 @@ use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileDrift;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::{FileResource, protected};
-use crate::system::blocking::run_blocking;
-use crate::system::paths::normalize_path;
-use crate::system::paths::remote_mounts;
 
 use crowded::FileShare;
 

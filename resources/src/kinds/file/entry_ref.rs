@@ -10,11 +10,11 @@
 //! Mounts on the way are crossed, because only root can create them. This module must not know what is done with an
 //! entry.
 
-use crate::system::selinux;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::selinux;
 use rustix::fs::FileType;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, openat, statat};
 use rustix::io::Errno;

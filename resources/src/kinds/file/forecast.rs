@@ -1,11 +1,11 @@
 //! What a plan expects of a path whose owner or package does not exist yet.
 
 use mgmt_engine::resource::{CheckContext, CheckResult, Fault, Forecast, Purpose};
+use mgmt_host::HostServices;
+use mgmt_host::system::accounts::editing::PlannedAccount;
 
-use crate::host::HostServices;
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::drift::FileDrift;
-use crate::system::accounts::editing::PlannedAccount;
 
 /// The owner or group that does not exist, and that no earlier resource would create.
 fn missing_account<'a>(desired: &'a FileSpec, host: &HostServices, context: &CheckContext) -> Option<&'a str> {

@@ -9,9 +9,10 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::host::HostServices;
+use mgmt_host::HostServices;
+use mgmt_host::system::paths::RealPaths;
+
 use crate::kind::GraphPaths;
-use crate::system::paths::RealPaths;
 
 /// How much of a unit file is read to find the units that are enabled together with it.
 const UNIT_FILE_BYTES_MAX: u64 = 64 << 10;

@@ -12,11 +12,11 @@ use rustix::fs::{Access, AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, acc
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::safety::undo::change::UndoChange;
 
 use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
 use crate::kinds::file::protected::is_mount_point;
-use crate::safety::undo::change::UndoChange;
 
 /// The greatest depth of a tree. Each level holds a descriptor and a stack frame.
 pub(super) const DEPTH_MAX: usize = 200;

@@ -13,8 +13,11 @@ use rustix::fs::{AtFlags, Mode, Stat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
+use mgmt_host::HostServices;
+use mgmt_host::safety::restore_point::PathChange;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::files::fsync::SyncDirectory;
 
-use crate::host::HostServices;
 use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::contents::{ContentStream, DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DIRECTORY_MODE, DesiredType, FileSpec};
@@ -25,9 +28,6 @@ use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::tree::TreeAction;
 use crate::kinds::file::write::{NewFileVersion, TempFile, unnamed};
 use crate::kinds::file::{remove, stale_temp, steps};
-use crate::safety::restore_point::PathChange;
-use crate::safety::undo::change::UndoChange;
-use crate::system::files::fsync::SyncDirectory;
 
 /// Whether a repair may block a worker thread for too long.
 pub(super) fn may_block(drift: &FileDrift) -> bool {

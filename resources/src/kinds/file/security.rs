@@ -12,13 +12,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::files::security::SecurityAttribute;
+use mgmt_host::system::selinux;
 use rustix::fs::{FileType, Stat};
 use rustix::io::Errno;
 
 use crate::kind::{DependencyKey, ParamProblem, Params};
-use crate::system::accounts::Accounts;
-use crate::system::files::security::SecurityAttribute;
-use crate::system::selinux;
 
 use acl::{Acl, AclRule};
 

@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, openat
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::safety::undo::change::UndoChange;
 
 use crate::kinds::file::attributes::{self, file_type};
 use crate::kinds::file::contents::ContentStream;
@@ -23,7 +24,6 @@ use crate::kinds::file::remove::{open_subdirectory, remove, unlink};
 use crate::kinds::file::stale_temp;
 use crate::kinds::file::tree::{TreeAction, TreeStep};
 use crate::kinds::file::write::{NewFileVersion, TempFile};
-use crate::safety::undo::change::UndoChange;
 
 /// The directory in which the present step works. All steps of one directory follow each other.
 struct StepDirectory {

@@ -14,16 +14,16 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, PlannedEffect, PlannedEffects, Purpose,
     ResourceWatch, Signal, SignalReceiver, VertexTicket,
 };
+use mgmt_host::HostServices;
+use mgmt_host::system::watches::FileWatches;
+use mgmt_testkit::mount::TestMount;
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 
-use crate::bed::TestMount;
-use crate::host::HostServices;
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, GraphPaths, ParamProblem, ParamType, ParamValue, Params,
     ResourceRelations,
 };
 use crate::kinds::file::INFO;
-use crate::system::watches::FileWatches;
 
 mod confined;
 mod directories;
@@ -118,10 +118,7 @@ impl Bench {
     }
 
     fn build(&self, mut params: Params) -> Result<BuiltResource, Vec<ParamProblem>> {
-        let host = Arc::new(HostServices {
-            protected_paths: self.protected.clone(),
-            ..HostServices::with(FileWatches::shared())
-        });
+        let host = Arc::new(HostServices { protected_paths: self.protected.clone(), ..HostServices::for_tests() });
         let graph_paths = Arc::new(self.graph_paths.clone());
         let confining_dir = self.confining_dir.map(|name| self.path(name));
         let context = BuildContext {

@@ -17,14 +17,14 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::selinux;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
 use crate::kinds::file::contents::ContentStream;
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
 use crate::kinds::file::stale_temp;
-use crate::safety::undo::change::UndoChange;
-use crate::system::selinux;
 
 /// A new version of a file.
 pub(super) struct NewFileVersion<'a> {

@@ -17,8 +17,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
     ResourceWatch, Signal, Wait,
 };
-
-use crate::host::HostRef;
+use mgmt_host::HostRef;
 
 use condition::Condition;
 

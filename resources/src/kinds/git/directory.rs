@@ -14,8 +14,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, openat, renameat, rena
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-
-use crate::system::files::{if_present, paths_in};
+use mgmt_host::system::files::{if_present, paths_in};
 
 /// A process number follows, because the git of a killed run may still be writing.
 const PARTIAL_PREFIX: &str = ".mgmt-clone-";

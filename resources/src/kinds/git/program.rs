@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::tools::{Tool, ToolOutput, format_status};
 
 use super::url::GitUrl;
 use crate::kinds::exec::identity::CommandIdentity;
-use crate::system::tools::{Tool, ToolOutput, format_status};
 
 /// They override the configuration of the clone and of its owner.
 const SETTINGS: [&str; 7] = [

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use crate::system::hex::percent_decode;
-use crate::system::paths::normalize_path;
+use mgmt_host::system::hex::percent_decode;
+use mgmt_host::system::paths::normalize_path;
 
 /// The schemes of servers, with their default ports.
 const SCHEMES: [(&str, &str); 4] = [("https", ":443"), ("http", ":80"), ("ssh", ":22"), ("git", ":9418")];

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::if_present;
 
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
 use super::url::GitUrl;
-use crate::system::files::if_present;
 
 /// The commit that mgmt has checked out last. It is no local work, even if no branch of the source has it.
 const APPLIED: &str = "refs/mgmt/applied";

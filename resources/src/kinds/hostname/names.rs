@@ -5,9 +5,9 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::lines::TextLines;
 
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::system::lines::TextLines;
 
 /// The file with the name that the machine gets at boot.
 pub(crate) const STATIC: &str = "/etc/hostname";

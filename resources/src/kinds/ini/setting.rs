@@ -1,11 +1,11 @@
 //! Edits the text of an INI file so that one setting is right. Pure.
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::lines::TextLines;
 use std::path::Path;
 
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::text_file::{PartChange, edit_text};
-use crate::system::lines::TextLines;
 
 /// The wanted setting. Section, key and value have no blanks around them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,12 +6,12 @@
 use std::ops::Range;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::pattern::substitution::Substitution;
 
 use crate::kinds::file::edited::{EDITED_BYTES_MAX, EditedVersion, FileEdit};
 use crate::kinds::line::encoding::TextEncoding;
 use crate::kinds::line::text_file::MISSING_FILE;
-use crate::system::lines::TextLines;
-use crate::system::lines::pattern::substitution::Substitution;
 
 #[derive(Debug, PartialEq)]
 pub(super) struct ReplaceEdit {

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 
 use crate::kind::ParamProblem;
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
 use crate::kinds::line::text_file::{PartChange, edit_text};
-use crate::system::lines::TextLines;
-use crate::system::lines::pattern::{EditedLines, LinePattern};
 
 /// The wanted part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Forecast, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::paths::normalize_path;
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
@@ -14,8 +16,6 @@ use crate::kind::{
 use crate::kinds::common::check_command::CheckCommand;
 use crate::kinds::file::edited::{EditedVersion, FileEdit, PartDrift, PartlyManagedFile};
 use crate::kinds::line::encoding::TextEncoding;
-use crate::system::lines::TextLines;
-use crate::system::paths::normalize_path;
 
 /// The parameter `create`.
 pub(crate) const CREATE_FILE: ParamInfo =

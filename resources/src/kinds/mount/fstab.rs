@@ -5,12 +5,12 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::lines::TextLines;
+use mgmt_host::system::paths::mount_table::MountTable;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::paths::unescape;
 
 use crate::kinds::file::edited::{EditedVersion, FileEdit};
-use crate::kinds::mount::table::MountTable;
-use crate::system::lines::TextLines;
-use crate::system::paths::normalize_path;
-use crate::system::paths::unescape;
 
 /// What to mount, and how.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::paths::mount_table::{MountTable, MountTableEntry};
+use mgmt_host::system::tools::{self, Tool};
 
 use crate::kinds::mount::fstab::MountSpec;
-use crate::kinds::mount::table::{MountTable, MountTableEntry};
-use crate::system::tools::{self, Tool};
 
 mod remote;
 

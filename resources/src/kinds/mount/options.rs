@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use mgmt_host::system::paths::mount_table::MountTableEntry;
+
 use crate::kinds::mount::fstab::MountSpec;
-use crate::kinds::mount::table::MountTableEntry;
 
 /// Default options and their opposites. The kernel shows only the opposite, and nothing for the default.
 const OPPOSITES: [(&str, &str); 7] = [

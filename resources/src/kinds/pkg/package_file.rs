@@ -4,18 +4,18 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffects, StopSignal};
+use mgmt_host::HostServices;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::checksum::Checksum;
+use mgmt_host::system::packages::change::{PackageChange, PackageOrigin};
+use mgmt_host::system::packages::model::{CurrentPackageState, DesiredPackageState, Provider};
+use mgmt_host::system::packages::scratch_directory;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::tools::Tool;
 use tempfile::TempDir;
 
-use crate::host::HostServices;
 use crate::kind::{DependencyKey, PackageStep, ParamProblem, Params};
 use crate::kinds::download::remote_file::RemoteFile;
-use crate::system::blocking::run_blocking;
-use crate::system::checksum::Checksum;
-use crate::system::packages::change::{PackageChange, PackageOrigin};
-use crate::system::packages::model::{CurrentPackageState, DesiredPackageState, Provider};
-use crate::system::packages::scratch_directory;
-use crate::system::paths::normalize_path;
-use crate::system::tools::Tool;
 
 /// The largest packages, those with drivers for graphics cards, have half of this.
 const BYTES_MAX: u64 = 8 << 30;

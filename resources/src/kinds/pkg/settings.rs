@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::packages::change::PackageChange;
+use mgmt_host::system::packages::dpkg::debconf::{self, DebconfAnswer};
+use mgmt_host::system::packages::maintenance::PackageMaintenance;
+use mgmt_host::system::packages::model::DesiredPackageState;
 
 use crate::kind::{ParamProblem, Params};
-use crate::system::packages::change::PackageChange;
-use crate::system::packages::dpkg::debconf::{self, DebconfAnswer};
-use crate::system::packages::maintenance::PackageMaintenance;
-use crate::system::packages::model::DesiredPackageState;
 
 #[derive(Debug)]
 pub(super) struct PackageSettings {

@@ -1,8 +1,8 @@
 //! What the kinds share that run apt or dnf.
 
 use mgmt_engine::resource::{ApplyContext, CheckContext, CheckResult, Fault, Purpose, Urgency};
+use mgmt_host::HostServices;
 
-use crate::host::HostServices;
 use crate::kind::{ParamInfo, ParamType, field};
 
 pub(super) const NATIVE_PROVIDER: ParamInfo = field(

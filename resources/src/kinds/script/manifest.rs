@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use mgmt_host::system::lines::pattern::LinePattern;
 use serde::{Deserialize, Serialize};
-
-use crate::system::lines::pattern::LinePattern;
 
 /// The word that says that the thing does not exist.
 pub const ABSENT: &str = "absent";

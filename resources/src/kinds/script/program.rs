@@ -11,16 +11,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{ApplyContext, Fault, Signal};
+use mgmt_host::HostRef;
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::create_private_directories;
 use rustix::fs::{MemfdFlags, StatVfsMountFlags, memfd_create, statvfs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::answer::{Answer, Argument, Differences};
 use super::manifest::{CallRules, VARIABLE_PREFIX, ValueType};
-use crate::host::HostRef;
 use crate::kinds::exec::captured::{CapturedCommand, CapturedOutput, RunMode};
-use crate::system::checksum::short_digest;
-use crate::system::files::create_private_directories;
 
 /// The name of the program in the folder.
 pub const RUN_FILE: &str = "run";
@@ -163,7 +163,9 @@ impl ScriptCall<'_> {
                 }
                 env.insert(format!("{VARIABLE_PREFIX}{name}"), text);
             }
-            env.extend(crate::system::tools::proxies().map(|(name, value)| (name.into(), value.display().to_string())));
+            env.extend(
+                mgmt_host::system::tools::proxies().map(|(name, value)| (name.into(), value.display().to_string())),
+            );
             env.insert("LC_ALL".to_owned(), "C.UTF-8".to_owned());
             env.insert("MGMT_KIND_DIR".to_owned(), directory.path().display().to_string());
             io::Result::Ok((CallFiles { directory, _secrets: secrets }, env))

@@ -10,6 +10,11 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, PlannedEffect, PlannedEffects,
     Purpose, Resource, ResourceWatch, Signal, Urgency, Wait,
 };
+use mgmt_host::HostRef;
+use mgmt_host::system::paths::normalize_path;
+use mgmt_host::system::systemd::SubscriberId;
+use mgmt_host::system::tools::is_installed;
+use mgmt_host::system::watches::polls::poll;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
@@ -17,11 +22,6 @@ use super::answer::{Answer, Argument, Differences};
 use super::manifest::{Manifest, fill_in};
 use super::program::{READY_INTERVAL, Reply, ScriptCall, ScriptFolder};
 use super::undo;
-use crate::host::HostRef;
-use crate::system::paths::normalize_path;
-use crate::system::systemd::SubscriberId;
-use crate::system::tools::is_installed;
-use crate::system::watches::polls::poll;
 
 /// No watch command says when it listens. A check after this time finds what it has missed until then.
 const WATCHER_START_TIME: Duration = Duration::from_secs(1);

@@ -8,17 +8,18 @@ use std::sync::Arc;
 
 use mgmt_engine::redaction::add_secret;
 use mgmt_engine::resource::{ApplyContext, Cause, Fault};
+use mgmt_host::Machine;
+use mgmt_host::safety::restore_point::{self, RestoreOutcome};
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::files::{Durability, create_private_directories, paths_in, replace_file, sync_directory};
+use mgmt_host::system::watches::FileWatches;
+use mgmt_host::{HostRef, HostServices};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Answer, Argument};
 use super::manifest::{CallRules, Comparison, ValueType};
 use super::program::{ScriptCall, ScriptFolder};
-use crate::host::{HostRef, HostServices};
-use crate::safety::restore_point::{self, RestoreOutcome};
-use crate::system::checksum::short_digest;
-use crate::system::files::{Durability, create_private_directories, paths_in, replace_file, sync_directory};
-use crate::system::watches::FileWatches;
 
 /// Its number is that of the format.
 const RECORDS_FOLDER: &str = "scripts-1";
@@ -97,7 +98,7 @@ fn open_records(directory: &Path, problems: &mut Vec<Fault>) -> io::Result<(Vec<
         records.extend(read(path).map_err(|fault| problems.push(fault)));
     }
     records.sort_by_key(|record| std::cmp::Reverse(record.number));
-    Ok((records, HostRef(Arc::new(HostServices::with(FileWatches::start()?)))))
+    Ok((records, HostRef(Arc::new(HostServices::new(Machine::of_process(), FileWatches::start()?)))))
 }
 
 /// Restores all of a restore point. Scripts go first, while the files and daemons that they have worked with are there.

@@ -4,8 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use mgmt_engine::resource::{self, PackageOverlap, PlannedEffect};
-
-use crate::system::systemd::{ActiveState, LoadState, SystemdUnit};
+use mgmt_host::system::systemd::{ActiveState, LoadState, SystemdUnit};
 
 /// The ends of systemd's errors for a name that it can load only after a reload: that of a running unit whose file was
 /// missing for a while (`EBUSY`), and a new alias of a loaded unit (`EEXIST`).

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::resource::{Fault, Signal, SignalReceiver, VertexTicket};
+use mgmt_host::system::systemd::{ActiveState, SubscriberId, SystemdUnit};
+use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 
 use crate::kinds::svc::crashes::RecentCrashes;
 use crate::kinds::svc::decide::{DesiredUnitState, StartupState};
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles, stamps_of};
-use crate::system::systemd::{ActiveState, SubscriberId, SystemdUnit};
-use crate::system::watches::{FileWatchGuard, FileWatches};
 
 /// The shared state. Always equal, because it is not a parameter.
 #[derive(Debug, Default, Clone)]
@@ -99,7 +99,7 @@ impl Drop for ArmedWatches {
 fn generator_stamps() -> UnitFileStamps {
     let inputs = ["/etc/containers/systemd", "/etc/fstab", "/etc/crypttab", "/etc/init.d"].map(PathBuf::from);
     // If the directory cannot be read, its own stamp still shows new and removed files.
-    let quadlets = crate::system::files::paths_in(&inputs[0]).unwrap_or_default();
+    let quadlets = mgmt_host::system::files::paths_in(&inputs[0]).unwrap_or_default();
     stamps_of(inputs.into_iter().chain(quadlets))
 }
 

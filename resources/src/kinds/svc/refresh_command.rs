@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-
-use crate::system::tools::{Tool, format_status};
+use mgmt_host::system::tools::{Tool, format_status};
 
 /// Longer than systemd waits by default for a unit to stop and to start again.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);

@@ -1,10 +1,11 @@
 //! Tests of the decisions of the `svc` kind. Its actions are tested with a real systemd in `tests/lab/services.rs`.
 
+use mgmt_host::system::systemd::{ActiveState, LoadState};
+
 use super::*;
 use crate::kind::ParamValue;
 use crate::kinds::svc::decide::{DesiredUnitState, RunState, StartupState, UnitDecision, UnitDrift, decide};
 use crate::kinds::svc::name;
-use crate::system::systemd::{ActiveState, LoadState};
 
 /// A unit that runs and is enabled.
 fn unit() -> SystemdUnit {
@@ -192,12 +193,12 @@ fn a_start_that_was_given_up_is_a_failure_until_it_ends() {
     assert!(matches!(svc.decide(&failed), Ok(UnitDecision::Drifted(_))));
 }
 
-fn host() -> Arc<crate::HostServices> {
-    Arc::new(crate::HostServices::with(crate::system::watches::FileWatches::shared()))
+fn host() -> Arc<mgmt_host::HostServices> {
+    Arc::new(mgmt_host::HostServices::for_tests())
 }
 
 fn built(
-    host: &Arc<crate::HostServices>,
+    host: &Arc<mgmt_host::HostServices>,
     name: &str,
     pairs: &[(&'static str, &str)],
 ) -> Result<BuiltResource, Vec<ParamProblem>> {
@@ -214,7 +215,11 @@ fn built(
     build(&mut params, &context)
 }
 
-fn svc(host: &Arc<crate::HostServices>, name: &str, pairs: &[(&'static str, &str)]) -> Result<Svc, Vec<ParamProblem>> {
+fn svc(
+    host: &Arc<mgmt_host::HostServices>,
+    name: &str,
+    pairs: &[(&'static str, &str)],
+) -> Result<Svc, Vec<ParamProblem>> {
     built(host, name, pairs)?;
     let value = |key| pairs.iter().find(|(field, _)| *field == key).map(|(_, value)| *value);
     let unit = name::unit_name(name).unwrap();
@@ -269,9 +274,9 @@ fn parameters_that_differ_are_another_resource() {
 
 #[tokio::test]
 async fn without_systemd_the_fault_names_the_init_process() {
-    let mut host = crate::HostServices::with(crate::system::watches::FileWatches::shared());
-    let machine = crate::system::machine::SystemInfo { init: Some("runit".to_owned()), ..Default::default() };
-    host.systemd = crate::system::systemd::Systemd::new(Arc::clone(&host.bus), &host.watches, &machine);
+    let mut host = mgmt_host::HostServices::for_tests();
+    let machine = mgmt_host::system::system_info::SystemInfo { init: Some("runit".to_owned()), ..Default::default() };
+    host.systemd = mgmt_host::system::systemd::Systemd::new(Arc::clone(&host.bus), &host.watches, &machine);
     let svc = svc(&Arc::new(host), "nginx", &[("state", "running")]).unwrap();
     let fault = svc.check(&CheckContext::for_cause(mgmt_engine::resource::Cause::First)).await.unwrap_err();
     assert_eq!(fault.to_string(), "this needs systemd, but the init process of this host is 'runit'");

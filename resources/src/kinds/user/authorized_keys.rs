@@ -1,6 +1,6 @@
 //! The keys with which a user may log in over SSH. Pure; `ssh_directory` reads and writes the file.
 
-use crate::system::lines::TextLines;
+use mgmt_host::system::lines::TextLines;
 
 /// The types of keys that sshd knows, or the beginnings of their names.
 const KEY_TYPES: [&str; 5] = ["ssh-ed25519", "ssh-rsa", "ssh-dss", "ecdsa-sha2-", "sk-"];

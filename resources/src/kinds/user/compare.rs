@@ -6,13 +6,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::accounts::editing::AccountCommand;
+use mgmt_host::system::accounts::shadow::PasswordHash;
+use mgmt_host::system::paths::is_shared_directory;
 
 use crate::kinds::user::authorized_keys::AuthorizedKeys;
-use crate::system::accounts::Accounts;
-use crate::system::accounts::database::AccountUser;
-use crate::system::accounts::editing::AccountCommand;
-use crate::system::accounts::shadow::PasswordHash;
-use crate::system::paths::is_shared_directory;
 
 /// The managed properties of a user that should exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

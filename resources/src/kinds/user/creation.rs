@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::PlannedEffect;
+use mgmt_host::system::accounts::editing::PlannedAccount;
+use mgmt_host::system::files::paths_in;
 
 use crate::kinds::user::compare::{Desired, is_own_home, primary_group};
-use crate::system::accounts::editing::PlannedAccount;
-use crate::system::files::paths_in;
 
 pub(super) fn planned_effects(name: &str, desired: &Desired) -> Vec<(PathBuf, PlannedEffect)> {
     let mut effects = vec![PlannedAccount::User(name).creation()];

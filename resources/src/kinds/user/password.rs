@@ -1,6 +1,6 @@
 //! Reads the wanted password and the wanted end of an account. Pure. Messages never contain a password.
 
-use crate::system::accounts::shadow::PasswordHash;
+use mgmt_host::system::accounts::shadow::PasswordHash;
 
 /// How to make a hash.
 const REMEDY: &str = "give a hash, as `mkpasswd` or `openssl passwd -6` prints it, in single quotes";

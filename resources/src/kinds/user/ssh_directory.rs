@@ -8,6 +8,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use mgmt_engine::resource::ContentChange;
+use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::system::accounts::database::AccountUser;
+use mgmt_host::system::selinux;
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, fsync, mkdirat, openat, renameat,
     unlinkat,
@@ -18,9 +21,6 @@ use mgmt_engine::resource::Fault;
 
 use crate::kinds::file::edited::EDIT_ATTEMPTS_MAX;
 use crate::kinds::user::authorized_keys::AuthorizedKeys;
-use crate::safety::undo::change::UndoChange;
-use crate::system::accounts::database::AccountUser;
-use crate::system::selinux;
 
 /// The directory with the keys, in the home directory.
 pub(super) const DIRECTORY: &str = ".ssh";

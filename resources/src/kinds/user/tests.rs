@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use mgmt_host::HostServices;
+use mgmt_host::system::accounts::Accounts;
+use mgmt_host::system::accounts::shadow::PasswordHash;
+
 use super::*;
-use crate::HostServices;
 use crate::kind::{BuildContext, BuiltResource, DependencyKey, ParamProblem, ParamValue, Params};
 use crate::kinds::user::authorized_keys::parse_keys;
 use crate::kinds::user::build::build;
 use crate::kinds::user::compare::{
     Desired, Expiry, GroupNumbers, UserDifference, create_command, differences, modify_command,
 };
-use crate::system::accounts::Accounts;
-use crate::system::accounts::shadow::PasswordHash;
-use crate::system::watches::FileWatches;
 
 fn built(name: &str, pairs: &[(&'static str, ParamValue)]) -> Result<BuiltResource, Vec<ParamProblem>> {
     let mut params = Params::default();
     pairs.iter().for_each(|(field, value)| params.set(field, value.clone()));
-    let host = std::sync::Arc::new(HostServices::with(FileWatches::shared()));
+    let host = std::sync::Arc::new(HostServices::for_tests());
     build(&mut params, &BuildContext::new(&host, name))
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use mgmt_engine::Clock;
-use mgmt_resources::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
+use mgmt_host::system::files::{create_private_directories, if_present, ignore_missing, paths_in, sync_directory};
 use serde::{Deserialize, Serialize};
 
 use crate::content_hash::ContentHash;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::files::{if_present, paths_in};
+use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_site::site_files::{USUAL_GRAPH_FILE, graph_path, is_graph_directory};
 
 use super::git::{GitState, is_lfs_pointer};

@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
+use mgmt_host::safety::restore_point::RestoreLeftovers;
+use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
+use mgmt_host::system::paths::RealPaths;
+use mgmt_host::system::tools::Tool;
 use mgmt_resources::kinds::script::undo::restore;
-use mgmt_resources::safety::restore_point::RestoreLeftovers;
-use mgmt_resources::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
-use mgmt_resources::system::paths::RealPaths;
-use mgmt_resources::system::tools::Tool;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::content_hash::ContentHash;

@@ -13,9 +13,10 @@ use futures_util::future::join_all;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_consensus::PeerId;
+use mgmt_host::Machine;
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::tools::Tool;
 use mgmt_mesh::node::Node;
-use mgmt_resources::system::files::paths_in;
-use mgmt_resources::system::tools::Tool;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
@@ -60,15 +61,16 @@ fn listeners(table: &str) -> impl Iterator<Item = (String, u16)> {
 fn server_ports() -> BTreeSet<u16> {
     // A process may end at any time, and those of other users cannot be read.
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    let tables = ["tcp", "tcp6"].map(|name| read(&Path::new("/proc/net").join(name)));
+    let proc = Machine::of_process().path("/proc");
+    let tables = ["tcp", "tcp6"].map(|name| read(&proc.join("net").join(name)));
     let sockets: BTreeMap<_, _> = tables.iter().flat_map(|table| listeners(table)).collect();
     let is_server = |process: &Path| SSH_SERVERS.contains(&read(&process.join("comm")).trim());
     let is_session = |process: &Path| {
         let status = read(&process.join("status"));
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
-        parent.is_some_and(|parent| is_server(&Path::new("/proc").join(parent.trim())))
+        parent.is_some_and(|parent| is_server(&proc.join(parent.trim())))
     };
-    let mut servers = if sockets.is_empty() { Vec::new() } else { paths_in(Path::new("/proc")).unwrap_or_default() };
+    let mut servers = if sockets.is_empty() { Vec::new() } else { paths_in(&proc).unwrap_or_default() };
     servers.retain(|process| is_server(process) && !is_session(process));
     let descriptors = servers.iter().flat_map(|process| paths_in(&process.join("fd")).unwrap_or_default());
     descriptors.filter_map(|descriptor| sockets.get(descriptor.read_link().ok()?.to_str()?).copied()).collect()
@@ -77,7 +79,7 @@ fn server_ports() -> BTreeSet<u16> {
 /// The ports on which the SSH server of this host listens, or systemd for it.
 async fn listening_ports() -> BTreeSet<u16> {
     let mut ports = tokio::task::block_in_place(server_ports);
-    if Path::new("/run/systemd/system").exists() {
+    if Machine::of_process().has_systemd() {
         let arguments = ["list-sockets", "--no-legend", "--full", "ssh*.socket", "dropbear*.socket"];
         match Tool::new("systemctl").args(arguments).within(ANSWER_TIMEOUT).run_successfully().await {
             Ok(output) => {

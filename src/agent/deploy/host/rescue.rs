@@ -12,9 +12,9 @@ use mgmt_base::control::connect_to_agent;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{HostDir, HostDirArgs, LockedHostDir};
 use mgmt_base::time::unix_ms;
-use mgmt_resources::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
-use mgmt_resources::system::selinux;
-use mgmt_resources::system::tools::Tool;
+use mgmt_host::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
+use mgmt_host::system::selinux;
+use mgmt_host::system::tools::Tool;
 
 use super::state::StateChange;
 use crate::service::pauses::PauseFile;

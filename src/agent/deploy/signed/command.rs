@@ -30,7 +30,6 @@ pub struct OperatorCommand {
 /// What a signed command asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the fields are the arguments of the commands, described in `cli::args`")]
 pub enum OperatorAction {
     /// Plan these files, or else the graph that runs.
     Plan { files: Option<BundleId>, guards: bool },

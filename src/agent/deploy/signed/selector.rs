@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use mgmt_resources::system::paths::glob;
+use mgmt_host::system::paths::glob;
 
 const SELECTOR_BYTES_MAX: usize = 1024;
 

@@ -3,8 +3,7 @@
 use expect_test::expect;
 
 use mgmt_engine::resource::Drift as _;
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 use super::*;
@@ -62,7 +61,7 @@ fn drift_is_described_in_a_sentence() {
 
 #[test]
 fn parameters_are_checked() {
-    let host = Arc::new(HostServices::with(FileWatches::start().expect("the test needs an inotify instance")));
+    let host = Arc::new(HostServices::for_tests());
     let problems_of = |item: &str| {
         let text = format!("graph: g\nresources:\n  kv:\n  - {item}\n");
         let options = AssembleOptions { file: "g".to_owned(), ..AssembleOptions::default() };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 
 /// Clones share their state. The agent decides, and the resources ask.
 #[derive(Debug, Clone, Default)]

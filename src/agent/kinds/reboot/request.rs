@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::time::{ClockId, clock_gettime};
 
 use mgmt_engine::resource::Fault;
-use mgmt_resources::system::files::{Durability, if_present, replace_file};
+use mgmt_host::Machine;
+use mgmt_host::system::files::{Durability, if_present, replace_file};
 
 /// Its line has the seconds since the boot, a space, and either [`NOTIFIED`] or a path.
 pub(crate) const REQUEST_FILE: &str = "/run/mgmt-reboot-requested";
@@ -26,8 +27,8 @@ pub(crate) struct RebootRequest {
 }
 
 impl RebootRequest {
-    pub(crate) fn load() -> Result<Option<Self>, Fault> {
-        let path = Path::new(REQUEST_FILE);
+    pub(crate) fn load(machine: &Machine) -> Result<Option<Self>, Fault> {
+        let path = &machine.path(REQUEST_FILE);
         let text = if_present(std::fs::read_to_string(path)).map_err(|error| Fault::path("read", path, error))?;
         let parse = |text: String| {
             let (seconds, reason) = text.strip_suffix('\n')?.split_once(' ')?;
@@ -36,10 +37,11 @@ impl RebootRequest {
         text.map(|text| parse(text).ok_or_else(|| Fault::path("read", path, "it is damaged. Remove it"))).transpose()
     }
 
-    pub(super) fn save(&self) -> std::io::Result<()> {
+    pub(super) fn save(&self, machine: &Machine) -> std::io::Result<()> {
         let reason = self.marker.as_deref().unwrap_or(Path::new(NOTIFIED)).display();
         let line = format!("{} {reason}\n", self.uptime_s);
-        replace_file(Path::new(REQUEST_FILE), 0o644, Durability::None, |file| file.write_all(line.as_bytes())).map(drop)
+        replace_file(&machine.path(REQUEST_FILE), 0o644, Durability::None, |file| file.write_all(line.as_bytes()))
+            .map(drop)
     }
 }
 

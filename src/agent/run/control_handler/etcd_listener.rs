@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use mgmt_engine::resource::Fault;
 use mgmt_etcd::access::EtcdSettings;
+use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
-use mgmt_resources::HostServices;
 
 #[derive(Clone)]
 pub(crate) struct EtcdListener {

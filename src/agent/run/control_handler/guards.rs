@@ -12,7 +12,7 @@ use mgmt_engine::resource::CheckEffect;
 use mgmt_engine::runner::Engine;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::{Graph, Id};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 

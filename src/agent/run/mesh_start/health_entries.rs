@@ -11,9 +11,9 @@ use futures_util::future::join_all;
 
 use mgmt_engine::Id;
 use mgmt_engine::runner::Engine;
+use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::node::Node;
-use mgmt_resources::HostServices;
 
 use crate::exchange::ExchangeReport;
 use crate::kinds::kv::WithheldEntries;

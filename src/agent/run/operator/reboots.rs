@@ -18,11 +18,11 @@ use mgmt_base::plural::some_of;
 use mgmt_base::time::local_second_of_week;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::system_info::boot_id;
+use mgmt_host::system::tools::Tool;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_mesh::control::turns::RebootTurn;
 use mgmt_mesh::node::Node;
-use mgmt_resources::system::machine::boot_id;
-use mgmt_resources::system::tools::Tool;
 use mgmt_store::StoreCallError;
 use mgmt_store::client::ReadConsistency;
 
@@ -156,7 +156,7 @@ impl RebootTask {
         Ok(RebootFacts {
             boot: boot_id(),
             last: self.last_reboot()?,
-            request: RebootRequest::load()?.filter(stands),
+            request: RebootRequest::load(&self.control.host.machine)?.filter(stands),
             cooldown_s: resource.map_or(0, |resource| resource.cooldown.as_secs()),
             is_in_window: windows.is_empty() || windows.iter().any(|window| window.contains(now)),
             is_paused,

@@ -10,7 +10,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::wording::state_label;
 use mgmt_engine::Graph;
 use mgmt_engine::report::VertexState;
-use mgmt_resources::system::reaper::running::take_over_commands;
+use mgmt_host::system::reaper::running::take_over_commands;
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mgmt_resources::system::paths::{RealPaths, normalize_path, remote_mounts};
+use mgmt_host::system::paths::{RealPaths, normalize_path, remote_mounts};
 use mgmt_site::site_files::{KIND_MANIFEST, is_graph_member, is_misnamed_member};
 use notify::event::ModifyKind;
 use notify::{

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::KnownExports;
 use mgmt_site::front_end::{CodeFiles, CompileNotes, fingerprint, forget_code};
 use tokio::task::JoinSet;

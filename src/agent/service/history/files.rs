@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use mgmt_base::failure::Failure;
 use mgmt_base::time::parse_past;
-use mgmt_resources::system::files::{create_private_directories, if_present, paths_in};
+use mgmt_host::system::files::{create_private_directories, if_present, paths_in};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{HistoryEntry, HistoryHead};

@@ -11,7 +11,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::counted;
 use mgmt_engine::graph::Edge;
 use mgmt_engine::{Graph, Meta};
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 use mgmt_site::front_end::FrontEndOptions;
 use mgmt_site::puppet::import::{SideFile, needed_edges, write_graph};

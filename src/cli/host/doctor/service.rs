@@ -11,8 +11,9 @@ use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives,
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_host::Machine;
+use mgmt_host::system::files::paths_in;
 use mgmt_mesh::admin::doctor::Finding;
-use mgmt_resources::system::files::paths_in;
 use mgmt_site::site_files::is_graph_member;
 
 use crate::cli::host::monitoring::{PluginResult, agent_problems, notes};
@@ -48,7 +49,9 @@ fn members(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
-    let Some(unit) = std::iter::once(LOCAL_UNIT).chain(PACKAGED_UNITS).map(Path::new).find(|unit| unit.exists()) else {
+    let machine = Machine::of_process();
+    let mut units = std::iter::once(LOCAL_UNIT).chain(PACKAGED_UNITS).map(|unit| machine.path(unit));
+    let Some(unit) = units.find(|unit| unit.exists()) else {
         return Ok(());
     };
     let read = |path: &Path| {
@@ -56,7 +59,7 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .map_err(|error| Failure::path("read", path, &error))
     };
-    findings.push(match outdated_directives(&read(unit)?).join(", ") {
+    findings.push(match outdated_directives(&read(&unit)?).join(", ") {
         keys if keys.is_empty() => Finding::good("unit", format!("{} fits this program", unit.display())),
         keys => Finding::warning(
             "unit",
@@ -67,10 +70,10 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
     if !mgmt_agent::service::unit::is_enabled() {
         findings.push(Finding::warning("unit", "the service does not start at boot", "systemctl enable mgmt"));
     }
-    let mut files = vec![unit.to_owned()];
+    let mut files = vec![unit];
     for top in ["/etc", "/run", "/usr/lib"] {
         for name in ["mgmt.service.d", "service.d"] {
-            let drop_ins = members(&Path::new(top).join("systemd/system").join(name))?;
+            let drop_ins = members(&machine.path(top).join("systemd/system").join(name))?;
             files.extend(drop_ins.into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "conf")));
         }
     }
@@ -90,7 +93,7 @@ fn check_unit(findings: &mut Vec<Finding>) -> Result<(), Failure> {
 }
 
 fn check_files(status: Option<&AgentStatus>, findings: &mut Vec<Finding>) -> Result<(), Failure> {
-    let loaded = SettingsSource { file: SETTINGS_FILE.into(), options: Vec::new() }.load();
+    let loaded = SettingsSource { file: Machine::of_process().path(SETTINGS_FILE), options: Vec::new() }.load();
     if status.is_none() {
         findings.extend(
             loaded.problems.iter().map(|problem| {

@@ -12,8 +12,8 @@ use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
+use mgmt_host::system::files::{Durability, ignore_missing, replace_file};
 use mgmt_mesh::discovery::seeds::DEFAULT_PORT;
-use mgmt_resources::system::files::{Durability, ignore_missing, replace_file};
 
 use crate::cli::ssh::protocol::{Enrollment, Membership, Survey};
 

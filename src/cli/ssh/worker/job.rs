@@ -12,7 +12,7 @@ use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
-use mgmt_resources::system::files::{create_private_directories, ignore_missing};
+use mgmt_host::system::files::{create_private_directories, ignore_missing};
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

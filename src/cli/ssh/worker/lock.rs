@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
-use mgmt_resources::system::files::create_private_directories;
+use mgmt_host::system::files::create_private_directories;
 
 use super::places::WORK_DIRECTORY;
 

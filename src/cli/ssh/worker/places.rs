@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::Clock;
-use mgmt_resources::system::files::{ignore_missing, paths_in};
+use mgmt_host::system::files::{ignore_missing, paths_in};
 
 pub(super) const PREFIX: &str = "/var/lib/mgmt";
 /// For the locks, copies of sites that are not applied yet, and the results of runs.

@@ -16,7 +16,7 @@ use mgmt_base::diagnostic::Severity;
 use mgmt_base::diff::format_diff;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_resources::system::files::create_private_directories;
+use mgmt_host::system::files::create_private_directories;
 use mgmt_site::assemble::AssembledGraph;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

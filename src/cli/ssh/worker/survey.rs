@@ -14,8 +14,8 @@ use mgmt_base::host_dir::{HostDir, HostDirArgs};
 use mgmt_base::host_name;
 use mgmt_consensus::disk::files::FsDisk;
 use mgmt_consensus::identity::{self, IdentityFile};
+use mgmt_host::system::files::paths_in;
 use mgmt_mesh::members::versions::SUPPORTED_LEVELS;
-use mgmt_resources::system::files::paths_in;
 use mgmt_site::facts::{FactSettings, HostFacts};
 use mgmt_site::site_files::{is_graph_directory, is_graph_member};
 

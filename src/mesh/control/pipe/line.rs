@@ -52,7 +52,6 @@ impl PipeErrorCode {
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are the words of the line")]
 pub enum PipeRequest<'a> {
     /// Writes a key.
     Put { key: &'a str, value: &'a [u8] },
@@ -147,7 +146,6 @@ pub fn is_printable(value: &[u8]) -> bool {
 
 /// An answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are the words of the line")]
 pub enum PipeAnswer<'a> {
     /// Done.
     Done,

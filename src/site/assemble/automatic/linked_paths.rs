@@ -5,8 +5,8 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashMapExt as _};
+use mgmt_host::system::paths::{RealPaths, is_normalized, split_path};
 use mgmt_resources::kind::{DependencyKey, ResourceRelations};
-use mgmt_resources::system::paths::{RealPaths, is_normalized, split_path};
 
 use crate::assemble::claims::real_paths_of;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::os::unix::ffi::OsStrExt as _;
 
+use mgmt_host::system::paths::is_shared_directory;
 use mgmt_resources::kind::{DependencyKey, PackageFiles, ResourceRelations};
-use mgmt_resources::system::paths::is_shared_directory;
 
 /// The directories above a normalised path, nearest first. [`Path::ancestors`] would parse the path again each time.
 pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {

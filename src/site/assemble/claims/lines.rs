@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use mgmt_resources::system::lines::pattern::{EditedLines, LinePattern};
+use mgmt_host::system::lines::pattern::{EditedLines, LinePattern};
 
 /// Each table leads to numbers in `edits`.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation};
-use mgmt_resources::system::paths::glob;
+use mgmt_host::system::paths::glob;
 use mgmt_store::{Key, Space};
 
 use super::expander::Expander;

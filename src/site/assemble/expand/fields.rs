@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{Printable, closest_word};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::ParamType;
-use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::traits::{Identity, Subject};
 
 use super::evaluate::{all_of, has_expressions};

@@ -194,6 +194,6 @@ impl Expander<'_> {
         }
         let directory =
             known.rfind('/').map_or(Path::new("/").to_owned(), |slash| module.directory.join(&known[..=slash]));
-        self.pass.result.gaps.unknown_directories.push(mgmt_resources::system::paths::normalize_path(&directory));
+        self.pass.result.gaps.unknown_directories.push(mgmt_host::system::paths::normalize_path(&directory));
     }
 }

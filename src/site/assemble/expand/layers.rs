@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{SourceLocation, suggest_word};
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
 use super::shapes::{AssignedValue, Assignment, split_operation};

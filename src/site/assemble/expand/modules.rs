@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, closest_word, suggest_word};
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
 use super::output::{ItemSection, ModuleEdge, ModuleUse};

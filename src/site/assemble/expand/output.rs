@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblems, SourceLocation};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::KindInfo;
-use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::traits::{KindTraits, Subject};
 use serde::Serialize;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
-use mgmt_resources::HostServices;
-use mgmt_resources::system::checksum::short_digest;
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::HostServices;
+use mgmt_host::system::checksum::short_digest;
+use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{Expander, ExpansionInput, ExpansionPass};
 use super::exposure::exposed_secrets;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::Id;
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::traits::Identity;
 
 use super::output::{ExpandedItem, Expansion, ItemSection, ModuleUse};

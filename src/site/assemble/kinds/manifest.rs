@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word, suggest_word};
+use mgmt_host::system::lines::pattern::LinePattern;
+use mgmt_host::system::watches::polls::USUAL_POLL;
 use mgmt_resources::kinds::script::manifest::{
     CallRules, Comparison, Manifest, Needs, Parameter, VARIABLE_PREFIX, ValueType, Watches, fill_in,
 };
-use mgmt_resources::system::lines::pattern::LinePattern;
-use mgmt_resources::system::watches::polls::USUAL_POLL;
 
 use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 

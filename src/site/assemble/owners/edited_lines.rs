@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity};
 use mgmt_engine::graph::Graph;
-use mgmt_resources::system::lines::pattern::EditedLines;
+use mgmt_host::system::lines::pattern::EditedLines;
 
 use crate::assemble::model::VertexTable;
 

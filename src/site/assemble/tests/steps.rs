@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mgmt_resources::{HostServices, KINDS};
+use mgmt_host::HostServices;
+use mgmt_resources::KINDS;
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
+use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::{BuiltResource, DependencyKey, ParamValue, ResourceRelations};
-use mgmt_resources::system::paths::normalize_path;
 use mgmt_resources::traits::Subject;
 
 use crate::assemble::model::DeclaredResource;

@@ -16,9 +16,9 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
     PackageOverlap, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
 };
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::{HostRef, HostServices};
 use mgmt_resources::kind::BuiltResource;
-use mgmt_resources::system::blocking::run_blocking;
-use mgmt_resources::{HostRef, HostServices};
 use tokio::time::Instant;
 
 use crate::assemble::meta::AllowedTimes;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{Printable, suggest_word};
 use mgmt_base::host_name::normalize_hostname;
-use mgmt_resources::system::paths::glob;
+use mgmt_host::system::paths::glob;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

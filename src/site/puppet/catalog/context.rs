@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mgmt_engine::Id;
-use mgmt_resources::HostServices;
+use mgmt_host::HostServices;
 use serde_json::{Map, Value, json};
 
 use super::format::CatalogResource;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_host::system::host_names::resolve_host;
 use ureq::Error;
 use ureq::config::Config;
 use ureq::http::Uri;
@@ -12,7 +13,6 @@ use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::NextTimeout;
 
 use crate::kinds::download::client::proxy::{Proxy, ProxySettings};
-use crate::system::host_names::resolve_host;
 
 /// The time limit for the name service.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);

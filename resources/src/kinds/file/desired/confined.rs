@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use mgmt_host::system::paths::{is_within, normalize_path, overlap};
+
 use crate::kinds::file::stale_temp;
-use crate::system::paths::{is_within, normalize_path, overlap};
 
 /// The longest name that common file systems accept.
 const NAME_BYTES_MAX: usize = 255;

@@ -5,9 +5,10 @@ use std::ffi::OsStr;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
+use mgmt_host::system::paths::glob::NameGlob;
+use mgmt_host::system::paths::normalize_path;
+
 use crate::kind::ParamProblem;
-use crate::system::paths::glob::NameGlob;
-use crate::system::paths::normalize_path;
 
 /// Members that recursion leaves alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::files::writers::find_writers;
 use tokio::time::{Instant, sleep};
-
-use crate::system::blocking::run_blocking;
-use crate::system::files::writers::find_writers;
 
 /// A program that has written nothing for this long only keeps the file open, as some daemons do for good.
 const SILENCE_TIME: Duration = Duration::from_secs(30);

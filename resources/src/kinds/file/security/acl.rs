@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::accounts::Accounts;
 
 use crate::kind::DependencyKey;
-use crate::system::accounts::Accounts;
 
 /// The tag of an entry and its user or group. The kernel wants entries in this order.
 type AclKey = (u16, u32);

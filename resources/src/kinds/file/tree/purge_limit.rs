@@ -7,11 +7,11 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::safety::Safeguards;
+use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
+use mgmt_host::system::files::{if_present, paths_in};
 
 use crate::kinds::file::remove::DEPTH_MAX;
-use crate::safety::Safeguards;
-use crate::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
-use crate::system::files::{if_present, paths_in};
 
 use super::{TreeAction, TreeStep};
 
@@ -56,7 +56,7 @@ impl PlannedPurge<'_> {
             }
             _ => None,
         };
-        let remark = (unkept > 0).then(|| format!("{unkept} of the removals {}", crate::safety::undo::NO_UNDO));
+        let remark = (unkept > 0).then(|| format!("{unkept} of the removals {}", mgmt_host::safety::undo::NO_UNDO));
         if let Some(why) = why {
             let (plural, remark) =
                 (if items.len() == 1 { "" } else { "s" }, remark.map_or(String::new(), |remark| format!("; {remark}")));
@@ -79,7 +79,8 @@ impl PlannedPurge<'_> {
     /// The files that would be removed, and how many of them the undo store would not keep.
     fn removed_files(&self, safety: &Safeguards) -> io::Result<(BTreeSet<String>, usize)> {
         let (mut items, mut unkept) = (BTreeSet::new(), 0);
-        let change = crate::safety::undo::change::UndoChange::preview(safety.undo.as_ref().filter(|_| !self.sensitive));
+        let change =
+            mgmt_host::safety::undo::change::UndoChange::preview(safety.undo.as_ref().filter(|_| !self.sensitive));
         for step in self.steps.iter().filter(|step| matches!(step.action, TreeAction::Remove)) {
             _ = visit_files(&self.root.join(&step.path), 1, &mut |path, file| {
                 items.insert(path.to_str().map_or_else(|| format!("{path:?}"), str::to_owned));

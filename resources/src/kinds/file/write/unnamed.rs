@@ -9,11 +9,11 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat};
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::paths::split_path;
+use mgmt_host::system::selinux;
 
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::write::NewFileVersion;
-use crate::system::paths::split_path;
-use crate::system::selinux;
 
 /// Returns the file and its length. `None` if it has to be done with a temporary name: the file system cannot do it this
 /// way, or an entry has appeared meanwhile. That way also reports what is wrong with the directory.

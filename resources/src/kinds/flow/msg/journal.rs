@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use mgmt_host::system::systemd::journal::push_field;
 use rustix::io::Errno;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
@@ -62,19 +63,6 @@ fn encode_journald(message: &LogMessage<'_>, body: &str) -> Vec<u8> {
     push_field(&mut out, "MGMT_NAME", message.name);
     message.fields.iter().for_each(|(key, value)| push_field(&mut out, key, value));
     out
-}
-
-/// Encodes a field as `KEY=value`. If the value has several lines: `KEY`, the length of the value, and the value.
-pub fn push_field(out: &mut Vec<u8>, key: &str, value: &str) {
-    out.extend_from_slice(key.as_bytes());
-    if value.contains('\n') {
-        out.push(b'\n');
-        out.extend_from_slice(&(value.len() as u64).to_le_bytes());
-    } else {
-        out.push(b'=');
-    }
-    out.extend_from_slice(value.as_bytes());
-    out.push(b'\n');
 }
 
 /// Encodes a message in the format of RFC 3164 without a time, which daemons add themselves for local messages.

@@ -1,9 +1,9 @@
 //! Tests of the `msg` kind.
 
+use mgmt_host::HostServices;
 use tokio::net::UnixDatagram;
 
 use super::*;
-use crate::HostServices;
 use crate::kind::ParamValue;
 
 fn host() -> Arc<HostServices> {

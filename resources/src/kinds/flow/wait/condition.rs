@@ -11,12 +11,12 @@ use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::HostRef;
+use mgmt_host::system::blocking::run_blocking;
+use mgmt_host::system::host_names::resolve_host;
 
-use crate::host::HostRef;
 use crate::kinds::download::probe::HttpProbe;
 use crate::kinds::exec::identity::CommandIdentity;
-use crate::system::blocking::run_blocking;
-use crate::system::host_names::resolve_host;
 
 /// Successes and redirects.
 const USUAL_STATUSES: Range<u16> = 200..400;

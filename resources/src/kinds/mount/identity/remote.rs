@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::kinds::mount::table::MountTableEntry;
+use mgmt_host::system::paths::mount_table::MountTableEntry;
 
 /// Types with several servers, or with servers that are shown in another form. Only the paths are compared.
 const MANY_SERVERS: [&str; 3] = ["ceph", "lustre", "fuse.glusterfs"];

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
-
-use crate::system::files::paths_in;
-use crate::system::packages::model::Provider;
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::packages::model::Provider;
 
 pub(super) const HEADER: &str = "# Written by mgmt, which undoes changes to this file.\n";
 

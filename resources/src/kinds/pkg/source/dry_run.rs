@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::packages::model::Provider;
+use mgmt_host::system::packages::scratch_directory;
+use mgmt_host::system::tools::{Tool, ToolOutput};
 
 use crate::kinds::pkg::source::definition::SourceDefinition;
-use crate::system::files::paths_in;
-use crate::system::packages::model::Provider;
-use crate::system::packages::scratch_directory;
-use crate::system::tools::{Tool, ToolOutput};
 
 /// The lists of a whole distribution take minutes on a slow line.
 const TIMEOUT: Duration = Duration::from_secs(600);

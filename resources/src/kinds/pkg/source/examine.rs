@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mgmt_host::system::packages::model::Provider;
+
 use super::OtherFile;
 use super::definition::{SourceDefinition, Verification};
 use super::openpgp::parse_keys;
 use crate::kinds::file::edited::FileEdit as _;
-use crate::system::packages::model::Provider;
 
 /// A file with this ending, without `deb https://h.test/debian stable main`. `None` if it does not have that source.
 #[must_use]

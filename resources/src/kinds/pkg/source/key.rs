@@ -4,13 +4,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, StopSignal};
+use mgmt_host::system::packages::model::Provider;
+use mgmt_host::system::packages::scratch_directory;
+use mgmt_host::system::paths::normalize_path;
 
 use crate::kind::{ParamProblem, Params};
 use crate::kinds::download::remote_file::RemoteFile;
 use crate::kinds::pkg::source::openpgp::parse_keys;
-use crate::system::packages::model::Provider;
-use crate::system::packages::scratch_directory;
-use crate::system::paths::normalize_path;
 
 /// The key ring of Debian's archive has a twentieth of this.
 const BYTES_MAX: u64 = 2 << 20;

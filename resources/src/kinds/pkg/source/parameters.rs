@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mgmt_host::system::packages::model::Provider;
+
 use crate::kind::{
     BuildContext, DependencyKey, PackageStep, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
 use crate::kinds::pkg::source::definition::{HEADER, SourceDefinition, Verification, place_of};
 use crate::kinds::pkg::source::key::SigningKey;
-use crate::system::packages::model::Provider;
 
 pub(super) static FIELDS: &[ParamInfo] = &[
     field("url", ParamType::Text, "", "Required, unless the source is absent. Its address, without a password."),

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use mgmt_resources::system::checksum::short_digest;
+use mgmt_host::system::checksum::short_digest;
 
 use super::file;
 use crate::document::{self, GRAPH_FILE_BYTES_MAX};

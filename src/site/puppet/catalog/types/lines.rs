@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt as _;
 
-use mgmt_resources::system::lines::pattern::LinePattern;
+use mgmt_host::system::lines::pattern::LinePattern;
 
 use crate::puppet::catalog::item::CatalogItem;
 use crate::puppet::catalog::parameters::{ParameterReader, Unsupported};

@@ -1,5 +1,7 @@
 //! `Package`, `Service`, `Mount`, `Sysctl`, `Cron` and `Notify`.
 
+use mgmt_host::Machine;
+
 use crate::puppet::catalog::index::clean_path;
 use crate::puppet::catalog::item::CatalogItem;
 use crate::puppet::catalog::parameters::{ParameterReader, Unsupported, has_secret};
@@ -84,7 +86,7 @@ pub(super) fn mount(reader: &mut ParameterReader<'_>) -> Result<CatalogItem, Uns
     let (has_type, has_options) = (item.get("fstype").is_some(), reader.value("options").is_some());
     item.equivalence.refusals = Refusals::Ask;
     item.equivalence.for_repair(move |_| {
-        let table = read_text("/etc/fstab").unwrap_or_default();
+        let table = read_text(Machine::of_process().fstab()).unwrap_or_default();
         let mut entries = table.lines().filter(|line| !line.trim_start().starts_with('#'));
         let is_own = |line: &&str| {
             line.split_whitespace().nth(1).is_some_and(|point| clean_path(&point.replace("\\040", " ")) == path)

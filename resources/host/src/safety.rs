@@ -1,0 +1,85 @@
+//! Safeguards against harmful repairs: the limit on removals, waits for mounts, and copies of replaced files.
+//!
+//! They know no kind.
+
+pub mod mounts;
+pub mod removals;
+pub mod restore_point;
+pub mod undo;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use crate::machine::Machine;
+
+/// The safeguards of a host.
+#[derive(Debug)]
+pub struct Safeguards {
+    /// The limit on removals.
+    pub removals: Option<removals::RemovalGuard>,
+    /// The copies of replaced files.
+    pub undo: Option<undo::UndoStore>,
+    /// Everything that repairs change while a deploy is on trial.
+    pub restore_point: restore_point::RestorePoint,
+    /// The mount points that should have a file system.
+    pub mounts: mounts::ExpectedMounts,
+    paused_paths: Mutex<Vec<PathBuf>>,
+    withholds_commands: AtomicBool,
+    repeats_no_commands: AtomicBool,
+}
+
+impl Safeguards {
+    /// Safeguards without a state directory, which neither hold nor keep anything.
+    pub fn new(machine: &Machine) -> Self {
+        Self {
+            removals: None,
+            undo: None,
+            restore_point: restore_point::RestorePoint::default(),
+            mounts: mounts::ExpectedMounts::new(machine),
+            paused_paths: Mutex::default(),
+            withholds_commands: AtomicBool::default(),
+            repeats_no_commands: AtomicBool::default(),
+        }
+    }
+
+    /// The safeguards with their state in this directory.
+    pub fn in_directory(machine: &Machine, directory: &Path) -> Self {
+        Self {
+            removals: Some(removals::RemovalGuard::in_directory(directory)),
+            undo: Some(undo::UndoStore::in_directory(directory)),
+            ..Self::new(machine)
+        }
+    }
+
+    /// Sets the paths that directory resources above them leave alone. Returns whether they have changed.
+    pub fn set_paused_paths(&self, paths: Vec<PathBuf>) -> bool {
+        let mut present = self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *present, paths) != *present
+    }
+
+    /// The paths that are paused.
+    pub fn paused_paths(&self) -> Vec<PathBuf> {
+        self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Lets this process start no further commands or package tools, so that another program can take its place.
+    pub fn withhold_commands(&self) {
+        self.withholds_commands.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether commands without a guard count as done when they enter the graph, as they do in a graph that returns.
+    pub fn set_repeats_no_commands(&self, is_on: bool) {
+        self.repeats_no_commands.store(is_on, Ordering::Relaxed);
+    }
+
+    /// See [`Safeguards::set_repeats_no_commands`].
+    pub fn repeats_no_commands(&self) -> bool {
+        self.repeats_no_commands.load(Ordering::Relaxed)
+    }
+
+    /// The event that commands wait for, if they are withheld.
+    pub fn commands_wait_for(&self) -> Option<&'static str> {
+        self.withholds_commands.load(Ordering::Relaxed).then_some("the restart of the agent")
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds the mount point of /etc/fstab above a path that has no file system yet. A repair there would write to the
+//! disk below it.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use mgmt_engine::resource::{CheckResult, Fault};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::io::Errno;
+
+use crate::machine::Machine;
+use crate::system::paths::mount_table::MountTable;
+use crate::system::paths::remote_mounts;
+use crate::system::paths::{RealPaths, unescape};
+
+/// The inode, size and change time of a file.
+type TableVersion = (u64, u64, i64, i64);
+
+/// The mount points that get a file system at boot.
+#[derive(Debug)]
+pub struct ExpectedMounts {
+    fstab: PathBuf,
+    cache: Mutex<(TableVersion, Arc<[PathBuf]>)>,
+    may_wait: AtomicBool,
+}
+
+impl ExpectedMounts {
+    pub(super) fn new(machine: &Machine) -> Self {
+        Self { fstab: machine.fstab(), cache: Mutex::default(), may_wait: AtomicBool::default() }
+    }
+
+    /// Lets resources wait for a mount. Otherwise they fail, so that a run that ends by itself does end.
+    pub fn allow_waiting(&self) {
+        self.may_wait.store(true, Ordering::Relaxed);
+    }
+
+    /// The result for a resource that writes into `directory`, given that of its own check.
+    pub fn guard<D>(&self, directory: &Path, result: Result<CheckResult<D>, Fault>) -> Result<CheckResult<D>, Fault> {
+        if !matches!(result, Ok(CheckResult::Drifted(_)) | Err(_)) {
+            return result;
+        }
+        let Some(point) = self.missing_at(directory) else { return result };
+        let point = point.display();
+        let fstab = self.fstab.display();
+        if self.may_wait.load(Ordering::Relaxed) {
+            return Ok(CheckResult::NotReady(format!("the mount of {point}, which {fstab} lists").into()));
+        }
+        Err(Fault::new(format!("{point} is not mounted: mount it, or give it the option noauto in {fstab}")))
+    }
+
+    /// The mount point at or above a directory that should have a file system, and has none.
+    pub fn missing_at(&self, directory: &Path) -> Option<PathBuf> {
+        // A user who cannot read the table has no expectations.
+        let points = self.points().ok()?;
+        // A dead server must not block this thread.
+        let is_remote = |path: &Path| remote_mounts::any_remote(std::iter::once(path));
+        let mut real = RealPaths::default();
+        let mut missing =
+            points.iter().filter(|point| !is_remote(point) && !is_remote(directory) && is_unmounted(point));
+        missing.find(|point| real.of_target(directory).starts_with(real.of_target(point))).cloned()
+    }
+
+    fn points(&self) -> std::io::Result<Arc<[PathBuf]>> {
+        let file = std::fs::metadata(&self.fstab)?;
+        let version = (file.ino(), file.size(), file.ctime(), file.ctime_nsec());
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.0 != version {
+            *cache = (
+                version,
+                String::from_utf8_lossy(&std::fs::read(&self.fstab)?).lines().filter_map(expected_point).collect(),
+            );
+        }
+        Ok(Arc::clone(&cache.1))
+    }
+}
+
+fn is_unmounted(point: &Path) -> bool {
+    match statx(CWD, point, AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE) {
+        Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+            !stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        }
+        // Linux before 5.8 does not tell.
+        Ok(_) | Err(Errno::NOSYS) => {
+            let point = RealPaths::default().of_target(point);
+            MountTable::read().is_ok_and(|table| table.entries().iter().all(|mount| mount.point != point))
+        }
+        Err(error) => error == Errno::NOENT,
+    }
+}
+
+fn expected_point(line: &str) -> Option<PathBuf> {
+    let mut fields = line.trim_start_matches('\u{feff}').split_ascii_whitespace();
+    let (device, point, fstype) = (fields.next()?, fields.next()?, fields.next()?);
+    let is_manual = fields.next().is_some_and(|options| options.split(',').any(|option| option == "noauto"));
+    let is_expected =
+        !device.starts_with('#') && point.starts_with('/') && point != "/" && fstype != "swap" && !is_manual;
+    is_expected.then(|| OsString::from_vec(unescape(point.as_bytes())).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_file_systems_that_the_boot_mounts_are_expected() {
+        let table = "\u{feff}#a /a ext4\r\n\nb / ext4 rw\nc /c swap sw\nd /d xfs ro,noauto\r\ne\t/my\\040data ext4 noauto_da_alloc\n";
+        assert_eq!(table.lines().filter_map(expected_point).collect::<Vec<_>>(), [Path::new("/my data")]);
+    }
+}

@@ -1,0 +1,149 @@
+//! The limit on removals that the graph does not name.
+//!
+//! A held removal is a file in `held/`, so that another process can show and accept it. Consent covers the listed
+//! items, once. Zero bytes separate the resource, the reason and the items.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use mgmt_engine::resource::Fault;
+
+use crate::system::checksum::short_digest;
+use crate::system::files::{
+    Durability, create_private_directories, if_present, ignore_missing, paths_in, replace_file,
+};
+
+/// The limit of the service, unless it is set.
+pub const DEFAULT_REMOVALS_MAX: u32 = 20;
+
+/// A removal that needs consent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldRemoval {
+    /// The resource, as `kind[name]`.
+    pub resource: String,
+    /// The effect and why it needs consent, such as `would remove 60 files: …`.
+    pub reason: String,
+    /// The paths or packages.
+    pub items: BTreeSet<String>,
+}
+
+/// The resource that removes, with its `meta.removals`. Always equal: vertices compare their names and meta themselves.
+#[derive(Debug, Clone)]
+pub struct RemovalOwner {
+    pub resource: String,
+    pub limit: Option<u32>,
+}
+
+impl PartialEq for RemovalOwner {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+/// Decides which removals are held, and stores them.
+#[derive(Debug)]
+pub struct RemovalGuard {
+    directory: PathBuf,
+    limit: Mutex<Option<u32>>,
+}
+
+impl RemovalGuard {
+    /// The guard with its files in this state directory, and without a limit.
+    pub fn in_directory(directory: &Path) -> Self {
+        Self { directory: directory.join("held"), limit: Mutex::new(None) }
+    }
+
+    /// Sets the limit for resources without one of their own.
+    pub fn set_limit(&self, limit: u32) {
+        *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = Some(limit);
+    }
+
+    pub fn limit_for(&self, owner: &RemovalOwner) -> Option<u32> {
+        owner.limit.or(*self.limit.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.
+    pub fn accepted(&self, resource: &str) -> BTreeSet<String> {
+        match read_removal(&self.path(resource, "accepted")) {
+            Ok(Some(removal)) => removal.items,
+            Ok(None) | Err(_) => BTreeSet::new(),
+        }
+    }
+
+    /// Stores a held removal, and returns the fault of its resource.
+    pub fn hold(&self, removal: &HeldRemoval) -> Fault {
+        let HeldRemoval { resource, reason, .. } = removal;
+        let quoted = resource.replace('\'', r"'\''");
+        Fault::held(match self.write(removal, "held") {
+            Ok(()) => format!("{reason}. To continue: mgmt resume '{quoted}' --accept"),
+            Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
+        })
+    }
+
+    /// Forgets the held or accepted removal of a resource.
+    pub fn release(&self, resource: &str) {
+        for path in [self.path(resource, "held"), self.path(resource, "accepted")] {
+            if path.exists()
+                && let Err(error) = ignore_missing(std::fs::remove_file(&path))
+            {
+                tracing::warn!("cannot remove {}: {error}", path.display());
+            }
+        }
+    }
+
+    /// All held removals.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn held(&self) -> io::Result<Vec<HeldRemoval>> {
+        let paths = paths_in(&self.directory)?;
+        let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "held"));
+        records.filter_map(|path| read_removal(path).transpose()).collect()
+    }
+
+    /// Allows a removal.
+    ///
+    /// # Errors
+    /// The consent cannot be written.
+    pub fn accept(&self, removal: &HeldRemoval) -> io::Result<()> {
+        self.write(removal, "accepted")
+    }
+
+    /// Whether the source of this directory had files at the last check that was not held.
+    pub fn had_files(&self, directory: &Path) -> bool {
+        self.path(directory, "filled").exists()
+    }
+
+    pub fn set_had_files(&self, directory: &Path, has_files: bool) {
+        let path = self.path(directory, "filled");
+        let result = match has_files {
+            _ if has_files == path.exists() => return,
+            true => create_private_directories(&self.directory).and_then(|()| std::fs::write(&path, "")),
+            false => std::fs::remove_file(&path),
+        };
+        if let Err(error) = result {
+            tracing::warn!("cannot note in {} whether the source of {directory:?} is empty: {error}", path.display());
+        }
+    }
+
+    fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
+        create_private_directories(&self.directory)?;
+        let path = self.path(&removal.resource, ending);
+        let fields: Vec<_> =
+            [&removal.resource, &removal.reason].into_iter().chain(&removal.items).map(String::as_str).collect();
+        replace_file(&path, 0o600, Durability::Atomic, |file| file.write_all(fields.join("\0").as_bytes())).map(drop)
+    }
+
+    fn path(&self, name: impl AsRef<std::ffi::OsStr>, ending: &str) -> PathBuf {
+        self.directory.join(short_digest(name.as_ref().as_encoded_bytes())).with_extension(ending)
+    }
+}
+
+fn read_removal(path: &Path) -> io::Result<Option<HeldRemoval>> {
+    let Some(text) = if_present(std::fs::read_to_string(path))? else { return Ok(None) };
+    let mut fields = text.split('\0').map(str::to_owned);
+    let (resource, reason) = fields.next().zip(fields.next()).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Some(HeldRemoval { resource, reason, items: fields.collect() }))
+}

@@ -1,0 +1,342 @@
+//! Puts the versions that one repair replaces into the undo store.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
+
+use futures_util::future::try_join_all;
+use mgmt_engine::Clock;
+use mgmt_engine::resource::Cause;
+use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, Stat, linkat, statat};
+
+use super::copy::copy_entry;
+use super::prune::PARTIAL_ENDING;
+use super::{KeptVersion, PATH_LINK, UndoStore, VERSION_BYTES_MIN, open_parent, remove_stored};
+use crate::system::checksum::short_digest;
+use crate::system::files::fsync::FsyncBatcher;
+use crate::system::files::{create_private_directories, if_present, sync_directory};
+
+/// A longer name leaves no room for the times. Its versions have an empty name, and a folder of their own.
+const KEPT_NAME_BYTES_MAX: usize = 215;
+/// With more copies than this, their file system is synced as a whole.
+const SINGLE_SYNCS_MAX: usize = 16;
+
+/// One repair, with the part of the limits that it has used. Its versions are complete after [`UndoChange::finish`].
+#[derive(Debug)]
+pub struct UndoChange<'a> {
+    store: Option<&'a UndoStore>,
+    pub(in crate::safety) micros: u128,
+    repairs_drift: bool,
+    files: AtomicU64,
+    bytes: AtomicU64,
+    /// The bytes that the disk has room for. Only a preview asks, because a repair simply tries.
+    room: u64,
+    unsynced: Mutex<Vec<NewVersion>>,
+}
+
+#[derive(Debug)]
+struct NewVersion {
+    stored: PathBuf,
+    form: VersionForm,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum VersionForm {
+    /// A directory or a symbolic link, which has no contents to sync.
+    Complete,
+    /// A hard link to the old file. A copy takes its place.
+    Link,
+    /// Only the copy, which gets the name of a version when it is synced. Otherwise a power cut could leave it empty.
+    Copy,
+}
+
+impl NewVersion {
+    fn partial(&self) -> PathBuf {
+        self.stored.with_file_name(short_digest(self.stored.as_os_str().as_bytes())).with_extension(PARTIAL_ENDING)
+    }
+}
+
+impl<'a> UndoChange<'a> {
+    /// Begins a change. Without a store it keeps nothing.
+    pub fn begin(store: Option<&'a UndoStore>) -> Self {
+        let micros = Clock::wall().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros());
+        let (files, bytes) = (0.into(), 0.into());
+        Self { store, micros, repairs_drift: false, files, bytes, room: u64::MAX, unsynced: Mutex::default() }
+    }
+
+    /// Begins a repair with this cause.
+    pub fn for_repair(store: Option<&'a UndoStore>, cause: Cause) -> Self {
+        Self { repairs_drift: matches!(cause, Cause::Drift | Cause::Poll), ..Self::begin(store) }
+    }
+
+    /// A change that is only asked what it would keep.
+    pub fn preview(store: Option<&'a UndoStore>) -> Self {
+        Self { room: store.map_or(0, |store| store.room().unwrap_or(0)), ..Self::begin(store) }
+    }
+
+    /// Counts a file of this size. Returns why it cannot be kept, as a fragment, or `None` if it can.
+    pub fn refusal(&self, size: u64) -> Option<&'static str> {
+        let Some(limits) = self.store.map(UndoStore::limits) else { return Some("sensitive contents are never kept") };
+        if limits.versions == 0 {
+            return Some("undo is switched off");
+        } else if size > limits.file_size {
+            return Some("the old version is too large to keep");
+        }
+        let counted = size.max(VERSION_BYTES_MIN);
+        let bytes = self.bytes.fetch_add(counted, Ordering::Relaxed) + counted;
+        if self.files.fetch_add(1, Ordering::Relaxed) >= limits.files || bytes > limits.size {
+            return Some("it replaces more than undo keeps of one change");
+        }
+        (bytes > self.room).then_some("the disk has no room to keep the old version")
+    }
+
+    /// Keeps the entry `name` of `directory`, whose full path is `path`, and then calls `replace`.
+    ///
+    /// # Errors
+    /// Those of `replace`.
+    pub fn replacing<E>(
+        &self,
+        directory: BorrowedFd<'_>,
+        name: &Path,
+        path: &Path,
+        replace: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(store) = self.store else { return replace() };
+        let kept = self.keep(store, (directory, name), path, true);
+        let result = replace();
+        match kept {
+            Ok(None) => {}
+            Ok(Some(version)) if result.is_ok() => self.add(store, version),
+            // The file is still in place, and a link would follow its later edits.
+            Ok(Some(version)) => self.report(remove_stored(&version.stored).and(remove_stored(&version.partial()))),
+            Err(error) => self.report(Err(error)),
+        }
+        result
+    }
+
+    /// Keeps a file that another program is about to change, perhaps in place.
+    pub fn keep_copy(&self, path: &Path) {
+        match self.store.map(|store| (store, self.keep(store, (CWD, path), path, false))) {
+            Some((store, Ok(Some(version)))) => self.add(store, version),
+            Some((_, Err(error))) => self.report(Err(error)),
+            _ => {}
+        }
+    }
+
+    fn keep(
+        &self,
+        store: &UndoStore,
+        (directory, name): (BorrowedFd<'_>, &Path),
+        path: &Path,
+        may_link: bool,
+    ) -> io::Result<Option<NewVersion>> {
+        let Some(stat) = if_present(statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))? else {
+            return Ok(None);
+        };
+        let file_type = FileType::from_raw_mode(stat.st_mode);
+        let size = match file_type {
+            FileType::RegularFile | FileType::Symlink => stat.st_size.unsigned_abs(),
+            FileType::Directory => 0,
+            _ => return Ok(None),
+        };
+        if self.refusal(size).is_some() {
+            return Ok(None);
+        }
+        let (origin, kept_name) = self.version_name(path, &stat);
+        let folder = store.directory.join(short_digest(origin.as_os_str().as_bytes()));
+        let (stored, is_file) = (folder.join(kept_name), file_type == FileType::RegularFile);
+        let with_reserve = |write: &dyn Fn() -> io::Result<bool>| match write() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && store.use_reserve(size)? => write(),
+            result => result,
+        };
+        // A file with another name could still be changed through that.
+        let link = || may_link && stat.st_nlink == 1 && linkat(directory, name, CWD, &stored, AtFlags::empty()).is_ok();
+        if link() || (with_reserve(&|| create_folder(&folder, origin))? && link()) {
+            return Ok(Some(NewVersion {
+                stored,
+                form: if is_file { VersionForm::Link } else { VersionForm::Complete },
+            }));
+        }
+        let version = NewVersion { stored, form: if is_file { VersionForm::Copy } else { VersionForm::Complete } };
+        with_reserve(&|| {
+            copy_entry((directory, name), (CWD, &version.partial()), store.limits().file_size).map(|_| true)
+        })?;
+        if !is_file {
+            std::fs::rename(version.partial(), &version.stored)?;
+        }
+        Ok(Some(version))
+    }
+
+    /// The directory that the folder of the version stands for, and the name of the version in it.
+    fn version_name<'p>(&self, path: &'p Path, stat: &Stat) -> (&'p Path, OsString) {
+        let (origin, mut name) = version_name(path, self.micros);
+        if self.repairs_drift {
+            // Unlike the time of the contents, no program can set this one.
+            name.push(format!("+{}{:06}", stat.st_ctime.unsigned_abs(), stat.st_ctime_nsec / 1000));
+        }
+        (origin, name)
+    }
+
+    fn add(&self, store: &UndoStore, version: NewVersion) {
+        store.has_grown.store(true, Ordering::Relaxed);
+        // While a link keeps the old file alive, programs that watch it do not learn of its replacement, and one that
+        // has it open writes into the version. Still, without room for a copy, the link is better than nothing.
+        if version.form == VersionForm::Link
+            && let Err(error) = copy_entry((CWD, &version.stored), (CWD, &version.partial()), store.limits().file_size)
+        {
+            return tracing::warn!("{:?} stays a link to the replaced file: cannot copy it: {error}", version.stored);
+        }
+        self.unsynced().push(version);
+    }
+
+    fn unsynced(&self) -> MutexGuard<'_, Vec<NewVersion>> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Syncs the copies that were made so far, and puts them into place. Blocks.
+    pub fn finish(&self) {
+        let versions = std::mem::take(&mut *self.unsynced());
+        let sync = |paths: Vec<PathBuf>| paths.iter().try_for_each(|path| File::open(path)?.sync_all());
+        if !versions.is_empty() {
+            self.report(sync(copies_of(&versions)).and_then(|()| sync(put_into_place(&versions)?)));
+        }
+    }
+
+    /// Like [`UndoChange::finish`], together with the syncs of other repairs.
+    pub async fn finish_in_batch(&self, batcher: &FsyncBatcher) {
+        let versions = std::mem::take(&mut *self.unsynced());
+        let sync = async |paths: Vec<PathBuf>| {
+            if paths.len() > SINGLE_SYNCS_MAX {
+                return batcher.sync_file_system(File::open(&paths[0])?).await;
+            }
+            let syncs = paths.iter().map(|path| Ok(batcher.sync_file(File::open(path)?)));
+            try_join_all(syncs.collect::<io::Result<Vec<_>>>()?).await.map(drop)
+        };
+        if !versions.is_empty() {
+            let result = async {
+                sync(copies_of(&versions)).await?;
+                sync(put_into_place(&versions)?).await
+            };
+            self.report(result.await);
+        }
+    }
+
+    /// Logs the first failure in a row.
+    fn report(&self, result: io::Result<()>) {
+        if let Some(store) = self.store
+            && !store.is_failing.swap(result.is_err(), Ordering::Relaxed)
+            && let Err(error) = result
+        {
+            tracing::warn!("cannot keep the old version of a file in {}: {error}", store.directory.display());
+        }
+    }
+}
+
+fn version_name(path: &Path, micros: u128) -> (&Path, OsString) {
+    let (origin, mut name) = match path.parent().zip(path.file_name()) {
+        Some((parent, name)) if name.len() <= KEPT_NAME_BYTES_MAX => (parent, name.to_owned()),
+        _ => (path, OsString::new()),
+    };
+    name.push(format!("~{micros}"));
+    (origin, name)
+}
+
+impl UndoStore {
+    /// Creates the folder for a version that the caller puts there itself, and returns the path of the version.
+    pub(in crate::safety) fn place_of(&self, path: &Path, micros: u128) -> io::Result<PathBuf> {
+        let (origin, name) = version_name(path, micros);
+        let folder = self.directory.join(short_digest(origin.as_os_str().as_bytes()));
+        if create_folder(&folder, origin)? {
+            folder.ancestors().take(3).try_for_each(sync_directory)?;
+        }
+        Ok(folder.join(name))
+    }
+}
+
+fn copies_of(versions: &[NewVersion]) -> Vec<PathBuf> {
+    versions.iter().filter(|version| version.form != VersionForm::Complete).map(NewVersion::partial).collect()
+}
+
+/// Gives synced copies their names. Returns the directories to sync. A link needs none: it is on the file system of
+/// the repair, which is synced after it was made.
+fn put_into_place(versions: &[NewVersion]) -> io::Result<Vec<PathBuf>> {
+    let mut directories = BTreeSet::new();
+    for version in versions.iter().filter(|version| version.form != VersionForm::Complete) {
+        std::fs::rename(version.partial(), &version.stored)?;
+        if version.form == VersionForm::Copy {
+            directories.extend(version.stored.ancestors().skip(1).take(2));
+        }
+    }
+    Ok(directories.into_iter().map(Path::to_owned).collect())
+}
+
+/// Returns whether the folder is new.
+fn create_folder(folder: &Path, origin: &Path) -> io::Result<bool> {
+    let link = folder.join(PATH_LINK);
+    if link.is_symlink() {
+        return Ok(false);
+    }
+    create_private_directories(folder)?;
+    match std::os::unix::fs::symlink(origin, link) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(true),
+    }
+}
+
+/// Puts an earlier version back, atomically and durably.
+impl KeptVersion {
+    /// Restores the version. The present entry is kept as a part of `change`. A present directory stays as it is.
+    ///
+    /// # Errors
+    /// Its directory is missing or behind a link of another user, a directory with members is in the way, or the disk
+    /// fails.
+    pub fn restore(&self, change: &UndoChange<'_>) -> io::Result<()> {
+        let result =
+            self.put_back(None, |directory, name, replace| change.replacing(directory, name, &self.path, replace));
+        change.finish();
+        result
+    }
+
+    /// Prepares a copy, or a hard link to `original`. `around` gets the present entry, and the step that replaces it.
+    pub(in crate::safety) fn put_back(
+        &self,
+        original: Option<&Path>,
+        around: impl FnOnce(BorrowedFd<'_>, &Path, &dyn Fn() -> io::Result<()>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (directory, name) = open_parent(&self.path)?;
+        let directory = directory.as_fd();
+        let present = if_present(fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into))?;
+        let is_directory = present.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
+        let was_directory = self.stored.symlink_metadata()?.is_dir();
+        if was_directory && is_directory == Some(true) {
+            return Ok(());
+        }
+        // Purges leave such a name alone.
+        let temporary = PathBuf::from(format!(".mgmt~{}-{}", std::process::id(), UndoChange::begin(None).micros));
+        let copy = match original.is_some_and(|file| linkat(CWD, file, directory, &temporary, AtFlags::empty()).is_ok())
+        {
+            true => None,
+            false => copy_entry((CWD, &self.stored), (directory, &temporary), u64::MAX)?,
+        };
+        let removal = |is_directory| if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let replace = || {
+            if is_directory == Some(!was_directory) {
+                fs::unlinkat(directory, name, removal(!was_directory))?;
+            }
+            Ok(fs::renameat(directory, &temporary, directory, name)?)
+        };
+        let result = copy.map_or(Ok(()), |copy| copy.sync_all()).and_then(|()| around(directory, name, &replace));
+        if result.is_err() {
+            fs::unlinkat(directory, &temporary, removal(was_directory))?;
+        }
+        result?;
+        Ok(fs::fsync(fs::openat(directory, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)?)
+    }
+}

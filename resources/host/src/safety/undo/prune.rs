@@ -1,0 +1,232 @@
+//! Keeps the undo store within its limits, and leaves room on its disk. The oldest versions go first.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use mgmt_engine::Clock;
+
+use super::{KeptVersion, UndoStore, VERSION_BYTES_MIN, parse_version, remove_stored};
+use crate::system::files::{if_present, paths_in};
+
+/// The ending of a copy that is not known to be synced.
+pub(super) const PARTIAL_ENDING: &str = "part";
+/// Versions leave a twentieth of the disk free, but at most this.
+const FREE_BYTES_MAX: u64 = 1 << 30;
+/// The newest versions stay however full the disk is: a hundredth of the disk, within these bounds.
+const FLOOR_BYTES: (u64, u64) = (256 << 10, 16 << 20);
+/// What a repair needs besides the contents: a directory entry, an inode, the rest of a block.
+const REPAIR_OVERHEAD_BYTES: u64 = 16 << 10;
+/// After this time without a change, no process is about to put a version into a folder.
+const UNUSED_AFTER: Duration = Duration::from_secs(3600);
+
+/// The disk of the store, in bytes.
+struct DiskSpace {
+    /// What this process may still write.
+    available: u64,
+    /// The free space above the margin that the store keeps free.
+    spare: u64,
+    /// How far the free space is below that margin.
+    shortage: u64,
+    /// The total size of the newest versions, which are never given up.
+    floor: u64,
+}
+
+impl UndoStore {
+    /// Whether this process has added versions since it last pruned.
+    pub fn has_grown(&self) -> bool {
+        self.has_grown.load(Ordering::Relaxed)
+    }
+
+    /// Removes the versions beyond the limits.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune(&self, now: SystemTime) -> io::Result<()> {
+        self.prune_while(now, &|| true)
+    }
+
+    /// Like [`UndoStore::prune`], but leaves the rest to the next call once `has_time` is false. A busy disk needs
+    /// milliseconds for each removal.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune_while(&self, now: SystemTime, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+        self.has_grown.store(false, Ordering::Relaxed);
+        let (limits, mut folders) = (self.limits(), paths_in(&self.directory)?);
+        folders.retain(|folder| folder.is_dir());
+        folders.iter().try_for_each(|folder| remove_surplus(folder, limits.versions, has_time))?;
+        if !has_time() {
+            return Ok(());
+        }
+        let versions = self.versions()?;
+        let (mut total, mut kept) = (0_u64, Vec::new());
+        for version in versions.iter().rev().take_while(|_| has_time()) {
+            let Some(file) = if_present(version.stored.symlink_metadata())? else { continue };
+            let size = file.len().max(VERSION_BYTES_MIN);
+            let is_old = now.duration_since(version.replaced_at).is_ok_and(|age| age.as_secs() / 86_400 >= limits.days);
+            // A program that had the file open may have written more since.
+            let fits = !is_old && (file.is_dir() || file.len() <= limits.file_size);
+            total = total.saturating_add(if fits { size } else { 0 });
+            if fits && total <= limits.size { kept.push((version, size)) } else { version.forget()? }
+        }
+        if !kept.is_empty() {
+            let disk = self.disk_space()?;
+            forget_oldest(above_floor(kept, disk.floor), disk.shortage, has_time)?;
+        }
+        folders.iter().take_while(|_| has_time()).try_for_each(|folder| remove_if_unused(folder, now))
+    }
+
+    /// Frees space for a repair that writes this many bytes into `directory`, and has found its disk full. Gives up no
+    /// version unless the repair fits afterwards. Returns whether it does.
+    pub fn make_room(&self, directory: &Path, bytes: u64) -> io::Result<bool> {
+        if if_present(self.directory.metadata())?.map(|store| store.dev()) != Some(directory.metadata()?.dev()) {
+            return Ok(false);
+        }
+        let (disk, versions) = (self.disk_space()?, self.versions()?);
+        let with_size = |version| Some((version, KeptVersion::blocks(version)?));
+        let surplus = above_floor(versions.iter().rev().filter_map(with_size).collect(), disk.floor);
+        let lacking = bytes.saturating_add(REPAIR_OVERHEAD_BYTES).saturating_sub(disk.available);
+        if lacking == 0 || surplus.iter().map(|(_, size)| size).sum::<u64>() < lacking {
+            return Ok(false);
+        }
+        forget_oldest(surplus, lacking, &|| true).map(|()| true)
+    }
+
+    /// Sets room aside while the disk has some, so that small files can still be kept when another program has filled it.
+    ///
+    /// # Errors
+    /// The room cannot be taken.
+    pub fn reserve_room(&self) -> io::Result<()> {
+        let reserved = if_present(self.reserve().metadata())?.map_or(0, |file| file.len());
+        if reserved >= FLOOR_BYTES.0 || self.disk_space()?.spare < FLOOR_BYTES.0 {
+            return Ok(());
+        }
+        let mut file = File::options().append(true).create(true).mode(0o600).open(self.reserve())?;
+        io::copy(&mut io::repeat(b' ').take(FLOOR_BYTES.0 - reserved), &mut file).map(drop)
+    }
+
+    /// Gives up as much of that room as a version of this size needs. Returns whether there was enough.
+    pub(super) fn use_reserve(&self, bytes: u64) -> io::Result<bool> {
+        let Some(file) = if_present(File::options().write(true).open(self.reserve()))? else { return Ok(false) };
+        let left = file.metadata()?.len().checked_sub(bytes.saturating_add(REPAIR_OVERHEAD_BYTES));
+        left.map_or(Ok(false), |left| file.set_len(left).map(|()| true))
+    }
+
+    fn reserve(&self) -> PathBuf {
+        self.directory.with_file_name(".undo.spare")
+    }
+
+    /// How many bytes of new versions can be written and will stay.
+    pub(super) fn room(&self) -> io::Result<u64> {
+        let disk = self.disk_space()?;
+        Ok(disk.spare.max(disk.floor).min(disk.available))
+    }
+
+    /// What an operator should know before relying on the store; `None` while its disk has room.
+    pub fn shortage_warning(&self) -> Option<String> {
+        let (disk, directory) = (self.disk_space().ok()?, self.directory.display());
+        match disk.available < REPAIR_OVERHEAD_BYTES {
+            true => Some(format!("the disk of {directory} is full: replaced files may have no undo")),
+            false => (disk.shortage > 0).then(|| {
+                format!("the disk of {directory} is nearly full: undo keeps only the newest {} KiB", disk.floor >> 10)
+            }),
+        }
+    }
+
+    fn disk_space(&self) -> io::Result<DiskSpace> {
+        let existing = self.directory.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+        let disk = rustix::fs::statvfs(existing)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        // As df(1) counts: without reserved blocks.
+        let (free, used) = (bytes(disk.f_bavail), bytes(disk.f_blocks.saturating_sub(disk.f_bfree)));
+        let size = used.saturating_add(free);
+        if size == 0 {
+            // Such as ramfs, which has no limit.
+            return Ok(DiskSpace { available: u64::MAX, spare: u64::MAX, shortage: 0, floor: FLOOR_BYTES.1 });
+        }
+        let wanted_free = (size / 20).min(FREE_BYTES_MAX);
+        Ok(DiskSpace {
+            available: if rustix::process::geteuid().is_root() { bytes(disk.f_bfree) } else { free },
+            spare: free.saturating_sub(wanted_free),
+            shortage: wanted_free.saturating_sub(free),
+            floor: (size / 100).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1),
+        })
+    }
+}
+
+impl KeptVersion {
+    /// The bytes that its removal frees.
+    fn blocks(&self) -> Option<u64> {
+        self.stored.symlink_metadata().ok().map(|file| file.blocks() * 512)
+    }
+}
+
+/// Leaves out the versions that belong to the floor. `versions` have their sizes, and the newest comes first.
+fn above_floor(mut versions: Vec<(&KeptVersion, u64)>, mut floor: u64) -> Vec<(&KeptVersion, u64)> {
+    // One large version must not push many small ones out.
+    versions.retain(|(_, size)| floor.checked_sub(*size).inspect(|left| floor = *left).is_none());
+    versions
+}
+
+/// Removes versions from the end of the list until they add up to `bytes`.
+fn forget_oldest(mut versions: Vec<(&KeptVersion, u64)>, bytes: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+    let (mut freed, mut count) = (0, 0);
+    while freed < bytes
+        && has_time()
+        && let Some((oldest, size)) = versions.pop()
+    {
+        oldest.forget()?;
+        (freed, count) = (freed + size, count + 1);
+    }
+    if count > 0 {
+        tracing::warn!("the disk is nearly full: undo has given up its oldest versions ({count}, {} KiB)", freed >> 10);
+    }
+    Ok(())
+}
+
+/// Keeps the newest versions of each path. Repaired edits and other versions cannot push each other below half of the limit.
+/// Others are removed as they are read, so that a burst of repairs costs no memory.
+fn remove_surplus(folder: &Path, versions_max: u64, has_time: &dyn Fn() -> bool) -> io::Result<()> {
+    let mut newest: HashMap<_, [BTreeSet<_>; 2]> = HashMap::new();
+    for entry in if_present(folder.read_dir())?.into_iter().flatten().take_while(|_| has_time()) {
+        let path = entry?.path();
+        if path.extension().is_some_and(|ending| ending == PARTIAL_ENDING) && is_abandoned(&path) {
+            remove_stored(&path)?;
+        }
+        let Some(version) = parse_version(Path::new(""), path) else { continue };
+        let [edits, others] = newest.entry(version.path).or_default();
+        if version.strayed_at.is_some() { &mut *edits } else { &mut *others }
+            .insert((version.replaced_at, version.stored));
+        let is_edit_due = edits.len() > others.len() || (edits.len() == others.len() && edits.first() < others.first());
+        if (edits.len() + others.len()) as u64 > versions_max
+            && let Some((_, oldest)) = if is_edit_due { edits } else { others }.pop_first()
+        {
+            remove_stored(&oldest)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the process that made this copy has ended before it could sync it.
+fn is_abandoned(copy: &Path) -> bool {
+    let changed_at =
+        |file: std::fs::Metadata| SystemTime::UNIX_EPOCH + Duration::from_secs(file.ctime().unsigned_abs());
+    copy.symlink_metadata().map(changed_at).is_ok_and(|time| time + UNUSED_AFTER < Clock::wall())
+}
+
+fn remove_if_unused(folder: &Path, now: SystemTime) -> io::Result<()> {
+    if !now.duration_since(folder.metadata()?.modified()?).is_ok_and(|age| age > UNUSED_AFTER) {
+        return Ok(());
+    }
+    let members = paths_in(folder)?;
+    if members.iter().any(|member| parse_version(folder, member.clone()).is_some()) {
+        return Ok(());
+    }
+    members.iter().try_for_each(|member| remove_stored(member))?;
+    std::fs::remove_dir(folder)
+}

@@ -1,0 +1,22 @@
+//! Services of the machine that kinds share. They know no kind.
+
+pub mod accounts;
+pub mod blocking;
+pub mod bus;
+pub mod cgroup;
+pub mod checksum;
+pub mod files;
+pub mod getent;
+pub mod hex;
+pub mod host_names;
+pub mod keeper;
+pub mod lines;
+pub mod packages;
+pub mod paths;
+pub mod reaper;
+pub mod saved_state;
+pub mod selinux;
+pub mod system_info;
+pub mod systemd;
+pub mod tools;
+pub mod watches;

@@ -1,0 +1,64 @@
+//! Reads and writes the extended attributes that decide about access. Must not know what their values mean.
+
+use std::fmt;
+use std::os::fd::{AsRawFd as _, BorrowedFd};
+
+use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use rustix::io::Errno;
+
+/// The kernel's limit.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// One such attribute. An empty value stands for a missing one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecurityAttribute {
+    Acl,
+    DefaultAcl,
+    Capabilities,
+    Label,
+}
+
+impl SecurityAttribute {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Acl => "system.posix_acl_access",
+            Self::DefaultAcl => "system.posix_acl_default",
+            Self::Capabilities => "security.capability",
+            Self::Label => "security.selinux",
+        }
+    }
+
+    pub fn read(self, entry: BorrowedFd<'_>) -> Result<Vec<u8>, Errno> {
+        let mut value = vec![0; VALUE_BYTES_MAX];
+        match getxattr(path_of(entry), self.name(), &mut value[..]) {
+            Err(Errno::NODATA) => Ok(Vec::new()),
+            length => Ok(value[..length?].to_vec()),
+        }
+    }
+
+    pub fn write(self, entry: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
+        if !value.is_empty() {
+            return setxattr(path_of(entry), self.name(), value, XattrFlags::empty());
+        }
+        match removexattr(path_of(entry), self.name()) {
+            Err(Errno::NODATA) => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// The calls for descriptors refuse one with `O_PATH`. This path leads to the entry itself, also if that is a link.
+fn path_of(entry: BorrowedFd<'_>) -> String {
+    format!("/proc/self/fd/{}", entry.as_raw_fd())
+}
+
+impl fmt::Display for SecurityAttribute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Acl => "ACL",
+            Self::DefaultAcl => "default ACL",
+            Self::Capabilities => "capabilities",
+            Self::Label => "SELinux label",
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! The program reads the state of the machine that it is handed, so the empty one of all other tests hides the real one.
+
+use std::fs::File;
+
+use mgmt_testkit::directory::ProgramDirectory;
+use mgmt_testkit::process::{MACHINE_ROOT, ProgramOutput, TestProcess};
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+const GRAPH: &str = "resources: {file: [{path: ./disk/file, content: x}]}";
+
+fn run_on_machine(directory: &ProgramDirectory, arguments: &[&str]) -> ProgramOutput {
+    ProgramOutput::run(directory.command(arguments).env(MACHINE_ROOT, directory.path("machine")))
+}
+
+#[test]
+fn fstab_is_that_of_the_machine() {
+    let directory = ProgramDirectory::new();
+    directory.write("graph.yaml", GRAPH);
+    directory.write("machine/etc/fstab", format!("/dev/a {} ext4\n", directory.directory("disk").display()));
+    run_on_machine(&directory, &["apply", "graph.yaml"]).shows(1, &["disk is not mounted"]);
+    directory.mgmt(["apply", "graph.yaml"]).expect_code(0);
+}
+
+#[test]
+fn the_service_is_that_of_the_machine() {
+    let directory = ProgramDirectory::new();
+    directory.write("machine/etc/mgmt/agent.yaml", "no_such_key: 1");
+    run_on_machine(&directory, &["plan"]).shows(65, &["no_such_key"]);
+    directory.mgmt(["plan"]).shows(64, &["no service is set up"]);
+}
+
+#[test]
+fn the_lock_of_dpkg_is_that_of_the_machine() {
+    let directory = ProgramDirectory::new();
+    directory.write("graph.yaml", GRAPH);
+    directory.write("disk/file.dpkg-new", "");
+    let lock = File::create(directory.directory("machine/var/lib/dpkg").join("lock")).unwrap();
+    fcntl_lock(&lock, FlockOperation::LockExclusive).unwrap();
+    // The program does not wait for its own ancestors, so it starts when its shell has ended.
+    let line = r#"(while kill -0 $$; do sleep 0.1; done 2>/dev/null; exec "$0" apply graph.yaml) &"#;
+    let mut command = directory.command_of(&["sh", "-c", line], [&*mgmt_testkit::process::MGMT]);
+    command.env(MACHINE_ROOT, directory.path("machine"));
+    let mut shell = TestProcess::spawn_logged_to(&mut command, &directory.path("log"));
+    assert_eq!(shell.wait_for_exit(), 0);
+    shell.wait_for_log("which changes packages", 1);
+    assert_eq!(directory.read("disk/file"), "");
+    drop(lock);
+    shell.wait_for_log("1 changed", 1);
+    assert_eq!(directory.read("disk/file"), "x");
+}

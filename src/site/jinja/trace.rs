@@ -10,7 +10,7 @@ use minijinja::{Error, ErrorKind, Value};
 
 use mgmt_base::diagnostic::SourceLocation;
 
-use super::limits::{EXPANSION_TIME_MAX, is_past_deadline, is_stack_deep};
+use super::limits::{EXPANSION_TIME_MAX, is_out_of_cpu_time, is_stack_deep};
 
 /// What a value was made from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -158,8 +158,9 @@ pub(super) fn check_limits() -> Result<(), Error> {
     with_trace(|trace| {
         if trace.exceeded_limit.is_none() && is_stack_deep() {
             trace.exceeded_limit = Some("a list or map contains itself, or is nested too deeply".to_owned());
-        } else if trace.exceeded_limit.is_none() && is_past_deadline() {
-            trace.exceeded_limit = Some(format!("the expansion takes longer than {} s", EXPANSION_TIME_MAX.as_secs()));
+        } else if trace.exceeded_limit.is_none() && is_out_of_cpu_time() {
+            trace.exceeded_limit =
+                Some(format!("the expansion takes longer than {} s of CPU time", EXPANSION_TIME_MAX.as_secs()));
         }
         trace.exceeded_limit.clone().map_or(Ok(()), |limit| Err(Error::new(ErrorKind::OutOfFuel, limit)))
     })

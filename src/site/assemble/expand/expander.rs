@@ -8,14 +8,14 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{
     GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
 };
-use mgmt_resources::system::paths::normalize_path;
+use mgmt_host::system::paths::normalize_path;
 
 use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleEdge};
 use crate::assemble::kinds::KindTable;
 use crate::assemble::options::AssembleOptions;
 use crate::assemble::top_level::declares_name;
 use crate::document::{Document, NODES_MAX, YamlNode, YamlPair, YamlValue};
-use crate::jinja::{Datum, EXPANSION_TIME_MAX, ExpressionCache, Marks, TemplateSet, Unavailable, is_past_deadline};
+use crate::jinja::{Datum, EXPANSION_TIME_MAX, ExpressionCache, Marks, TemplateSet, Unavailable, is_out_of_cpu_time};
 use crate::known_exports::KnownExports;
 use crate::mesh_values::MeshValues;
 use crate::secrets::{OpenedSecrets, is_secret_file};
@@ -276,7 +276,7 @@ impl<'a> Expander<'a> {
             pass if pass.bytes > EXPANDED_BYTES_MAX => {
                 format!("has more than {} MiB of text", EXPANDED_BYTES_MAX >> 20)
             }
-            _ if is_past_deadline() => format!("takes longer than {} s", EXPANSION_TIME_MAX.as_secs()),
+            _ if is_out_of_cpu_time() => format!("takes longer than {} s of CPU time", EXPANSION_TIME_MAX.as_secs()),
             _ => return Ok(()),
         };
         self.is_stopped = true;

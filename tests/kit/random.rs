@@ -12,20 +12,32 @@ pub fn first_seed() -> u64 {
     text.map_or(0, |text| text.to_string_lossy().parse().expect("MGMT_SEED is a decimal number of 64 bits"))
 }
 
+/// Maps each number to another one, and neighbours far apart.
+pub const fn scramble(number: u64) -> u64 {
+    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
 /// Repeatable pseudorandom numbers (SplitMix64).
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
+    /// Neighbouring seeds give unrelated numbers.
     pub const fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(GOLDEN_GAMMA))
+        Self::at(scramble(seed))
+    }
+
+    /// All generators walk along one cycle of 2⁶⁴ numbers. This one starts at `position`, so the next position gives
+    /// the same numbers but the first. A seed must pass through [`scramble`] before it is used here.
+    pub const fn at(position: u64) -> Self {
+        Self(position.wrapping_mul(GOLDEN_GAMMA))
     }
 
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        scramble(self.0)
     }
 
     /// A new generator, which later numbers of this one do not affect.
@@ -79,6 +91,12 @@ mod tests {
     fn seeds_keep_their_numbers() {
         let mut random = Random::new(0);
         assert_eq!([random.next_u64(), random.next_u64()], [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4]);
-        assert_eq!(Random::new(1).next_u64(), 0x6e78_9e6a_a1b9_65f4);
+        assert_eq!(Random::at(1).next_u64(), 0x6e78_9e6a_a1b9_65f4);
+    }
+
+    #[test]
+    fn neighbouring_seeds_share_no_numbers() {
+        let streams = (0..100).map(Random::new).flat_map(|mut random| (0..100).map(move |_| random.next_u64()));
+        assert_eq!(streams.collect::<std::collections::BTreeSet<_>>().len(), 100 * 100);
     }
 }

@@ -13,8 +13,8 @@ use crate::case::{Case, Expectation, Mode, Passed, defect_named, defects};
 use crate::host_runtime::capture_panics;
 use crate::run_record::RunStatistics;
 
-/// New seeds of each mode in each commit. Without optimization a seed takes about nine seconds.
-const COMMIT_SEEDS: u64 = 1;
+/// New seeds of each of the three modes with random faults, in each commit.
+const COMMIT_SEEDS: u64 = 34;
 /// Seeds of a campaign that run a second time, to compare the traces.
 const REPEATED_SEEDS: u64 = 20;
 /// The stack of a main thread. Without optimization, the futures of a host are copied through many frames.

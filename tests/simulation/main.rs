@@ -1,11 +1,11 @@
 //! Simulation of the whole group in one thread, with all choices from a seed: disks that lose unsynced writes, a
-//! network that loses messages, and checks of every answer. docs/reference/reliability.md lists the rules.
+//! network that loses messages, and checks of every answer. docs/internals/simulation.md lists the rules.
 //!
 //! ```text
 //! cargo test --test simulation -- ARGUMENTS
 //!
 //! (none)                              one new seed of each mode with random faults
-//! each-commit [--seeds 1]             new seeds of all modes and scripts, seeds that once failed, all defects
+//! each-commit [--seeds 34]            new seeds of all modes and scripts, seeds that once failed, all defects
 //! campaign [MODE] [--seeds 500]       many seeds of one mode
 //! scripts [--seeds 10]                attached hosts in situations that random faults seldom give, with their defects
 //! mutants [--mutant NAME]             every deliberate defect must be caught

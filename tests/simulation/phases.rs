@@ -104,7 +104,7 @@ fn settings(plan: &SimulationPlan) -> RaftSettings {
 }
 
 async fn simulate(plan: SimulationPlan, book: RunRecord) -> (Option<Violation>, RunStatistics) {
-    let mut random = Random::new(plan.seed ^ 0x5eed);
+    let mut random = Random::at(plan.seed ^ 0x5eed);
     let network = MemoryNetwork::new(random.next_u64());
     network.set_paths(PathProperties { delay: plan.hop, jitter: plan.hop, ..PathProperties::default() });
     let ear = {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use mgmt_testkit::random::Random;
+use mgmt_testkit::random::{Random, scramble};
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,6 +119,7 @@ pub(crate) struct OperationWeights {
 /// Everything that a seed decides at the start. Later choices are made during the run.
 #[derive(Debug, Clone)]
 pub(crate) struct SimulationPlan {
+    /// The seed of the command line, scrambled.
     pub(crate) seed: u64,
     /// Hosts at the start.
     pub(crate) hosts: usize,
@@ -169,7 +170,8 @@ impl SimulationPlan {
 
     /// The plan of a seed.
     pub(crate) fn from_seed(seed: u64) -> Self {
-        let mut random = Random::new(seed);
+        let seed = scramble(seed);
+        let mut random = Random::at(seed);
         let hosts = random.pick(&[1, 3, 3, 3, 4, 5, 5, 6, 7]);
         let few = random.chance(50);
         let on = |random: &mut Random, _: &FaultKind| !few || random.chance(40);
@@ -220,8 +222,8 @@ impl SimulationPlan {
 
     /// The plan of a seed with a group of three and attached hosts. In every fourth one, hosts have agents.
     pub(crate) fn with_attached_hosts(seed: u64) -> Self {
-        let mut random = Random::new(seed ^ 0xfeed);
-        let mut plan = if seed % 4 == 3 { Self::with_agents(seed) } else { Self::from_seed(seed) };
+        let mut random = Random::at(scramble(seed) ^ 0xfeed);
+        let mut plan = if scramble(seed) % 4 == 3 { Self::with_agents(seed) } else { Self::from_seed(seed) };
         let hosts = 5 + random.below(5);
         let eligible = random.pick(&[3, 3, 4, hosts]);
         // The number of masters decides which hosts enter and leave the group.
@@ -231,7 +233,7 @@ impl SimulationPlan {
 
     /// The plan of a seed in which hosts have agents and exports. Other activity is reduced, so that it stays fast.
     pub(crate) fn with_agents(seed: u64) -> Self {
-        let mut random = Random::new(seed ^ 0x0a11);
+        let mut random = Random::at(scramble(seed) ^ 0x0a11);
         let plan = Self::from_seed(seed);
         Self {
             clients: random.below(3),

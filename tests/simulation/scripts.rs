@@ -44,6 +44,7 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn run(&self, seed: u64) -> RuleResult {
+        let seed = mgmt_testkit::random::scramble(seed);
         let result = std::panic::catch_unwind(|| SimRuntime::with_seed(seed).block_on((self.start)(seed)));
         result.unwrap_or_else(|_| violated("nothing panics", last_panic()))
     }

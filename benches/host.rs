@@ -3,17 +3,18 @@
 //! | `cargo bench --bench host -- …` | effect |
 //! | --- | --- |
 //! | nothing | all rows but `crowd` and `thousand`, at full size, in about 15 minutes |
-//! | `quick` | small sizes, in about one minute; the targets are meant for the full sizes |
+//! | `quick` | every row at a small size, in a few minutes; the targets are meant for the full sizes |
 //! | `drift files` | only these rows |
 //! | `against=OLD_BINARY` | measures both binaries, and exits with 1 if a figure is worse by more than a fifth |
 //!
 //! `MGMT_BIN` names another binary to measure, such as the shipped one. `TMPDIR` selects the file system.
+//! If one of its processes exits unexpectedly, the bench prints the log of that process and exits with 1.
 //!
 //! A floor makes the fewest system calls with the same result. It is a process like the program: this bench starts
 //! itself with `floor …`. The peer of the mesh is etcd, if it is in `PATH`. All contenders run in turn, because other
 //! work on the machine affects them alike. Compare only figures of one run.
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 
 #[path = "host/agent.rs"]
 mod agent;
@@ -51,6 +52,8 @@ mod process_costs;
 mod put_floor;
 #[path = "host/service.rs"]
 mod service;
+#[path = "host/supervisor.rs"]
+mod supervisor;
 #[path = "host/tools.rs"]
 mod tools;
 #[path = "host/writers.rs"]
@@ -59,6 +62,8 @@ mod writers;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use figure::{Figure, format_table, measure_until_sure};
 use tools::{BenchRun, describe_machine, load_average};
@@ -97,7 +102,7 @@ const ROWS: &[Row] = &[
     ("lost", lost_events::edits),
 ];
 
-/// These run only if they are named: they need more inotify instances than Linux allows by default.
+/// At full size, these run only if they are named: they need more inotify instances than Linux allows by default.
 const LARGE_ROWS: &[Row] = &[("crowd", fleet::crowd), ("thousand", fleet::thousand)];
 
 const SERVICES_NOTE: &str = "200 services need a host with systemd: \
@@ -124,7 +129,11 @@ fn main() -> ExitCode {
         return ExitCode::from(64);
     }
     let is_named = |(name, _): &&Row| words.iter().any(|word| word == name);
-    let rows = ROWS.iter().filter(|row| words.is_empty() || is_named(row)).chain(LARGE_ROWS.iter().filter(is_named));
+    let large_rows = LARGE_ROWS.iter().filter(|row| (quick && words.is_empty()) || is_named(row));
+    let rows = ROWS.iter().filter(|row| words.is_empty() || is_named(row)).chain(large_rows);
+    // The log of each process takes a descriptor, and the usual limit is 1,024.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("the hard limit allows it");
     run_rows(&BenchRun::new(quick, binaries), rows)
 }
 

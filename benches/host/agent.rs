@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mgmt_testkit::process::TestProcess;
 use serde_json::Value;
 
+use crate::supervisor::BenchProcess;
 use crate::tools::{MgmtBinary, json_output, text_of, wait_until};
 
 /// A running agent, killed when dropped.
 pub(crate) struct BenchAgent<'a> {
-    pub(crate) process: TestProcess,
+    pub(crate) process: BenchProcess,
     binary: &'a MgmtBinary,
     state: PathBuf,
 }
@@ -19,21 +19,20 @@ pub(crate) struct BenchAgent<'a> {
 impl<'a> BenchAgent<'a> {
     /// Starts an agent with a graph, and waits until it has converged.
     pub(crate) fn start(binary: &'a MgmtBinary, graph: &Path) -> Self {
-        Self::start_with(binary, &["run"], graph, Stdio::null())
+        Self::start_with(binary, &["run"], graph)
     }
 
     /// The same with these words before the file.
-    pub(crate) fn start_with(binary: &'a MgmtBinary, words: &[&str], file: &Path, log: Stdio) -> Self {
+    pub(crate) fn start_with(binary: &'a MgmtBinary, words: &[&str], file: &Path) -> Self {
         let state = file.with_file_name("agent");
         let mut command = binary.command_for(&[words, &[text_of(file)]].concat(), "bench", &state);
-        let mut agent = Self { process: TestProcess::spawn(command.stderr(log)), binary, state };
+        let agent = Self { process: BenchProcess::spawn(&mut command), binary, state };
         agent.wait_until_converged();
         agent
     }
 
-    pub(crate) fn wait_until_converged(&mut self) {
+    pub(crate) fn wait_until_converged(&self) {
         wait_until("the agent converges", Duration::from_millis(20), || {
-            assert!(self.process.is_running(), "the agent has ended");
             json_output(self.command(&["status", "--json"])).is_some_and(|status| status["converged"] == true)
         });
     }

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use mgmt_testkit::process::TestProcess;
 use tempfile::TempDir;
 
 use crate::etcd::{EtcdClient, describe_etcd, find_etcd, is_etcd_leader, start_etcd};
 use crate::figure::{Figure, FigureUnit};
 use crate::kv_pipe::PipeClient;
 use crate::process::ThreadCounters;
+use crate::supervisor::BenchProcess;
 use crate::tools::{BenchRun, MgmtBinary, free_addresses, json_output, text_of, wait_until};
 
 pub(crate) const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -36,7 +36,7 @@ pub(crate) trait StoreConnection: Send {
 
 /// Running members, killed when dropped.
 pub(crate) struct BenchCluster<'a> {
-    pub(crate) members: Vec<TestProcess>,
+    pub(crate) members: Vec<BenchProcess>,
     store: StoreKind<'a>,
     /// The position of the leader, when all members were ready.
     pub(crate) leader: usize,
@@ -98,10 +98,10 @@ pub(crate) fn bootstrap_options(directory: &Path) -> Vec<Vec<String>> {
     addresses.iter().map(|address| options(address.as_str()).map(str::to_owned).into()).collect()
 }
 
-fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<TestProcess> {
+fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<BenchProcess> {
     let start = |(at, options): (usize, Vec<String>)| {
         let mut command = binary.command_for(&["run", "empty"], MEMBERS[at], &directory.join(MEMBERS[at]));
-        TestProcess::spawn(command.args(options).args(api.get(at).map(|address| format!("--etcd-listen={address}"))))
+        BenchProcess::spawn(command.args(options).args(api.get(at).map(|address| format!("--etcd-listen={address}"))))
     };
     bootstrap_options(directory).into_iter().enumerate().map(start).collect()
 }
@@ -109,7 +109,6 @@ fn start_mesh(binary: &MgmtBinary, directory: &Path, api: &[String]) -> Vec<Test
 impl BenchCluster<'_> {
     pub(crate) fn wait_for_leader(&mut self) {
         wait_until("the cluster has three voters and a leader", Duration::from_millis(50), || {
-            assert!(self.members.iter_mut().all(TestProcess::is_running), "a member has ended");
             let leads: Option<Vec<_>> = (0..MEMBERS.len()).map(|member| self.is_leader(member)).collect();
             let leader = leads.and_then(|leads| leads.iter().position(|leads| *leads));
             leader.inspect(|leader| self.leader = *leader).is_some()

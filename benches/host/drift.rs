@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use mgmt_testkit::process::TestProcess;
-
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit};
 use crate::process::start_floor;
+use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, Contender, FileSite, NO_LIMIT_LINE, contents, entry, floor_command, has_contents, median, millis_since,
     text_of,
@@ -79,7 +78,7 @@ struct RealTimePriority;
 
 impl RealTimePriority {
     /// Puts these processes above the probe. `None` if the machine does not allow it.
-    fn set<'a>(mut processes: impl Iterator<Item = &'a TestProcess>) -> Option<Self> {
+    fn set<'a>(mut processes: impl Iterator<Item = &'a BenchProcess>) -> Option<Self> {
         let is_set = processes.all(|process| chrt("--rr", "2", process.pid())) && chrt("--rr", "1", std::process::id());
         is_set.then(|| Self)
     }
@@ -100,7 +99,7 @@ fn chrt(policy: &str, priority: &str, pid: u32) -> bool {
 /// A running floor process.
 struct GuardFloor {
     path: PathBuf,
-    process: TestProcess,
+    process: BenchProcess,
     output: BufReader<ChildStdout>,
 }
 

@@ -8,9 +8,9 @@ use mgmt_etcd::messages::{
     WatchResponse,
 };
 use mgmt_testkit::grpc::{GrpcCall, GrpcClient};
-use mgmt_testkit::process::TestProcess;
 
 use crate::cluster::{MEMBERS, StoreConnection};
+use crate::supervisor::BenchProcess;
 use crate::tools::{BenchRun, MgmtBinary, STEP_TIME_MAX, free_addresses};
 
 /// etcd forwards a put to a dead leader and waits for seconds. A client with this timeout soon tries again.
@@ -46,7 +46,7 @@ pub(crate) fn describe_etcd(program: &Path) -> String {
 }
 
 /// Starts the members, and returns them with their addresses for clients.
-pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<TestProcess>, Vec<String>) {
+pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<BenchProcess>, Vec<String>) {
     let mut clients = free_addresses(2 * MEMBERS.len());
     let peers = clients.split_off(MEMBERS.len());
     let cluster: Vec<_> = MEMBERS.iter().zip(&peers).map(|(name, peer)| format!("{name}=http://{peer}")).collect();
@@ -57,7 +57,7 @@ pub(crate) fn start_etcd(program: &Path, directory: &Path) -> (Vec<TestProcess>,
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         // Variables of the caller could change its settings.
-        TestProcess::spawn(command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
+        BenchProcess::spawn(command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()))
     };
     (MEMBERS.iter().enumerate().map(start).collect(), clients)
 }

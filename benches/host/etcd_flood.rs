@@ -1,13 +1,11 @@
 //! Repairs and writes of an agent while clients flood its etcd API. The floor is the same flood at an agent of another mesh, which
 //! takes as much of the cores and of the disk.
 
-use std::process::Stdio;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use mgmt_etcd::messages::{RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use mgmt_testkit::grpc::GrpcClient;
-use mgmt_testkit::process::TestProcess;
 
 use crate::agent::BenchAgent;
 use crate::cluster::{MEMBERS, StoreConnection as _, bootstrap_options};
@@ -15,6 +13,7 @@ use crate::drift::{Damage, PROBE_INTERVAL, time_repair};
 use crate::etcd::{has_etcd_api, put_request};
 use crate::figure::{Figure, FigureUnit};
 use crate::kv_pipe::PipeClient;
+use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, FileSite, MgmtBinary, NO_LIMIT_LINE, free_addresses, in_turn, json_output, median, millis_since,
     wait_until,
@@ -48,7 +47,7 @@ fn read_flood(address: &str, end: Instant) {
 /// An agent with one file and many keys. It leads two other masters.
 struct FloodHost<'a> {
     agent: BenchAgent<'a>,
-    _followers: Vec<TestProcess>,
+    _followers: Vec<BenchProcess>,
     site: FileSite,
     address: String,
 }
@@ -60,12 +59,12 @@ impl<'a> FloodHost<'a> {
         let options = bootstrap_options(&directory);
         let follower = |at: usize| {
             let mut command = binary.command_for(&["run", "empty"], MEMBERS[at], &directory.join(MEMBERS[at]));
-            TestProcess::spawn(command.args(&options[at]))
+            BenchProcess::spawn(command.args(&options[at]))
         };
         let _followers = (1..MEMBERS.len()).map(follower).collect();
         let words: Vec<_> =
             ["run", "--etcd-listen", &address].into_iter().chain(options[0].iter().map(String::as_str)).collect();
-        let agent = BenchAgent::start_with(binary, &words, &site.graph, Stdio::null());
+        let agent = BenchAgent::start_with(binary, &words, &site.graph);
         wait_until("it leads three masters", Duration::from_millis(200), || {
             let mesh = json_output(agent.command(&["status", "--json"])).expect("the agent runs")["mesh"].take();
             mesh["masters"].as_array().is_some_and(|masters| masters.len() == MEMBERS.len())

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use mgmt_testkit::process::TestProcess;
 use tempfile::TempDir;
 
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
 use crate::process::{ThreadCounters, memory_mib, start_floor};
+use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, Contender, MgmtBinary, floor_command, has_contents, median, millis_since, text_of, time_command,
     wait_until,
@@ -28,7 +28,7 @@ const FIRST_CONTENTS: &str = "first\n";
 
 /// Hosts with state directories under one prefix, so that they find each other. Each collects all exports.
 struct ExchangeHosts<'a> {
-    running: Vec<TestProcess>,
+    running: Vec<BenchProcess>,
     /// The names of the exported files.
     exports: Vec<String>,
     changes: usize,
@@ -58,7 +58,7 @@ impl<'a> ExchangeHosts<'a> {
         let graph = self.write_graph(&host, exports);
         let mut command = self.binary.command_for(&["run", text_of(&graph)], &host, &self.path("state"));
         let began = Instant::now();
-        self.running.push(TestProcess::spawn(&mut command));
+        self.running.push(BenchProcess::spawn(&mut command));
         let own = ["own1", "own2"].map(|name| self.path(&host).join(name));
         let files: Vec<_> = self.exports.iter().flat_map(|name| self.copies(name)).chain(own).collect();
         wait_for_files(&files, |file| file.exists());
@@ -159,7 +159,7 @@ pub(crate) fn followed_event(bench: &BenchRun) -> Vec<Figure> {
         let hosts = ExchangeHosts::with(bench, binary, [1; 3]);
         let output = hosts.path("events");
         let mut command = binary.command_for(&["events", "--follow", "--json"], "h0", &hosts.path("state"));
-        let _follower = TestProcess::spawn(command.stdout(fs::File::create(&output).expect("space")));
+        let _follower = BenchProcess::spawn(command.stdout(fs::File::create(&output).expect("space")));
         let shown = || fs::read_to_string(&output).expect("it exists").matches(r#""cause":"drift""#).count();
         let time_event = |_| {
             sleep(IDLE_TIME);

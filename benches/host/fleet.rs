@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use mgmt_testkit::process::TestProcess;
 use tempfile::TempDir;
 
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
 use crate::process::{ThreadCounters, memory_mib, start_floor, written_bytes};
+use crate::supervisor::BenchProcess;
 use crate::tools::{
     BenchRun, Contender, MgmtBinary, floor_command, free_addresses, has_contents, in_turn, json_output, medians,
     millis_since, text_of, wait_until,
@@ -30,7 +30,7 @@ const THOUSAND_TIME_MAX: Duration = Duration::from_secs(1800);
 /// The hosts are killed when it is dropped.
 struct BenchFleet<'a> {
     /// The masters come first.
-    hosts: Vec<TestProcess>,
+    hosts: Vec<BenchProcess>,
     binary: &'a MgmtBinary,
     seed: String,
     token: String,
@@ -70,23 +70,27 @@ impl<'a> BenchFleet<'a> {
         self.root.path().join(format!("h{host}/{name}"))
     }
 
+    /// Writes a file for a host that has not started yet.
+    fn write_site_file(&self, host: usize, name: &str, text: &str) {
+        let path = self.path(host, "graph").join(name);
+        fs::create_dir_all(self.path(host, "graph")).and_then(|()| fs::write(&path, text)).expect("space");
+        // An agent looks for the writer of a new graph file among all processes, which here include all other hosts.
+        let written = SystemTime::now() - Duration::from_secs(2 * 86_400);
+        fs::File::open(path).and_then(|file| file.set_modified(written)).expect("it exists");
+    }
+
     /// Starts the next host.
     fn start(&mut self, graph: &str) {
         let host = self.hosts.len();
-        for directory in ["graph", "files"] {
-            fs::create_dir_all(self.path(host, directory)).expect("space");
-        }
-        self.edit(host, graph);
-        // An agent looks for the writer of a new graph file among all processes, which here include all other hosts.
-        let written = SystemTime::now() - Duration::from_secs(2 * 86_400);
-        fs::File::open(self.path(host, "graph/g.yaml")).and_then(|file| file.set_modified(written)).expect("it exists");
+        fs::create_dir_all(self.path(host, "files")).expect("space");
+        self.write_site_file(host, "g.yaml", graph);
         // Masters limit the handshakes from one address.
         let address = if host == 0 { self.seed.clone() } else { format!("127.1.{}.{}:0", host / 250, host % 250 + 1) };
         let mut command = self.command(host, &["run", text_of(&self.path(host, "graph/g.yaml")), "--listen", &address]);
         if host > 0 {
             command.args(["--seeds", &self.seed, "--token", &self.token]);
         }
-        self.hosts.push(TestProcess::spawn(command.stderr(fs::File::create(self.path(host, "log")).expect("space"))));
+        self.hosts.push(BenchProcess::spawn(&mut command));
     }
 
     fn edit(&self, host: usize, graph: &str) {
@@ -222,8 +226,10 @@ fn grow_crowd(fleet: &mut BenchFleet<'_>, hosts: Range<usize>) -> f64 {
 }
 
 /// Most hosts start at once, and then the export for all is edited. The fleets of two binaries run one after the other.
+///
+/// The times have no targets: all hosts share the cores of one machine, so they mostly measure that machine.
 pub(crate) fn crowd(bench: &BenchRun) -> Vec<Figure> {
-    let [before, all] = bench.size_for([100, 300], [10, 30]).map(|count| MASTERS + count);
+    let [before, all] = bench.size_for([100, 300], [5, 15]).map(|count| MASTERS + count);
     let for_all = |content: &str| format!("resources:\n  file:\n{}", file_export("all", content));
     let times = bench.for_each_binary(|binary| {
         let mut fleet = BenchFleet::new(bench, binary);
@@ -255,23 +261,20 @@ pub(crate) fn crowd(bench: &BenchRun) -> Vec<Figure> {
     });
     let [start, edit, floor] = [0, 1, 2].map(|part| Vec::from_iter(times.iter().map(|time| time[part])));
     vec![
-        Figure::new(format!("{} agents start, until all have their files", all - before), FigureUnit::Millis, &start)
-            .target(FigureTarget::AtMost(15_000.0)),
+        Figure::new(format!("{} agents start, until all have their files", all - before), FigureUnit::Millis, &start),
         Figure::new(format!("edit of an export, until {} hosts have it", all - MASTERS), FigureUnit::Millis, &edit)
-            .beside_each("as many processes that write and sync a file", &floor)
-            .target(FigureTarget::RatioAtMost(2.0)),
+            .beside_each("as many processes that write and sync a file", &floor),
     ]
 }
 
 /// All hosts start at once. Each announces its SSH key, and writes the keys of all into one file.
 pub(crate) fn thousand(bench: &BenchRun) -> Vec<Figure> {
-    let count = bench.size_for(1_000, 30);
+    let count = bench.size_for(1_000, 15);
     let graph = |fleet: &BenchFleet<'_>, host: usize, version| {
         let (key, path) = (key(host, version), fleet.path(host, "files/known_hosts"));
-        let content = "{% for host, key in keys | items %}{{ host }} {{ key }}\\n{% endfor %}";
         format!(
-            "collect: [{{map: keys, as: keys}}]\nresources:\n  kv: [{{name: keys, mapped: true, value: '{key}'}}]\n  \
-             file: [{{path: {}, content: \"{content}\"}}]\n",
+            "entries: {{keys: ''}}\ncollect: [{{map: keys, hosts: ['*']}}]\nresources:\n  \
+             kv: [{{name: keys, mapped: true, value: '{key}'}}]\n  file: [{{path: {}, template: known_hosts.j2}}]\n",
             path.display()
         )
     };
@@ -286,10 +289,12 @@ pub(crate) fn thousand(bench: &BenchRun) -> Vec<Figure> {
             }
             millis_since(began)
         };
+        let template = "{% for key in keys %}\n{{ key.host }} {{ key.value }}\n{% endfor %}\n";
+        hosts.clone().for_each(|host| fleet.write_site_file(host, "known_hosts.j2", template));
         let began = Instant::now();
         hosts.clone().for_each(|host| fleet.start(&graph(&fleet, host, 0)));
         let start = wait_for_all(&fleet, began, &|text| text.lines().count() == count);
-        sleep(4 * SETTLE_TIME);
+        sleep(bench.size_for(4, 1) * SETTLE_TIME);
         let began = Instant::now();
         fleet.edit(MASTERS, &graph(&fleet, MASTERS, 1));
         let change = wait_for_all(&fleet, began, &|text| text.contains(&key(MASTERS, 1)));

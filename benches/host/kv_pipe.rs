@@ -3,22 +3,24 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
-use mgmt_testkit::process::TestProcess;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cluster::StoreConnection;
+use crate::supervisor::BenchProcess;
 use crate::tools::STEP_TIME_MAX;
 
 pub(crate) struct PipeClient {
+    /// Dropped first, because it would exit at the end of its input.
+    _process: BenchProcess,
     requests: ChildStdin,
     answers: BufReader<ChildStdout>,
-    _process: TestProcess,
 }
 
 impl PipeClient {
     pub(crate) fn start(mut command: Command) -> Self {
-        let mut process = TestProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let (requests, answers) = (process.take_stdin(), process.take_stdout());
+        let mut process = BenchProcess::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+        let (requests, answers) =
+            (process.stdin.take().expect("it is a pipe"), process.stdout.take().expect("it is a pipe"));
         Self { requests, answers: BufReader::new(answers), _process: process }
     }
 

@@ -13,7 +13,7 @@ pub(crate) fn edits(bench: &BenchRun) -> Vec<Figure> {
     let (edits, count) = (bench.size_for(100_000, 2_000), bench.size_for(1_000, 200));
     let lost = bench.for_each_binary(|binary| {
         let site = FileSite::new(bench, count, &format!("{NOT_DURABLE_LINE}{NO_LIMIT_LINE}"));
-        let mut agent = BenchAgent::start(binary, &site.graph);
+        let agent = BenchAgent::start(binary, &site.graph);
         let mut random = Random::new(1);
         // Deleting a file that is already deleted fails, and does not count as an edit.
         let attempts = std::iter::repeat_with(|| {

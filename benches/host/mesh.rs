@@ -181,7 +181,7 @@ pub(crate) fn idle(bench: &BenchRun) -> Vec<Figure> {
 /// Each kill has its own cluster. Those for the quiet case share their quiet time.
 pub(crate) fn failover(bench: &BenchRun) -> Vec<Figure> {
     let cases = [("soon after a write".to_owned(), 0), (format!("after {} quiet s", quiet_seconds(bench)), 1)];
-    let figures = cases.into_iter().take(bench.size_for(2, 1)).map(|(when, quiet)| {
+    let figures = cases.into_iter().map(|(when, quiet)| {
         let mut rounds: Vec<_> = (0..bench.size_for(5, 1)).map(|_| start_clusters(bench)).collect();
         let mut times = vec![Vec::new(); rounds[0].len()];
         let connect = |cluster: &mut BenchCluster<'_>| {
@@ -190,14 +190,14 @@ pub(crate) fn failover(bench: &BenchRun) -> Vec<Figure> {
             connection.put("key", "before");
             connection
         };
-        let mut connections: Vec<_> = rounds.iter_mut().flatten().map(connect).collect();
+        let connections: Vec<_> = rounds.iter_mut().flatten().map(connect).collect();
         sleep(Duration::from_secs(quiet * quiet_seconds(bench)));
         let clusters = rounds.into_iter().flat_map(|round| round.into_iter().enumerate());
-        for ((at, cluster), connection) in clusters.zip(&mut connections) {
+        for ((at, cluster), mut connection) in clusters.zip(connections) {
             if quiet == 0 {
                 connection.put("key", "before");
             }
-            times[at].push(time_failover(cluster, connection.as_mut()));
+            times[at].push(time_failover(cluster, connection));
         }
         let what = format!("leader killed {when}, until the next put");
         beside_etcd(bench, what, FigureUnit::Millis, &medians(&times))
@@ -207,12 +207,14 @@ pub(crate) fn failover(bench: &BenchRun) -> Vec<Figure> {
     figures.collect()
 }
 
-fn time_failover(mut cluster: BenchCluster<'_>, follower: &mut dyn StoreConnection) -> f64 {
+fn time_failover(mut cluster: BenchCluster<'_>, mut follower: Box<dyn StoreConnection>) -> f64 {
     let began = Instant::now();
     drop(cluster.members.remove(cluster.leader));
     wait_until("a put succeeds", Duration::from_millis(5), || follower.try_put("key", "after"));
     let time = millis_since(began);
     assert_eq!(follower.get("key"), "after");
+    // Before the cluster, whose end would end the client.
+    drop(follower);
     time
 }
 

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::process::{ChildStdout, Command, Stdio};
 
 use mgmt_testkit::proc_folder::number_after;
-use mgmt_testkit::process::TestProcess;
+
+use crate::supervisor::BenchProcess;
 
 /// The CPU time in nanoseconds and the number of wake-ups of each thread so far.
 pub(crate) struct ThreadCounters(BTreeMap<PathBuf, [u64; 2]>);
@@ -20,33 +21,33 @@ pub(crate) struct ProcessWork {
 }
 
 /// Starts a floor, and waits for its first line. Returns its further output, too.
-pub(crate) fn start_floor(mut command: Command) -> (TestProcess, BufReader<ChildStdout>) {
-    let mut process = TestProcess::spawn(command.stdout(Stdio::piped()));
-    let (mut output, mut line) = (BufReader::new(process.take_stdout()), String::new());
+pub(crate) fn start_floor(mut command: Command) -> (BenchProcess, BufReader<ChildStdout>) {
+    let mut process = BenchProcess::spawn(command.stdout(Stdio::piped()));
+    let (mut output, mut line) = (BufReader::new(process.stdout.take().expect("it is a pipe")), String::new());
     output.read_line(&mut line).expect("a line");
     assert_eq!(line, "ready\n");
     (process, output)
 }
 
 /// The private memory in MiB: without the pages of the program, which the kernel can drop.
-pub(crate) fn memory_mib(process: &TestProcess) -> f64 {
+pub(crate) fn memory_mib(process: &BenchProcess) -> f64 {
     process.proc_folder().resources().private_kib as f64 / 1024.0
 }
 
 /// The bytes that it has written to files and pipes.
-pub(crate) fn written_bytes(process: &TestProcess) -> f64 {
+pub(crate) fn written_bytes(process: &BenchProcess) -> f64 {
     let io = fs::read_to_string(format!("/proc/{}/io", process.pid())).expect("it runs");
     number_after(&io, "wchar:").expect("the kernel counts them") as f64
 }
 
 /// The number of its descriptors, inotify watches and threads together.
-pub(crate) fn count_handles(process: &TestProcess) -> usize {
+pub(crate) fn count_handles(process: &BenchProcess) -> usize {
     let resources = process.proc_folder().resources();
     resources.descriptors + resources.watches + resources.threads
 }
 
 impl ThreadCounters {
-    pub(crate) fn read<'a>(processes: impl IntoIterator<Item = &'a TestProcess>) -> Self {
+    pub(crate) fn read<'a>(processes: impl IntoIterator<Item = &'a BenchProcess>) -> Self {
         let threads = processes.into_iter().flat_map(|process| process.proc_folder().threads());
         // A thread may end at any moment.
         Self(threads.filter_map(|thread| Some((thread.clone(), read_thread(&thread)?))).collect())

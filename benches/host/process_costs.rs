@@ -1,17 +1,16 @@
 //! The start of the program, its memory and wake-ups while idle, and its growth with reloads.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use crate::agent::BenchAgent;
 use crate::figure::{Figure, FigureTarget, FigureUnit, GROWTH_TARGET};
 use crate::process::{ThreadCounters, count_handles, memory_mib};
+use crate::supervisor::run_to_exit;
 use crate::tools::{
-    BenchRun, Contender, FileSite, MgmtBinary, NOT_DURABLE_LINE, STEP_TIME_MAX, graph, in_turn, medians, millis_since,
-    text_of, time_command,
+    BenchRun, Contender, FileSite, MgmtBinary, NOT_DURABLE_LINE, graph, in_turn, medians, text_of, time_command,
+    wait_until,
 };
 
 pub(crate) fn start(bench: &BenchRun) -> Vec<Figure> {
@@ -50,10 +49,7 @@ pub(crate) fn invalid_graphs(bench: &BenchRun) -> Vec<Figure> {
         let file = bench.new_directory().join("graph.yaml");
         fs::write(&file, text).expect("space");
         let times = in_turn(bench.size_for(15, 3), bench.binaries.len(), |at| {
-            let began = Instant::now();
-            let status = bench.binaries[at].command(&["validate", text_of(&file)]).status().expect("it can be started");
-            assert_eq!(status.code(), Some(65));
-            millis_since(began)
+            run_to_exit(bench.binaries[at].command(&["validate", text_of(&file)]), 65).as_secs_f64() * 1e3
         });
         Figure::new(format!("refuse a graph with {what}"), FigureUnit::Millis, &medians(&times))
             .target(FigureTarget::AtMost(1_000.0))
@@ -127,19 +123,13 @@ pub(crate) fn growth_with_reloads(bench: &BenchRun) -> Vec<Figure> {
 struct ReloadedAgent<'a> {
     agent: BenchAgent<'a>,
     site: FileSite,
-    log: Receiver<String>,
     reloads: usize,
 }
 
 impl<'a> ReloadedAgent<'a> {
     fn start(bench: &BenchRun, binary: &'a MgmtBinary) -> Self {
         let site = FileSite::new(bench, 15, NOT_DURABLE_LINE);
-        let mut agent = BenchAgent::start_with(binary, &["run"], &site.graph, Stdio::piped());
-        let lines = BufReader::new(agent.process.take_stderr()).lines();
-        let (send, log) = channel();
-        // Sending fails at the end, when the receiver is gone.
-        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| send.send(line)));
-        Self { agent, site, log, reloads: 0 }
+        Self { agent: BenchAgent::start(binary, &site.graph), site, reloads: 0 }
     }
 
     /// The two versions overlap, so each reload keeps, adds and removes resources.
@@ -147,9 +137,11 @@ impl<'a> ReloadedAgent<'a> {
         self.reloads += 1;
         let (first, new) = (5 * (self.reloads % 2), self.site.graph.with_file_name("new.yaml"));
         fs::write(&new, graph(&self.site.directory, first..first + 15, NOT_DURABLE_LINE)).expect("space");
+        let logged = self.agent.process.log_length();
         fs::rename(&new, &self.site.graph).expect("a rename");
-        for words in ["graph replaced", "converged after"] {
-            while !self.log.recv_timeout(STEP_TIME_MAX).expect("the agent logs the reload").contains(words) {}
-        }
+        wait_until("the agent logs the reload", Duration::from_millis(2), || {
+            let log = self.agent.process.log_from(logged);
+            log.split_once("graph replaced").is_some_and(|(_, later)| later.contains("converged after"))
+        });
     }
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Stdio;
 use std::time::Instant;
 
 use crate::agent::BenchAgent;
@@ -17,7 +16,7 @@ use crate::tools::{
 fn start_service<'a>(binary: &'a MgmtBinary, site: &FileSite, settings: &str) -> BenchAgent<'a> {
     let file = site.graph.with_file_name("agent.yaml");
     fs::write(&file, format!("graph: graph.yaml\n{settings}")).expect("space");
-    BenchAgent::start_with(binary, &["agent", "--config"], &file, Stdio::null())
+    BenchAgent::start_with(binary, &["agent", "--config"], &file)
 }
 
 pub(crate) fn undo(bench: &BenchRun) -> Vec<Figure> {

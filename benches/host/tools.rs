@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::{IFlags, ioctl_setflags};
 use tempfile::TempDir;
 
+use crate::supervisor::{remove_on_failure, run_to_exit};
+
 /// A step that takes longer has failed.
 pub(crate) const STEP_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -28,6 +30,7 @@ pub(crate) struct MgmtBinary(pub(crate) PathBuf);
 impl BenchRun {
     pub(crate) fn new(quick: bool, binaries: Vec<PathBuf>) -> Self {
         let root = TempDir::new().expect("a temporary directory");
+        remove_on_failure(root.path());
         // ext4 then places the directories in it far apart. Other file systems do not have this flag, or need it.
         drop(fs::File::open(root.path()).map(|it| ioctl_setflags(it, IFlags::TOPDIR)));
         Self { quick, binaries: binaries.into_iter().map(MgmtBinary).collect(), root, directories: Cell::new(0) }
@@ -150,17 +153,13 @@ pub(crate) fn wait_until(what: &str, delay: Duration, mut holds: impl FnMut() ->
 /// A command that runs this bench as a floor.
 pub(crate) fn floor_command(words: &[&str]) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
-    command.arg("floor").args(words).stdin(Stdio::null()).stderr(Stdio::inherit());
+    command.arg("floor").args(words).stdin(Stdio::null());
     command
 }
 
 /// Runs a command, which must succeed, and returns its milliseconds.
-pub(crate) fn time_command(mut command: Command) -> f64 {
-    let began = Instant::now();
-    let status = command.status().expect("it can be started");
-    let time = millis_since(began);
-    assert!(status.success(), "{command:?}: {status}");
-    time
+pub(crate) fn time_command(command: Command) -> f64 {
+    run_to_exit(command, 0).as_secs_f64() * 1e3
 }
 
 /// The JSON that a command prints; `None` if the command fails.

@@ -41,7 +41,7 @@ const EMPTY_MACHINE: [(&str, &str); 3] = [
 
 static USES_REAL_MACHINE: AtomicBool = AtomicBool::new(false);
 
-/// Lets all later commands of this process see the real machine. Only the lab and the benches call this.
+/// Lets all later commands of this process see the real machine. Only the lab calls this.
 pub fn use_real_machine() {
     USES_REAL_MACHINE.store(true, Ordering::Relaxed);
 }

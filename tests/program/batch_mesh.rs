@@ -6,6 +6,7 @@ use mgmt_testkit::directory::ProgramDirectory;
 use mgmt_testkit::process::TestProcess;
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn every_round_works_also_without_any_one_host() {
     let bench = ProgramDirectory::new();
     let addresses =

@@ -240,6 +240,7 @@ fn collected_resources_stay_without_a_mesh_and_nothing_is_purged() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn exports_and_their_collectors_are_listed_and_forgotten() {
     let mut stage = ExampleHosts::new();
     stage.edit(

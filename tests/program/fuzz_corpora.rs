@@ -126,6 +126,7 @@ fn is_repeated_wrong_length(name: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn corpora_and_their_mutations_pass_all_targets() {
     let mut inputs: Vec<(Target, String, Vec<u8>)> = Vec::new();
     for target in TARGETS {

@@ -58,6 +58,7 @@ fn invalid_graphs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn an_invalid_graph_exits_with_65_and_names_the_file() {
     let bench = ProgramDirectory::new();
     for (name, bytes, says) in invalid_graphs() {
@@ -126,6 +127,7 @@ fn a_file_without_read_permission_exits_with_65() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_running_agent_rejects_invalid_graphs_with_little_memory() {
     let bench = ProgramDirectory::new();
     let good = "graph: good\nresources:\n  file:\n  - {name: a, path: a, content: x, state: exists}\n";

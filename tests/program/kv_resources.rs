@@ -95,6 +95,7 @@ fn kv_resources_fail_without_a_mesh() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn an_entry_follows_the_health_of_its_host() {
     let bench = ProgramDirectory::new();
     let root = bench.path("").display().to_string();

@@ -70,6 +70,7 @@ impl LockHost {
 const IGNORES_TERM: &str = "trap '' TERM";
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_command_that_ignores_term_is_killed_while_its_agent_hangs() {
     let host = LockHost::idle(IGNORES_TERM);
     let mut holder = host.hold("10");
@@ -149,6 +150,7 @@ fn locks_are_listed_and_a_broken_one_is_free_when_its_command_has_stopped() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_waiter_outlasts_a_restart_of_the_agent() {
     let mut host = LockHost::idle("");
     let mut holder = host.hold("10");
@@ -162,6 +164,7 @@ fn a_waiter_outlasts_a_restart_of_the_agent() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_command_under_a_semaphore_ends_when_its_agent_dies_or_hangs_or_the_lock_is_broken() {
     let graph = "resources: {exec: [{name: job, cmd: ROOT/job, meta: {sema: ['cluster/x:1']}}]}";
     for signal in [Some(Signal::KILL), Some(Signal::STOP), None] {
@@ -179,6 +182,7 @@ fn a_command_under_a_semaphore_ends_when_its_agent_dies_or_hangs_or_the_lock_is_
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_command_under_a_semaphore_ends_also_when_its_keeper_gets_no_time_to_run() {
     let host = LockHost::new("", "resources: {exec: [{name: job, cmd: ROOT/job, meta: {sema: ['cluster/x:1']}}]}");
     host.wait_for_daemons();

@@ -377,6 +377,7 @@ fn commands_report_a_missing_agent_or_mesh() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_is_founded_saved_joined_and_recovered() {
     let bench = ProgramDirectory::new();
     let run = |line: &str| bench.mgmt(line.split_whitespace());

@@ -61,6 +61,7 @@ fn a_founder_without_a_log_founds_its_mesh_again_if_no_host_has_joined() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_new_host_joins_and_waits_for_stopped_members() {
     let scratch = tempfile::tempdir().unwrap();
     let prefix = scratch.path().join("state");
@@ -81,6 +82,7 @@ fn a_new_host_joins_and_waits_for_stopped_members() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_host_joined_by_command_stays_a_member_in_the_next_run() {
     let scratch = tempfile::tempdir().unwrap();
     // With separate prefixes the hosts do not find each other through neighbouring state directories.
@@ -111,6 +113,7 @@ fn has_no_membership(home: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_batch_run_that_founds_a_mesh_alone_removes_it_at_its_end() {
     let scratch = tempfile::tempdir().unwrap();
     let prefix = scratch.path().join("state");

@@ -157,6 +157,7 @@ fn a_host_moves_to_another_mesh_with_what_it_has_collected() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_removed_host_learns_it_and_needs_a_fresh_token() {
     let mut site = RepairSite::formed(&["b"]);
     site.wait_for_output("a", "events --local", "host[b]: joined");
@@ -181,6 +182,7 @@ fn a_removed_host_learns_it_and_needs_a_fresh_token() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn most_masters_replace_the_only_admin_and_its_certificate_authority() {
     let mut site = RepairSite::formed(&["b", "c"]);
     site.wait_for_output("b", "doctor", "only one admin: a");
@@ -235,6 +237,7 @@ fn an_agent_without_a_mesh_joins_and_a_clone_gets_its_own_key() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn certificates_from_the_future_are_replaced_and_a_token_replaces_an_ended_one() {
     let mut site = RepairSite::formed(&["b"]);
     let open = |site: &RepairSite, host| MeshStateDir::open(&site.host(host).state_dir()).unwrap();
@@ -279,6 +282,7 @@ async fn falsify_store(state_dir: &std::path::Path) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run"]
 async fn a_store_that_differs_is_given_up() {
     let mut site = RepairSite::formed(&["b"]);
     let id = site.mesh("b")["raft_id"].as_u64();

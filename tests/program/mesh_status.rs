@@ -31,6 +31,7 @@ fn peers_of(recipe: &HostRecipe) -> BTreeMap<String, Value> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn status_shows_what_each_host_reports_and_needs_no_quorum() {
     let scratch = tempfile::tempdir().unwrap();
     let mut peers = HostProcesses::default();
@@ -93,6 +94,7 @@ impl EventFollower {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn events_of_all_hosts_can_be_followed_on_any_host() {
     let scratch = tempfile::tempdir().unwrap();
     let mut peers = HostProcesses::default();

@@ -269,6 +269,7 @@ const WRITING_SYSCALLS: &str = "?creat,?rename,renameat,renameat2,?unlink,unlink
 
 #[mgmt_testkit::needs("strace")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_plan_makes_no_writing_system_call() {
     let mut lines = 0;
     for seed in 0..12 {

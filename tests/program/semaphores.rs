@@ -81,6 +81,7 @@ impl LockHolder {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn cluster_semaphores_limit_commands_across_hosts() {
     let scratch = tempfile::tempdir().unwrap();
     let root = scratch.path().canonicalize().unwrap();

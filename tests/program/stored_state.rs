@@ -92,6 +92,7 @@ fn check_data(host: &HostRecipe) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_of_the_first_release_opens_whole() {
     let directory = unpack();
     let [a, b, c] = ["a", "b", "c"].map(|host| HostRecipe::new(&directory.path().join("p"), host));
@@ -117,6 +118,7 @@ fn a_mesh_of_the_first_release_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_backup_of_the_first_release_is_restored() {
     let directory = unpack();
     let (host, backup) = (HostRecipe::new(&directory.path().join("new"), "n"), directory.path().join("backup"));
@@ -177,6 +179,7 @@ fn open_secret(mesh: &SiteMesh, host: &HostRecipe) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_of_format_2_opens_whole() {
     check_site_mesh(&FORMAT_2);
 }
@@ -215,6 +218,7 @@ fn check_site_mesh(stored: &StoredSite) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_mesh_with_a_site_opens_after_its_certificates_have_expired() {
     const DAY: Duration = Duration::from_hours(24);
     let directory = tempfile::tempdir().unwrap();
@@ -228,11 +232,13 @@ fn a_mesh_with_a_site_opens_after_its_certificates_have_expired() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_backup_of_format_2_is_restored() {
     check_site_backup(&FORMAT_2);
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_backup_of_format_3_is_restored() {
     check_site_backup(&FORMAT_3);
 }

@@ -35,7 +35,7 @@ const SLEEP_EXCEPTIONS: [(&str, &str); 5] = [
     ("src/cli/deploy/asking.rs", "a command without a runtime waits between two rounds of questions"),
     ("src/base/attempts.rs", "the same, while it waits for another process or host"),
     ("src/cli/mesh/lock.rs", "the same, while a waiter has no agent or no majority"),
-    ("resources/src/system/watches/reader.rs", "a delay after an internal error"),
+    ("resources/host/src/system/watches/reader.rs", "a delay after an internal error"),
     ("tests/kit/wait.rs", "the polling loop, and periods in which nothing may happen"),
 ];
 
@@ -160,7 +160,8 @@ fn a_script_runs_each_ignored_test() {
                 let is_run = part.is_some_and(|part| release.contains(&format!("run_marked_tests {part}")));
                 assert!(is_run && pair[1].starts_with("fn "), "{path}: no part of .ci/release finds {pair:?}");
             } else {
-                assert!(pair[0].contains("= \"needs "), "{path}: {pair:?} does not name what it needs");
+                let has_reason = pair[0].contains("= \"needs ") || pair[0].contains("= \"slow: .ci/run\"");
+                assert!(has_reason, "{path}: {pair:?} is not marked as slow, and does not name what it needs");
             }
         }
     }

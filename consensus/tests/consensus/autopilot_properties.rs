@@ -226,6 +226,7 @@ fn judged(view: &ClusterView) -> Result<(), TestCaseError> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn every_change_keeps_the_rules() {
     let met = RefCell::new(BTreeMap::<String, u32>::new());
     run(8_000, |view| {

@@ -165,6 +165,11 @@ fn the_index_returns_what_was_stored() {
     assert_eq!(seen(&*index), (10..90).collect::<Vec<_>>());
     assert_eq!((index.get(50).unwrap(), index.get(5).unwrap()), (Some(bytes(50)), None));
     drop(index);
+    // The threads of sled, or a child that another test is starting, keep the file open for a moment.
+    let is_unlocked = || {
+        fs::File::open(scratch.path().join("log.sled/db")).is_ok_and(|db| db.try_lock().is_ok() && db.unlock().is_ok())
+    };
+    mgmt_testkit::wait::wait_until("sled has released its lock", is_unlocked);
     assert_eq!(seen(&*tree.open(false).unwrap()), (10..90).collect::<Vec<_>>());
     assert_eq!(seen(&*tree.open(true).unwrap()), Vec::<u64>::new());
     assert!(scratch.path().join("log.aside").is_dir(), "the old index is kept for analysis");

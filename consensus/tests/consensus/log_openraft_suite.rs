@@ -139,6 +139,7 @@ fn files_with_sled() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn files_with_an_index_in_memory() {
     on_tokio(OnFiles { in_sled: false });
 }

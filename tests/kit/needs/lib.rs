@@ -19,7 +19,8 @@ pub fn needs(programs: TokenStream, test: TokenStream) -> TokenStream {
             missing.push(format!("{name} (Debian: {package})"));
         }
     }
-    if missing.is_empty() {
+    // The compiler warns of a second `ignore`.
+    if missing.is_empty() || test.to_string().contains("#[ignore") {
         return test;
     }
     prepend(&format!("#[ignore = \"needs {}\"]", missing.join(", ")), test)

@@ -33,6 +33,7 @@ fn assert_hidden(site: &SiteDirectory, line: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_secret_for_two_of_five_hosts_is_found_nowhere_else() {
     let site = with_keys(
         r#"

@@ -7,6 +7,7 @@ use super::local_fleet::LocalFleet;
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn equal_answers_are_grouped_and_silent_hosts_are_named() {
     let mut fleet =
         LocalFleet::start(&[("web1", "--label role=web"), ("web2", "--label role=web"), ("db1", "--label role=db")]);

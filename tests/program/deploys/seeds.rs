@@ -10,7 +10,7 @@ pub(crate) fn for_each_seed<T>(failed: &[u64], count: u64, run: impl Fn(u64) -> 
     let run_one = |seed| {
         catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|_| {
             let test = std::thread::current().name().unwrap_or_default().to_owned();
-            panic!("seed {seed} fails: add it to FAILED_SEEDS, and replay: MGMT_SEED={seed} cargo test --test program {test}")
+            panic!("seed {seed} fails: add it to FAILED_SEEDS, and replay: MGMT_SEED={seed} cargo test --test program -- --include-ignored {test}")
         })
     };
     seeds.map(run_one).collect()

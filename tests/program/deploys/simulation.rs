@@ -343,11 +343,13 @@ fn crash_before_each_action() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_crash_between_any_two_actions_loses_nothing() {
     crash_before_each_action();
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn each_deliberate_defect_breaks_its_law() {
     let search: fn() = || (0..30).for_each(|seed| _ = run(seed));
     let defects: [(_, fn(), _); 5] = [
@@ -365,6 +367,7 @@ fn each_deliberate_defect_breaks_its_law() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn the_laws_of_deploys_hold() {
     let done = for_each_seed(FAILED_SEEDS, if is_slow_run() { 500 } else { 30 }, run);
     let with_a_done_version: usize = done.iter().sum();

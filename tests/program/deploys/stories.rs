@@ -13,6 +13,7 @@ const ALL: [&str; 3] = ["lb1", "web1", "web2"];
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
     let fleet = LocalFleet::start(&WEB);
     let anna = &fleet.anna;
@@ -55,6 +56,7 @@ fn a_site_with_a_module_a_template_and_exports_is_planned_and_deployed() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn the_first_host_goes_back_alone_and_repeats_no_command() {
     let mut fleet = LocalFleet::start(&WEB);
     let old = "  file:\n  - {name: conf, path: 'HERE/conf', content: good, mode: '0640'}\n  - {name: tree, path: 'HERE/tree/', state: exists}\n  exec:\n  - {name: count, cmd: 'echo old >>HERE/runs', shell: /bin/sh}\n";
@@ -85,6 +87,7 @@ fn the_first_host_goes_back_alone_and_repeats_no_command() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
     let fleet = LocalFleet::start(&WEB);
     let (anna, bert) = (&fleet.anna, SiteOperator::new(fleet.scratch.path(), "bert", fleet.recipe("web2")));
@@ -130,6 +133,7 @@ fn a_stopped_version_is_taken_back_and_a_second_operator_is_refused() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn late_hosts_take_only_the_newest_version_that_is_done() {
     let mut fleet = LocalFleet::start(&WEB);
     fleet.deploy_motd("one");
@@ -157,6 +161,7 @@ fn late_hosts_take_only_the_newest_version_that_is_done() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_deploy_continues_when_the_leader_and_then_its_own_host_are_killed() {
     let mut fleet = LocalFleet::start(&[]);
     fleet.anna.run("cluster size 3").shows(0, &[]);
@@ -232,6 +237,7 @@ fn a_directory_of_graphs_with_a_secret_and_a_file_alone() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_trial_outlives_a_crash_and_damaged_files_are_fetched_again() {
     let mut fleet = LocalFleet::start(&WEB[..1]);
     fleet.deploy_motd("one");

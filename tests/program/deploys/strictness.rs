@@ -10,6 +10,7 @@ const MOTD: &str = "  file:\n  - {name: motd, path: 'HERE/motd', content: one}\n
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn the_exit_code_can_cover_all_hosts() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let anna = &fleet.anna;
@@ -29,6 +30,7 @@ fn the_exit_code_can_cover_all_hosts() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_check_can_be_for_some_hosts_and_for_afterwards() {
     let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
     let (anna, motd, ran) = (&fleet.anna, fleet.path("web1", "motd"), fleet.path("web1", "ran"));
@@ -49,6 +51,7 @@ fn a_check_can_be_for_some_hosts_and_for_afterwards() {
 
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
+#[ignore = "slow: .ci/run"]
 fn what_a_program_writes_during_a_failing_trial_is_offered_by_undo() {
     let fleet = LocalFleet::start(&[]);
     let (anna, orders) = (&fleet.anna, fleet.path("lb1", "orders"));

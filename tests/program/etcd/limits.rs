@@ -103,6 +103,7 @@ fn one_user_cannot_use_up_the_allowance_of_another() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn connections_and_watches_are_counted() {
     let (host, agent, address) = start();
     let mut client = GrpcClient::connect(&address).unwrap();
@@ -118,6 +119,7 @@ fn connections_and_watches_are_counted() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_watch_that_is_not_read_ends_as_compacted_without_a_gap() {
     let (_host, _agent, address) = start();
     let mut client = GrpcClient::connect(&address).unwrap();

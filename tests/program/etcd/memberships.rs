@@ -119,6 +119,7 @@ fn a_removed_host_ends_its_streams_and_refuses_its_old_copy() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_watch_of_the_former_mesh_is_compacted_after_a_join_with_the_agent_stopped() {
     let (admin, host) = (site(""), site(""));
     let seed = "127.0.23.83:23800";

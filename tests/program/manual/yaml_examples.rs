@@ -150,6 +150,7 @@ fn problems(page: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn every_yaml_example_is_valid() {
     let (mut wrong, mut count) = (Vec::new(), 0);
     for (path, page) in pages() {

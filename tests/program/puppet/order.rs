@@ -49,6 +49,7 @@ fn a_command_keeps_its_place_unless_a_relation_says_otherwise() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn ten_thousand_files_in_fifty_classes_have_fewer_than_twenty_thousand_edges() {
     let mut catalog = TestCatalog::new();
     catalog.add("File", "@/d", json!({"ensure": "directory", "before": "Class[C0]"}));

@@ -17,6 +17,7 @@ fn graph(version: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
     let (host, mut random) = (site(&graph(0)), Random::new(17));
     let (mut agent, mut version, mut by_hand, mut pauses) = (host.service(), 0, BTreeMap::new(), 0);
@@ -55,6 +56,7 @@ fn kills_amid_200_operations_lose_no_pause_and_break_no_history() {
 
 /// `MGMT_SOAK_SECONDS=3600` makes it the test of an hour.
 #[test]
+#[ignore = "slow: .ci/run"]
 fn memory_and_descriptors_stay_flat() {
     let seconds = std::env::var("MGMT_SOAK_SECONDS").map_or(0, |seconds| seconds.parse().unwrap());
     let rounds_min = if is_slow_run() { 100 } else { 6 };

@@ -6,6 +6,7 @@ use super::helpers::{NOTIFYING, http};
 use crate::site::{assert_has, site};
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn each_of_a_thousand_overwritten_files_comes_back() {
     let host = site("resources:\n  file:\n  - {for: n in range(1000), path: 'd/{{ n }}', content: new, mode: '0644'}");
     (0..1000).for_each(|number| host.write(&format!("d/{number}"), format!("old {number}")));
@@ -127,6 +128,7 @@ fn the_history_answers_without_an_agent_and_shows_tampering() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_thousand_secrets_appear_nowhere() {
     let host = site("
 resources:

@@ -51,6 +51,7 @@ fn a_host_that_enters_again_and_again_has_one_place() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn learners_that_come_and_go_do_not_delay_a_replacement() {
     holds_only_without(Mutant::LearnersDelayVoters, async || {
         let mut world = World::new(&["a", "b", "c", "d", "e"]);
@@ -89,6 +90,7 @@ fn a_removed_host_cannot_lead_under_an_invented_id() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
     holds_only_without(Mutant::SlowMemberHoldsLog, async || {
         let mut world = three_and_a_learner().await;
@@ -116,6 +118,7 @@ fn a_learner_that_stores_nothing_does_not_stop_the_purge() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run"]
 fn a_snapshot_whose_installation_outlasts_the_wait_is_sent_once() {
     holds_only_without(Mutant::SnapshotSentAgain, async || {
         let mut world = three_and_a_learner().await;

@@ -19,6 +19,8 @@ pub trait PendingRepair: Display + Debug + Send {
     fn content_change(&self) -> Option<ContentChange>;
     /// What the repair would do to paths, for a plan.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)>;
+    /// See [`Drift::undo_refusal`].
+    fn undo_refusal(&self) -> Option<&'static str>;
     /// See [`Drift::package_overlap`].
     fn package_overlap(&self) -> PackageOverlap;
     /// Repairs the drift.
@@ -66,6 +68,10 @@ impl Drift for Box<dyn PendingRepair> {
         (**self).content_change()
     }
 
+    fn undo_refusal(&self) -> Option<&'static str> {
+        (**self).undo_refusal()
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         (**self).package_overlap()
     }
@@ -99,6 +105,10 @@ impl<R: Resource> PendingRepair for BoundDrift<R> {
 
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         self.drift.planned_effects()
+    }
+
+    fn undo_refusal(&self) -> Option<&'static str> {
+        self.drift.undo_refusal()
     }
 
     fn package_overlap(&self) -> PackageOverlap {

@@ -114,6 +114,11 @@ pub trait Drift: Display + Debug + Send + 'static {
         None
     }
 
+    /// In a plan: why the old version would not be kept. A fixed text, so a sensitive resource shows it too.
+    fn undo_refusal(&self) -> Option<&'static str> {
+        None
+    }
+
     /// How the repair may get in the way of a package, which decides whether it waits for installations.
     fn package_overlap(&self) -> PackageOverlap {
         PackageOverlap::None

@@ -145,9 +145,9 @@ A file that was collected from another host below a `pattern` is confined to tha
 is followed, and a missing directory is a failure that ends when the directory appears.",
     watches: "Watches `path`, `source` and `fragments`. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores files, directories and links with their owners and modes, and removes those that it
-has added. `mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is
-`sensitive`.",
+`mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is `sensitive` or the
+file exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores files, directories and links with
+their owners and modes, and removes those that it has added.",
     example: "\
 resources:
   file:
@@ -548,7 +548,8 @@ impl FileResource {
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
         if let CheckResult::Drifted(drift) = &mut result {
             if is_plan {
-                let loss = self.undo_refusal(drift).map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
+                drift.undo_refusal = self.undo_refusal(drift);
+                let loss = drift.undo_refusal.map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
                 drift.remark =
                     loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
             } else if let Some(wait) = self.host.packages.work_on(drift.paths()).await {

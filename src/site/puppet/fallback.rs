@@ -75,6 +75,10 @@ impl Drift for TranslatedDrift {
         if let Self::Own(repair) = self { Drift::content_change(repair) } else { None }
     }
 
+    fn undo_refusal(&self) -> Option<&'static str> {
+        if let Self::Own(repair) = self { Drift::undo_refusal(repair) } else { None }
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         if let Self::Own(repair) = self { Drift::package_overlap(repair) } else { PackageOverlap::None }
     }

@@ -57,6 +57,18 @@ fn versions_are_listed_chosen_and_forgotten() {
 }
 
 #[test]
+fn a_plan_says_that_a_sensitive_file_is_not_kept() {
+    for resource in ["file: [{content: hunter2", "line: [{name: l, line: hunter2"] {
+        let host = site(&format!("resources:\n  {resource}, path: ./a, sensitive: true}}]"));
+        assert!(!host.ok("plan graph.yaml").contains("cannot be undone"), "a new file replaces nothing");
+        host.write("a", "hunter1\n");
+        let plan = host.ok("plan graph.yaml");
+        assert_has(&plan, &["differs (sensitive); cannot be undone: sensitive contents are never kept"]);
+        assert!(!plan.contains("hunter"), "{plan}");
+    }
+}
+
+#[test]
 fn undo_to_a_time_passes_over_later_edits_and_a_kept_version_is_a_file_of_its_own() {
     let host = site("resources: {file: [{path: a, content: good}]}");
     let _agent = host.service();

@@ -91,6 +91,7 @@ pub(crate) struct FileDrift {
     pub(super) steps: Vec<TreeStep>,
     /// In a plan: an addition to the text, if the repair cannot be undone or lays something open.
     pub(super) remark: String,
+    pub(super) undo_refusal: Option<&'static str>,
 }
 
 /// One difference.
@@ -194,6 +195,7 @@ impl FileDrift {
             present,
             steps: Vec::new(),
             remark: String::new(),
+            undo_refusal: None,
         }
     }
 
@@ -300,6 +302,10 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
+    fn undo_refusal(&self) -> Option<&'static str> {
+        self.undo_refusal
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         let is_optional = !self.desired.create || self.steps.iter().any(TreeStep::may_be_foreign);
         match (&self.present, &self.desired.entry_type) {

@@ -137,6 +137,10 @@ impl resource::Drift for PartDrift {
         self.file_drift.content_change()
     }
 
+    fn undo_refusal(&self) -> Option<&'static str> {
+        self.file_drift.undo_refusal
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         self.overlap
     }

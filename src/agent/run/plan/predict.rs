@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mgmt_engine::Graph;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
+use mgmt_host::safety::undo::NO_UNDO;
 
 /// The prediction for one vertex.
 #[derive(Debug, Clone, PartialEq)]
@@ -84,9 +85,6 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             .unwrap_or_else(|_| Err(Fault::new("check took longer than meta.timeout"))),
     };
     let noop = vertex.meta.noop;
-    let hide = |text: String| {
-        if vertex.meta.sensitive { "differs (sensitive)".to_owned() } else { blank_secrets(&text).into_owned() }
-    };
     match result {
         Ok(CheckResult::Converged) => match vertex.resource.planned_refresh().filter(|_| refresh_pending) {
             Some(refresh) => {
@@ -108,7 +106,12 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let change = if vertex.meta.sensitive { None } else { drift.content_change().map(without_secrets) };
             let effects = if noop { Vec::new() } else { drift.planned_effects() };
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
-            let result = PlannedResult::WouldChange { drift: hide(drift.to_string()), change, noop };
+            let text = match drift.undo_refusal() {
+                _ if !vertex.meta.sensitive => blank_secrets(&drift.to_string()).into_owned(),
+                Some(why) => format!("differs (sensitive); {NO_UNDO}: {why}"),
+                None => "differs (sensitive)".to_owned(),
+            };
+            let result = PlannedResult::WouldChange { drift: text, change, noop };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

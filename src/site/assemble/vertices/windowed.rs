@@ -137,6 +137,10 @@ impl Drift for WindowedDrift {
         self.0.as_ref().and_then(Drift::content_change)
     }
 
+    fn undo_refusal(&self) -> Option<&'static str> {
+        self.0.as_ref().and_then(Drift::undo_refusal)
+    }
+
     fn package_overlap(&self) -> PackageOverlap {
         self.0.as_ref().map_or(PackageOverlap::None, Drift::package_overlap)
     }

@@ -27,7 +27,7 @@ pub(crate) static PACKAGES: LazyLock<String> = LazyLock::new(|| {
 fn build_packages(release: &str, directory: &str) {
     let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.packaging/build"));
     build.env("SOURCE_DATE_EPOCH", "1790000000");
-    build.args(["--fast", "--binary", &MGMT, "--release", release, "--out", directory]);
+    build.args(["--binary", &MGMT, "--release", release, "--out", directory]);
     ProgramOutput::run_within(test_time_max(), &mut build).expect_code(0);
 }
 

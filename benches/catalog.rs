@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_site::assemble::{AssembleOptions, KnownExports, parse_and_assemble};
 use serde_json::json;
 
@@ -61,7 +62,8 @@ fn import_time(catalog: &str) -> Duration {
 fn main() {
     let [small, large] = [2_000, 20_000].map(|files| import_time(&texts(files)[0]));
     println!("import: 2000 files {small:.1?}; 20000 files {large:.1?}; ratio {:.1}", large.div_duration_f64(small));
-    let (host, options) = (Arc::new(HostServices::with(FileWatches::start().unwrap())), AssembleOptions::default());
+    let (host, options) =
+        (Arc::new(HostServices::new(Machine::of_process(), FileWatches::start().unwrap())), AssembleOptions::default());
     for files in [1_000, 10_000] {
         let measure = |text: &String| {
             let start = Instant::now();

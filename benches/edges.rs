@@ -5,7 +5,7 @@
 //! the difference. The graph uses the packages of this machine, because their file lists are realistic.
 //! Without a package database it uses invented names, which count as packages that are not installed.
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports};
 
 const RUNS: usize = 21;
@@ -63,7 +64,7 @@ fn floor(paths: &[String]) -> Duration {
 }
 
 fn main() {
-    let host = Arc::new(HostServices::with(FileWatches::start().expect("inotify is available")));
+    let host = Arc::new(HostServices::new(Machine::of_process(), FileWatches::start().expect("inotify is available")));
     for count in [1_000, 10_000] {
         let mut site = assemble::GraphSite::from_bytes(graph(count).as_bytes());
         let paths: Vec<String> = (0..count).map(|n| format!("/etc/some-package/{n}.conf")).collect();

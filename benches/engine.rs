@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench engine`
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hint::black_box;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mgmt_agent::kinds::KINDS;
-use mgmt_resources::HostServices;
-use mgmt_resources::system::watches::FileWatches;
+use mgmt_host::HostServices;
+use mgmt_host::Machine;
+use mgmt_host::system::watches::FileWatches;
 use mgmt_site::assemble::{self, AssembleOptions, GraphSite, KnownExports};
 
 const RUNS: usize = 15;
@@ -36,7 +37,10 @@ fn measure(site: &mut GraphSite, path: &Path, count: usize, host: &Arc<HostServi
 }
 
 fn main() {
-    let (host, directory) = (Arc::new(HostServices::with(FileWatches::start().unwrap())), tempfile::tempdir().unwrap());
+    let (host, directory) = (
+        Arc::new(HostServices::new(Machine::of_process(), FileWatches::start().unwrap())),
+        tempfile::tempdir().unwrap(),
+    );
     let write = |name: &str, text: &str| {
         let path = directory.path().join(name);
         fs::write(&path, text).unwrap();

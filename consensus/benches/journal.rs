@@ -6,7 +6,7 @@
 //! The speed of disks in shared machines changes from minute to minute. So the three take turns, and only the ratios
 //! matter.
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, reason = "a bench measures and prints")]
 #![expect(clippy::unwrap_used, reason = "a bench stops when something is wrong")]
 
 #[path = "../tests/consensus/log_support.rs"]

@@ -4,7 +4,7 @@
 //!
 //! `cargo bench -p mgmt-consensus --bench learners [-- quick]`
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench")]
 
 use std::future::Future;
 use std::io;

@@ -4,7 +4,7 @@
 //!
 //! `cargo bench --bench quic [-- quick]`
 
-#![allow(missing_docs, clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench")]
+#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used, reason = "a bench")]
 
 use std::net::UdpSocket;
 use std::sync::Arc;

@@ -1,10 +1,9 @@
-# What .ci/run and .ci/release share: timed steps, the machine's packages, and test runs that cannot pass empty.
+# What .ci/run and .ci/release share: the machine's packages, and test runs that cannot pass empty.
 # shellcheck shell=bash
 
 # Tools and programs of old releases stay here between runs.
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/mgmt-ci
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
-TUPLE=$(rustc --print host-tuple)
 PATH=$PATH:$CACHE/tools/bin
 
 # Each commit explores other cases, and the same ones each time. Setting MGMT_SEED repeats the run of another commit.
@@ -15,32 +14,6 @@ die() {
   echo "$0: $*" >&2
   exit 1
 }
-
-minutes() { printf '%d:%02d' $(($1 / 60)) $(($1 % 60)); }
-
-step_times=() running_step=''
-
-# step NAME BUDGET_MINUTES COMMAND...
-# The budget is for two idle cores. Exceeding it is only a warning, because the machine may be slower or busy.
-step() {
-  local budget=$2 began=$SECONDS
-  running_step=$1
-  printf '\n== %s\n' "$running_step"
-  "${@:3}"
-  local took=$((SECONDS - began)) warning=''
-  ((took <= budget * 60)) || warning="   WARNING: its budget is $budget min"
-  step_times+=("$(printf '%7s  %s%s' "$(minutes $took)" "$running_step" "$warning")")
-  echo "${step_times[-1]}"
-  running_step=''
-}
-
-print_summary() {
-  printf '\n== times (MGMT_SEED=%s)\n' "$MGMT_SEED"
-  printf '%s\n' "${step_times[@]}"
-  printf '%7s  in all\n' "$(minutes $SECONDS)"
-  [[ -z $running_step ]] || echo "FAILED: $running_step"
-}
-trap print_summary EXIT
 
 # `cargo test` succeeds when a filter selects nothing. This does not.
 run_tests() {
@@ -69,7 +42,7 @@ install_packages() {
   apt-get update -qq
   install_missing strace util-linux e2fsprogs xfsprogs procps psmisc python3 graphviz file iproute2 nftables iptables \
     systemd-sysv dbus libpam-systemd packagekit packagekit-tools polkitd dpkg-dev mmdebstrap btrfs-progs ntfs-3g \
-    openssh-client git curl gnupg age bindfs python3-jsonschema python3-yaml acl attr libcap2-bin rpm lintian chromium \
+    openssh-client git curl gnupg age zstd bindfs python3-jsonschema python3-yaml acl attr libcap2-bin rpm lintian chromium \
     chromium-driver puppet puppet-module-puppetlabs-{stdlib,concat,inifile,cron-core,host-core,mount-core,sshkeys-core}
   command -v promtool >/dev/null || unpack_program prometheus promtool
   command -v etcd >/dev/null || unpack_program etcd-server etcd

@@ -22,7 +22,6 @@ defaults:
 # Set no RUSTFLAGS: they would replace the flags that make the program static.
 env:
   RUSTUP_TOOLCHAIN: 1.95.0
-  CARGO_INCREMENTAL: 0
 
 jobs:
   test:

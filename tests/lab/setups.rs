@@ -11,11 +11,11 @@ use std::time::Instant;
 
 use mgmt_testkit::wait::WAIT_MAX;
 
-use self::case::{EdgeCase, SetupCase, load_cases, selected_names};
+use self::case::{EdgeCase, SetupCase, load_case, load_cases, selected_names};
 use self::host::{EXAMPLE, SetupHost};
 use crate::debian_releases::RELEASE_NEEDS;
 use crate::tools::requirements::print_result;
-use crate::tools::slots::HEAVY;
+use crate::tools::slots::{HEAVY, MEDIUM};
 use crate::tools::systemd_host::SYSTEMD_NEEDS;
 
 /// The setups that most servers have. The other cases are alternatives to them, or rarer.
@@ -48,29 +48,33 @@ struct Totals {
     repaired: usize,
 }
 
+fn check_fresh_host(name: &str, case: &SetupCase, host: &SetupHost, totals: &mut Totals) {
+    let plan = host.plan(EXAMPLE);
+    totals.planned += plan.len();
+    for record in &plan {
+        assert!(!record.resource.starts_with("exec["), "the example needs {}", record.resource);
+        if record.is_unknown() {
+            totals.unknown += 1;
+            print_result(&format!("{name}: {} is unknown: {:?}", record.resource, record.because));
+        }
+    }
+    assert!(host.failing_probe(&case.probes).is_some(), "the probes hold before the first run");
+    host.apply_as_planned(EXAMPLE, &plan);
+    host.wait_for_probes(&case.probes, WAIT_MAX, "the first run");
+
+    host.start_service();
+    for damage in &case.damages {
+        host.expect_repair(damage, &case.probes);
+        totals.repaired += 1;
+    }
+    host.system.sh("mgmt plan --detailed-exitcode");
+}
+
 fn check_fresh_hosts(suite: &str) {
     let (mut common, mut others) = (Totals::default(), Totals::default());
     check_each_case(suite, load_cases(suite), |name, case, host| {
         let totals = if COMMON_SETUPS.contains(&name) { &mut common } else { &mut others };
-        let plan = host.plan(EXAMPLE);
-        totals.planned += plan.len();
-        for record in &plan {
-            assert!(!record.resource.starts_with("exec["), "the example needs {}", record.resource);
-            if record.is_unknown() {
-                totals.unknown += 1;
-                print_result(&format!("{name}: {} is unknown: {:?}", record.resource, record.because));
-            }
-        }
-        assert!(host.failing_probe(&case.probes).is_some(), "the probes hold before the first run");
-        host.apply_as_planned(EXAMPLE, &plan);
-        host.wait_for_probes(&case.probes, WAIT_MAX, "the first run");
-
-        host.start_service();
-        for damage in &case.damages {
-            host.expect_repair(damage, &case.probes);
-            totals.repaired += 1;
-        }
-        host.system.sh("mgmt plan --detailed-exitcode");
+        check_fresh_host(name, case, host, totals);
     });
     for (group, Totals { planned, unknown, repaired }) in [("common", &common), ("other", &others)] {
         print_result(&format!(
@@ -108,6 +112,15 @@ fn check_edge_case(case: &EdgeCase, host: &SetupHost) {
         }
     });
     assert_eq!(host.failing_probe(&case.probes), None, "{}", case.name);
+}
+
+/// The setup of the library that each change is held to. It waits for no poll, and needs only a small root.
+#[test]
+fn a_certificate_for_nginx_is_planned_applied_and_repaired() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
+    let case = load_case("tls");
+    let host = SetupHost::boot_on(&["bookworm", "curl", "iproute2", "--offer", "nginx", "openssl"], "tls", &case);
+    check_fresh_host("tls", &case, &host, &mut Totals::default());
 }
 
 #[test]

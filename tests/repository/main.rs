@@ -4,5 +4,6 @@
 
 mod layers;
 mod links;
+mod release;
 mod tidy;
 mod words;

@@ -105,17 +105,22 @@ pub(super) fn selected_names() -> Option<Vec<String>> {
     Some(std::env::var("MGMT_SETUPS").ok()?.split(',').map(str::to_owned).collect())
 }
 
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/setups");
+
+pub(super) fn load_case(name: &str) -> SetupCase {
+    let text = fs::read_to_string(Path::new(FOLDER).join(format!("{name}.yaml"))).unwrap();
+    serde_yaml::from_str(&text).unwrap_or_else(|error| panic!("{name}.yaml: {error}"))
+}
+
 /// The cases for a release with their names. They are read at run time, so that an edit needs no build.
 pub(super) fn load_cases(suite: &str) -> Vec<(String, SetupCase)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/setups");
     let mut names = selected_names().unwrap_or_else(|| {
-        let files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name());
+        let files = fs::read_dir(FOLDER).unwrap().map(|entry| entry.unwrap().file_name());
         files.filter_map(|file| Some(file.to_str()?.strip_suffix(".yaml")?.to_owned())).collect()
     });
     names.sort();
     let load = |name: String| {
-        let text = fs::read_to_string(folder.join(format!("{name}.yaml"))).unwrap();
-        let case: SetupCase = serde_yaml::from_str(&text).unwrap_or_else(|error| panic!("{name}.yaml: {error}"));
+        let case = load_case(&name);
         case.only_on.as_deref().is_none_or(|only| only == suite).then_some((name, case))
     };
     let cases: Vec<_> = names.into_iter().filter_map(load).collect();

@@ -56,7 +56,12 @@ impl SetupHost {
         if suite != "bookworm" {
             root.extend(CONTAINER_PACKAGES);
         }
-        let system = SystemdHost::boot_release(&root);
+        Self::boot_on(&root, example, case)
+    }
+
+    /// `root` has the arguments of the script `make-root`.
+    pub(super) fn boot_on(root: &[&str], example: &str, case: &SetupCase) -> Self {
+        let system = SystemdHost::boot_release(root);
         let copy = |from: &Path, to| {
             assert!(Command::new("cp").arg("-rL").arg(from).arg(system.path(to)).status().unwrap().success());
         };

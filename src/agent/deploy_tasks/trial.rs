@@ -1,4 +1,5 @@
-//! Runs the machine of this host's deploys, and carries out its actions on the disk and the engine. It decides nothing.
+//! Runs the machine of this host's deploys, and carries out its actions on the disk and the engine.
+//! It also judges the health of the graph on trial.
 
 use std::sync::Arc;
 use std::time::Duration;

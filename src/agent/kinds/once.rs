@@ -125,7 +125,8 @@ impl Resource for OnceExec {
             }
             Ok(None) => return Ok(CheckResult::NotReady("this host to join the mesh".into())),
             Err(error) => {
-                return Err(Fault::new(format!("{error}, but `once` needs one: use `mgmt run` without --no-network")));
+                let remedy = "use the service, or `mgmt run` without --no-network. On a single host, use `creates`";
+                return Err(Fault::new(format!("{error}, but `once` needs one: {remedy}")));
             }
         };
         match (is_remembered, node.store.read(|keyspace| has_succeeded(keyspace, &self.prefix))) {

@@ -32,7 +32,8 @@ pub static INFO: KindInfo = KindInfo {
     },
     summary: "runs a command",
     notes: "\
-Runs `cmd` once after each start of mgmt, and again on every event: a change in `watchfiles` or `mtimes`, a line from
+Runs `cmd` once in each `apply` or `run`, and under the service once after each boot.
+It runs again on every event: a change in `watchfiles` or `mtimes`, a line from
 `watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
 the last success. With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.
@@ -124,7 +125,7 @@ const FIELDS: &[ParamInfo] = &[
         ParamType::Text,
         "",
         "Required. The command. Without `shell` it is split into words, with quotes as in a shell. `|`, `>`, `&&`, \
-         `$NAME`, `~` and `*` then have no effect: `mgmt validate` refuses them, unless they are quoted.",
+         `$NAME`, `~` and `*` then have no effect: `mgmt validate` refuses most such words, unless they are quoted.",
     ),
     field("args", ParamType::Texts, "", "More arguments, passed unchanged. Not allowed with `shell`."),
     field("shell", ParamType::Text, "", "The shell that runs `cmd`, as `SHELL -c CMD`. May have arguments: `bash -e`."),
@@ -200,7 +201,7 @@ const FIELDS: &[ParamInfo] = &[
         ParamType::Text,
         "",
         "One host of the mesh runs the command for this name and text, such as a version. The others wait for its success. \
-         If it fails, the next host tries.",
+         If it fails, the next host tries. It needs an agent in a mesh: on one server, use `creates`.",
     ),
     field(
         "watchcmd",

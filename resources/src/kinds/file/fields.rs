@@ -21,7 +21,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
     field(
         "create",
         ParamType::Bool,
-        "true with contents, in a graph file without `graph`",
+        "true if contents are given; false in the first format (`graph: NAME`)",
         "Without `state`: whether a missing file is created. With `false`, only an existing file is corrected.",
     ),
     field("content", ParamType::Text, "contents are not managed", "The contents. An empty text makes an empty file."),

@@ -38,7 +38,7 @@ fn declared_watches(manifest: &Manifest) -> String {
     let watched = [&watch.paths, &needs.paths, owns, &watch.units, &needs.units];
     let sentences = [
         sentence(manifest, "Watches", watched.into_iter().flatten()),
-        watch.command.as_ref().map(|_| "A command keeps running, and reports events.".to_owned()),
+        watch.command.as_ref().map(|_| "A helper process of the agent listens for further changes.".to_owned()),
         Some(format!("An agent polls every {} seconds.", watch.poll.as_secs_f64())),
     ];
     sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")

@@ -34,7 +34,7 @@ not given are not managed: a new user gets the defaults of the distribution, and
 Changes are made with useradd, usermod, userdel and chpasswd. If another process locks the account files, mgmt waits for
 up to a minute.
 
-The home directory of a new user is created if `homedir` is given, or if the defaults of the distribution say so. A
+`create_home` decides whether a new user gets a home directory. A
 directory that many users share, such as / or /srv, is not created, and neither is /nonexistent. When `homedir` changes
 later, only the entry in /etc/passwd changes: no directory is created or moved. When `uid` changes, the files in the
 home directory get the new owner, and other files do not.

@@ -8,7 +8,7 @@ pub(super) const PROSE_TOPICS: [&ProseTopic; 11] =
 
 const FOR_DOC: &str =
     "Once for each entry: `NAME in LIST`, or `KEY, VALUE in MAP`. A list of these is a loop in a loop.";
-const HOSTS_DOC: &str = "Only on hosts that match any of these names or labels: 'web*', role=web. They must also match \
+pub(super) const HOSTS_DOC: &str = "Only on hosts that match any of these names or labels: 'web*', role=web. They must also match \
                          each '&env=prod', and no '!web1'.";
 
 /// The top-level keys that only the second format has.

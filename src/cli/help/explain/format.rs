@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::authoring;
+use super::authoring::{self, HOSTS_DOC};
 use crate::cli::help::explain::topics::{KeyDoc, key_doc, paragraph, table};
 use crate::cli::print::FORMAT_VERSION;
 
@@ -14,7 +14,7 @@ pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
     key_doc("types", "", "The same, in the first dialect of the first format."),
     key_doc("edges", "", "A list of edges, in addition to `after` and `notify` of the resources."),
     key_doc("collect", "", "Resources to collect from other hosts (`mgmt explain collect`)."),
-    key_doc("hosts", "", "A list of host names, with `*` and `?`: the file applies only to these hosts."),
+    key_doc("hosts", "", HOSTS_DOC),
     key_doc("remote", "", "Only in the first format; no effect, with a warning."),
     key_doc("hostname", "", "Only in the first format; no effect, with a warning."),
 ];
@@ -32,7 +32,7 @@ pub const RESOURCE_KEY_DOCS: [KeyDoc; 8] = [
          the opposite order.",
     ),
     key_doc("notify", "", "Resources that come after this one, and are refreshed when it changed something."),
-    key_doc("hosts", "", "The resource applies only to these hosts: a list of names with `*` and `?`, or of labels."),
+    key_doc("hosts", "", HOSTS_DOC),
     key_doc(
         "sensitive",
         "false",

@@ -55,7 +55,7 @@ colon, as in `libc6:i386`. To remove a package, write `state: uninstalled`.
 ## Versions
 
 With `state: newest` the package is updated as soon as the package lists of this machine have a newer version. A
-`pkg_lists` resource keeps these lists fresh. Without one, mgmt refreshes them only if they lack a package or version, at
+`pkg_lists` resource keeps these lists fresh. Without one, mgmt refreshes them if they lack a package or version, at
 most once an hour. `pkg_upgrade` upgrades all packages, and `pkg_source` adds a source.
 
 With apt, a new or edited package source or key is read before a version is chosen; dnf does that by itself. While a

@@ -68,7 +68,7 @@ permissions change.
 
 With `while_healthy`, an entry in a map exists only while the mesh hears this host and no resource before it fails.
 The entry is gone within 15 seconds after the host falls silent or such a resource fails, and returns by itself. A
-restart of the agent, a new leader and a lost quorum withdraw nothing.
+restart of the agent within 10 seconds, a new leader and a lost quorum withdraw nothing.
 
 A graph with such a resource needs a mesh. Until this host is a member, the resource and those after it wait. Without
 a quorum, writes fail; they are repeated as soon as there is a quorum.",

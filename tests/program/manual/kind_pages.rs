@@ -46,7 +46,7 @@ const INDEX_END: &str = "\
 ## The library
 
 The kinds that are marked *library* are [script kinds](../reference/script-kinds.md). They are part of the program, and are used
-like the built-in ones. Each needs only `sh` and the tool that it manages. `mgmt kind new NAME --from KIND` gives your site a
+like the built-in ones. Each needs only `sh`, util-linux and the tool that it manages. `mgmt kind new NAME --from KIND` gives your site a
 copy to change. If no kind fits, [write your own](../how-to/write-a-kind.md).
 ";
 
@@ -81,12 +81,8 @@ const KEY_NOTES: &str = "\
 ";
 
 const SEE_ALSO: &str = "\
-## See also
-
-- [Keys of every resource](every-resource.md), such as `after`, `notify`, `for`, `when` and `meta`
-- [Why a resource is not repaired](../concepts/not-repaired.md)
-- [What can be undone](../concepts/undo.md), and the limits of undo
-- [All kinds](README.md)
+See also: [keys of every resource](every-resource.md), [why it is not repaired](../concepts/not-repaired.md),
+[undo](../concepts/undo.md), [all kinds](README.md).
 ";
 
 fn is_in_library(info: &KindInfo) -> bool {

@@ -1,6 +1,6 @@
 //! The cgroups of running commands. Signals reach every process in them without the help of systemd.
 //!
-//! All of these cgroups are registered, so that [`kill_all`] finds them right before mgmt exits.
+//! All of these cgroups are registered, so that `kill_all` finds them right before mgmt exits.
 
 use std::collections::BTreeSet;
 use std::fs;

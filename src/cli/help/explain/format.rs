@@ -11,7 +11,7 @@ pub const TOP_KEY_DOCS: [KeyDoc; 9] = [
     key_doc("graph", "", "The graph's name. Marks a file of the first format, with older rules."),
     key_doc("comment", "", "A note for readers of the file."),
     key_doc("resources", "", "A map from kind to a list of resources."),
-    key_doc("types", "", "The same, in the first dialect of the first format."),
+    key_doc("types", "", "Like `resources`, in the first dialect of the first format."),
     key_doc("edges", "", "A list of edges, in addition to `after` and `notify` of the resources."),
     key_doc("collect", "", "Resources to collect from other hosts (`mgmt explain collect`)."),
     key_doc("hosts", "", HOSTS_DOC),

@@ -22,7 +22,7 @@ run_part() {
   local part=$1 tree=$2 began=$SECONDS result=passed commit status
   commit=$(git rev-parse --short=8 HEAD)
   [[ -z $(git status --porcelain) ]] || commit+=+edits
-  echo "INTERRUPTED $tree $commit 0" >"$RECORDS/$part"
+  echo "UNFINISHED $tree $commit 0" >"$RECORDS/$part"
   set +e
   (set -e; "part_$part") 2>&1 | tee "$RECORDS/$part.log"
   status=${PIPESTATUS[0]}

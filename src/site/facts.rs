@@ -14,6 +14,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use mgmt_host::Machine;
 use mgmt_host::system::system_info::{HostRoot, SystemInfo};
 
 /// Facts about this host.
@@ -80,11 +81,11 @@ pub struct FactSettings {
 impl FactSettings {
     /// The private key that opens secrets.
     pub fn host_key(&self) -> PathBuf {
-        self.host_key.clone().unwrap_or_else(|| "/etc/ssh/ssh_host_ed25519_key".into())
+        self.host_key.clone().unwrap_or_else(|| Machine::of_process().path("/etc/ssh/ssh_host_ed25519_key"))
     }
 
     fn public_keys(&self) -> [(&'static str, PathBuf); 3] {
-        let usual = |kind| (kind, format!("/etc/ssh/ssh_host_{kind}_key.pub").into());
+        let usual = |kind| (kind, Machine::of_process().path(format!("/etc/ssh/ssh_host_{kind}_key.pub")));
         [("ed25519", self.host_key().with_added_extension("pub")), usual("ecdsa"), usual("rsa")]
     }
 }

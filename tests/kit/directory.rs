@@ -9,6 +9,11 @@ use std::process::{Command, Stdio};
 use crate::process::{MGMT, ProgramOutput, TestProcess, clean_command, install_executable, run_to_end};
 use crate::repository_path;
 
+/// Gives the files that tests write the same modes for every user. All tests set the same value, so it is no race.
+pub fn set_usual_umask() {
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+}
+
 /// A directory in which the program runs. Every user may enter it, because some tests run the program as `nobody`.
 pub struct ProgramDirectory {
     _removed_on_drop: tempfile::TempDir,
@@ -23,8 +28,7 @@ impl Default for ProgramDirectory {
 
 impl ProgramDirectory {
     pub fn new() -> Self {
-        // The service does not trust files that others can write. All tests set the same value, so it is no race.
-        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        set_usual_umask();
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().canonicalize().unwrap();
         fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).unwrap();

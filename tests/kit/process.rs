@@ -52,9 +52,11 @@ pub fn use_real_machine() {
 pub fn clean_command<S: AsRef<OsStr>>(words: impl IntoIterator<Item = S>) -> Command {
     let mut words = words.into_iter();
     let mut command = Command::new(words.next().expect("the program at least"));
-    command.args(words).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).stdin(Stdio::null());
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    command.args(words).env_clear().env("PATH", &path).stdin(Stdio::null());
     if !USES_REAL_MACHINE.load(Ordering::Relaxed) {
-        command.envs(EMPTY_MACHINE);
+        let wrappers = crate::repository_path("tests/kit/wrappers").into_os_string();
+        command.envs(EMPTY_MACHINE).env("PATH", [wrappers, path].join(OsStr::new(":")));
     }
     command
 }

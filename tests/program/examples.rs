@@ -34,7 +34,7 @@ fn graphs(directory: &Path) -> Vec<PathBuf> {
 fn check(shown: &str, text: &[u8], host: &Arc<HostServices>) {
     let options = AssembleOptions {
         file: shown.to_owned(),
-        directory: "/etc/mgmt".into(),
+        directory: "/nowhere".into(),
         hostname: "web1".to_owned(),
         strict: true,
         ..AssembleOptions::default()

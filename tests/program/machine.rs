@@ -48,3 +48,13 @@ fn the_lock_of_dpkg_is_that_of_the_machine() {
     shell.wait_for_log("1 changed", 1);
     assert_eq!(directory.read("disk/file"), "x");
 }
+
+#[test]
+fn the_host_keys_are_those_of_the_machine_and_other_facts_are_real() {
+    let directory = ProgramDirectory::new();
+    directory.write("machine/etc/ssh/ssh_host_rsa_key.pub", "ssh-rsa AAAA\n");
+    let printed = run_on_machine(&directory, &["facts", "--json"]).expect_code(0).out;
+    let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(printed["facts"]["ssh_host_keys"], serde_json::json!({"rsa": "ssh-rsa AAAA"}));
+    assert_eq!(printed["facts"]["kernel"], rustix::system::uname().release().to_str().unwrap());
+}

@@ -14,7 +14,8 @@ fn the_kind_of_the_how_to_is_explained_planned_repaired_and_paused() {
     let site = site(block("# graph.yaml\n"));
     site.ok("kind new git_setting");
     site.write("kinds/git_setting/kind.yaml", manifest);
-    site.write("kinds/git_setting/run", script);
+    // A script gets the real home of its user.
+    site.write("kinds/git_setting/run", script.replacen("\n", "\nexport HOME=/nonexistent GIT_CONFIG_NOSYSTEM=1\n", 1));
     assert_has(&site.ok("explain git_setting"), &["keeps one setting of git"]);
     assert_has(&site.ok("schema"), &["git_setting"]);
     assert_has(

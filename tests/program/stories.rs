@@ -55,7 +55,9 @@ fn files_heal_under_a_running_agent() {
     fs::write(at("f4"), "").unwrap();
     wait_until("f4 is gone", || !at("f4").exists());
     fs::rename(bench.path("mgmt"), bench.path("away")).unwrap();
-    right("f1", "i am f1\n");
+    ["f1", "f2", "f3"].iter().for_each(|name| right(name, &format!("i am {name}\n")));
+    // The move may have failed a repair that was still syncing, and a stop would prevent its retry.
+    agent.wait_until("all is right", || bench.mgmt(["status", "--check"]).out.contains("5 of 5 right"));
     assert!(agent.log().contains("(drift, "), "{}", agent.log());
     assert_eq!(agent.stop(), 0);
 }

@@ -22,6 +22,7 @@ pub(crate) struct TestBed {
 
 impl TestBed {
     pub(crate) fn new() -> Self {
+        mgmt_testkit::directory::set_usual_umask();
         let directory = tempfile::tempdir().unwrap();
         let memory = SavedState::new(directory.path().join("memory"));
         let host = Arc::new(HostServices { saved_state: memory, ..HostServices::for_tests() });

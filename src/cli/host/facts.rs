@@ -94,7 +94,6 @@ mod tests {
     use mgmt_site::facts::OsFacts;
 
     use super::*;
-    use crate::cli::{args, print};
 
     fn facts() -> HostFacts {
         HostFacts {
@@ -180,16 +179,5 @@ mod tests {
             }
         "#]]
         .assert_eq(&String::from_utf8_lossy(&out));
-    }
-
-    #[test]
-    fn this_machine_has_facts() {
-        let mut out = Vec::new();
-        assert_eq!(
-            run(&args::FactsArgs { output: args::OutputArgs::JSON, ..Default::default() }, &mut out),
-            Ok(Exit::Done)
-        );
-        let read: serde_json::Value = serde_json::from_slice(&out).expect("it is JSON");
-        assert!(read["facts"]["kernel"].is_string());
     }
 }

@@ -27,7 +27,7 @@ use fake::{KINDS, host};
 fn options() -> AssembleOptions {
     AssembleOptions {
         file: "g".into(),
-        directory: "/etc/mgmt".into(),
+        directory: "/nowhere".into(),
         hostname: "web1".into(),
         ..AssembleOptions::default()
     }
@@ -337,7 +337,7 @@ fn values_must_have_the_expected_type() {
         "recurse: off\n    state: absent\n    fragments: [x, /y/]\n    source: d/",
         expect![[r#"
         graph g
-        file[a] at 4:5 "fragments": Texts(["/etc/mgmt/x", "/y/"]), "path": Text("/a"), "recurse": Bool(false), "source": Text("/etc/mgmt/d/"), "state": Text("absent")
+        file[a] at 4:5 "fragments": Texts(["/nowhere/x", "/y/"]), "path": Text("/a"), "recurse": Bool(false), "source": Text("/nowhere/d/"), "state": Text("absent")
     "#]],
     );
     check_file(

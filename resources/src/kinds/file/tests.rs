@@ -54,6 +54,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
+        mgmt_testkit::directory::set_usual_umask();
         let root = tempfile::tempdir().unwrap();
         Self {
             root,

@@ -2,7 +2,7 @@
 //! would be purged on the hosts.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use mgmt_base::diagnostic::Printable;
 
@@ -23,7 +23,11 @@ pub(super) fn is_lfs_pointer(bytes: &[u8]) -> bool {
 }
 
 fn git(directory: &Path, arguments: &[&str]) -> Result<Vec<String>, String> {
-    let output = Command::new("git").arg("-C").arg(directory).args(arguments).stdin(Stdio::null()).output();
+    #[cfg(not(test))]
+    let mut git = std::process::Command::new("git");
+    #[cfg(test)]
+    let mut git = mgmt_testkit::process::clean_command(["git"]);
+    let output = git.arg("-C").arg(directory).args(arguments).stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("it is in a git working tree, and git does not run: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).split_terminator('\0').map(str::to_owned).collect()),
@@ -92,11 +96,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let start = "git init -qb main; git config user.name a; git config user.email a@example.com
             echo 1 >a; echo 1 >b; git add .; git commit -qm one";
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-ec", &format!("{start}; {script}")])
-            .current_dir(&directory)
-            .env("GIT_CONFIG_GLOBAL", "/dev/null");
+        let mut shell = mgmt_testkit::process::clean_command(["sh"]);
+        shell.args(["-ec", &format!("{start}; {script}")]).current_dir(&directory);
         assert!(shell.output().unwrap().status.success(), "{script}");
         GitState::read(directory.path()).map(Option::unwrap)
     }

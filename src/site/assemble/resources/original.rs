@@ -232,7 +232,7 @@ mod tests {
     /// The parameters and problems of a translated resource.
     fn show(kind: &str, item: &str) -> String {
         let document = document::parse(item.as_bytes()).expect("the test is YAML");
-        let Some(translation) = translate(kind, "x", document.root(), Path::new("/etc/mgmt")) else {
+        let Some(translation) = translate(kind, "x", document.root(), Path::new("/nowhere")) else {
             return "not translated".to_owned();
         };
         let params: Vec<_> = translation.params.iter().map(|(field, value)| format!("{field}={value:?}")).collect();

@@ -17,7 +17,7 @@ type Export<'a> = (&'a str, &'a str, &'a str, &'a str);
 fn assemble(text: &str, known_exports: &KnownExports) -> AssembledGraph {
     let options = AssembleOptions {
         file: "g".into(),
-        directory: "/etc/mgmt".into(),
+        directory: "/nowhere".into(),
         hostname: "web1".into(),
         ..AssembleOptions::default()
     };

@@ -10,7 +10,7 @@ use crate::known_exports::KnownExports;
 fn assemble(text: &str, strict: bool) -> AssembledGraph {
     let options = AssembleOptions {
         file: "sites/shop.yaml".into(),
-        directory: "/etc/mgmt".into(),
+        directory: "/nowhere".into(),
         hostname: "web1".into(),
         strict,
         ..AssembleOptions::default()

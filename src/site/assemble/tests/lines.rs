@@ -31,7 +31,7 @@ fn a_resource_in_after_is_an_edge_and_a_text_a_place() {
 fn contradicting_lines_are_reported() {
     let resources = "  - {name: a, path: f, starts: 'Port ', line: Port 22}\n  - {name: b, path: ./f, starts: 'Port ', \
                      line: Port 2222}\n  - {name: c, path: other, line: Port 2222}\n";
-    let wanted = "g:6:5: line[b]: contradicts line[a]: each would undo the change of the other in /etc/mgmt/f (also at \
+    let wanted = "g:6:5: line[b]: contradicts line[a]: each would undo the change of the other in /nowhere/f (also at \
                   g:5:5)\n";
     assert_eq!(show_lines(resources, true), wanted);
     let lenient = show_lines(resources, false);

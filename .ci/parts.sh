@@ -55,7 +55,7 @@ print_parts() {
   for part; do
     if [[ -f $RECORDS/$part ]]; then
       read -r result tree commit seconds <"$RECORDS/$part"
-      [[ $tree == "$present" ]] || result+=" on other files"
+      [[ $tree == "$present" ]] || result+=", before changes"
       print_row "$part" "$result" "$commit" $(((seconds + 30) / 60))
     else
       print_row "$part" "not run" - -

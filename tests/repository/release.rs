@@ -45,5 +45,5 @@ fn a_result_holds_only_for_its_files_and_variables() {
     directory.write("clone/untracked", "");
     run(&directory, &[], "second").shows(0, &["+edits"]);
     assert_eq!(directory.read("ran"), "second\n".repeat(3));
-    run(&directory, &[], "edits").shows(1, &["second passed on other files", "edits passed on other files"]);
+    run(&directory, &[], "edits").shows(1, &["second passed, before changes", "edits passed, before changes"]);
 }

@@ -33,7 +33,8 @@ pub static INFO: KindInfo = KindInfo {
     summary: "runs a command",
     notes: "\
 Runs `cmd` once in each `apply` or `run`, and under the service once after each boot.
-It runs again on every event: a change in `watchfiles` or `mtimes`, a line from
+It runs again when you edit its parameters, and
+on every event: a change in `watchfiles` or `mtimes`, a line from
 `watchcmd`, a tick of a timer before it, or a refresh (a notify edge whose source changed). The guards `creates`,
 `ifcmd` and `nifcmd` can prevent a run, also after a refresh. They do not apply if a file in `mtimes` is newer than at
 the last success. With `refreshonly`, only a refresh causes a run. The log names a guard that has stopped a refresh.

@@ -40,7 +40,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("petgraph", &["engine/src/graph"]),
     ("inotify", &["resources/host/src/system/watches"]),
     ("shlex", &["resources/src/kinds/common/check_command", "resources/src/kinds/exec"]),
-    ("libc", &["resources/src/kinds/exec"]),
+    ("libc", &["resources/host/src/system/process", "resources/src/kinds/exec"]),
     (
         "zbus",
         &[

@@ -3,7 +3,6 @@
 pub mod accounts;
 pub mod blocking;
 pub mod bus;
-pub mod cgroup;
 pub mod checksum;
 pub mod files;
 pub mod getent;
@@ -13,6 +12,7 @@ pub mod keeper;
 pub mod lines;
 pub mod packages;
 pub mod paths;
+pub mod process;
 pub mod reaper;
 pub mod saved_state;
 pub mod selinux;

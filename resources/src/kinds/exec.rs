@@ -1,15 +1,13 @@
 //! `exec`: runs a command when a run is due.
 //!
-//! `Exec::decide` and the guards decide whether to run. `run` carries it out, on top of `child`, which handles one
-//! process with its group. This module examines only what its parameters name. It must not know when the engine checks
+//! `Exec::decide` and the guards decide whether to run. `run` carries it out, on top of the host's runner
+//! of processes. This module examines only what its parameters name. It must not know when the engine checks
 //! a resource, or which other commands run.
 
 pub mod build;
 pub(crate) mod captured;
-mod child;
 mod command;
 pub(crate) mod creates;
-mod group;
 pub mod identity;
 mod mtimes;
 mod output;

@@ -5,6 +5,7 @@ mod decide;
 mod files;
 mod forecast;
 mod history;
+mod init_script;
 mod name;
 mod refresh_command;
 mod repair;
@@ -16,7 +17,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::system::systemd::{ActiveState, EventMute, InitScript, LoadState, ServiceManager, SystemdUnit};
+use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit};
 
 use crate::kind::{
     BuildContext, BuiltResource, DependencyKey, KeptState, KindInfo, ParamProblem, ParamType, Params,
@@ -28,6 +29,7 @@ use crate::kinds::svc::decide::{DesiredUnitState, RefreshAction, RunState, Start
 use crate::kinds::svc::files::{UnitFileStamps, UnitFiles};
 use crate::kinds::svc::forecast::PlannedUnit;
 use crate::kinds::svc::history::UnitHistory;
+use crate::kinds::svc::init_script::InitScript;
 use crate::kinds::svc::refresh_command::RefreshCommand;
 use crate::traits::{KindTraits, Subject};
 

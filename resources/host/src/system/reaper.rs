@@ -6,6 +6,7 @@
 //! parts of mgmt may also wait for children that are not registered here, so only processes that have been zombies for
 //! a second are reaped.
 
+pub mod cgroup;
 pub mod running;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +20,6 @@ use rustix::process::{Pid, RawPid, Signal, WaitId, WaitIdOptions, kill_process_g
 use tokio::runtime::Handle;
 use tokio::sync::watch as latest;
 use tokio::task::JoinHandle;
-
-use crate::system::cgroup;
 
 /// The delay between two sweeps, so that many dying children cost little.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);

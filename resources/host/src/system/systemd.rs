@@ -8,7 +8,6 @@
 mod calls;
 mod changed_files;
 mod follow;
-mod init_script;
 pub mod journal;
 mod manager;
 mod registry;
@@ -22,7 +21,6 @@ use crate::system::system_info::SystemInfo;
 use crate::system::watches::FileWatches;
 
 pub use calls::LinkChange;
-pub use init_script::InitScript;
 pub use manager::JobType;
 pub use manager::{ServiceManager, UnitProperty};
 pub use registry::{EventMute, KeptUnitStates, SubscriberId, UnitSubscription};

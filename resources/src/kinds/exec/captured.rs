@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{ApplyContext, Fault, Signal, StopSignal, Urgency};
 use mgmt_host::HostRef;
+use mgmt_host::system::process::{BackgroundProcesses, OutputStream};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::child::BackgroundProcesses;
 use super::command::CommandLine;
-use super::output::{OutputLevel, OutputStream, logged_output};
+use super::output::{OutputLevel, logged_output};
 use super::settings::{CommandSettings, ExecTuning, LoggedOutput, describe_exit};
 
 /// The most output of a question, and of a change. Installers print much more than any state needs.

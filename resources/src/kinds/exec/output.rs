@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use mgmt_engine::redaction::blank_secrets;
+use mgmt_host::system::process::OutputStream;
 
 /// The longest line in the log. A longer line is split.
 const LINE_BYTES_MAX: usize = 4 * 1024;
@@ -22,22 +23,6 @@ const SHOWN_CHARS_MAX: usize = 200;
 const SEARCHED_LINES_MAX: usize = 50;
 const ERROR_WORDS: [&str; 6] = ["error", "fatal", "failed", "cannot", "denied", "not found"];
 const SHORT_OUTPUT_LINES_MAX: usize = 8;
-
-/// One of the two output streams of a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OutputStream {
-    Stdout,
-    Stderr,
-}
-
-impl OutputStream {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Stdout => "stdout",
-            Self::Stderr => "stderr",
-        }
-    }
-}
 
 /// The log level of output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_host::system::process::BackgroundProcesses;
 
-use crate::kinds::exec::child::BackgroundProcesses;
 use crate::kinds::exec::command::CommandLine;
 use crate::kinds::exec::output::{OutputLevel, logged_output};
 use crate::kinds::exec::settings::{CheckedSettings, CommandSettings, describe_exit};

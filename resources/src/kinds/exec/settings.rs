@@ -14,12 +14,12 @@ use tokio::process::Command;
 use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
 use mgmt_host::HostRef;
 use mgmt_host::system::keeper::feed::LeaseFeed;
+use mgmt_host::system::process::{ChildProcess, OutputStream, STOP_GRACE, SystemdScope};
 
-use crate::kinds::exec::child::{ChildProcess, STOP_GRACE};
 use crate::kinds::exec::command::{CommandLine, find_program};
 use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
-use crate::kinds::exec::output::{CommandOutput, OutputLevel, OutputStream};
-use crate::kinds::exec::scope::{Isolation, SystemdScope};
+use crate::kinds::exec::output::{CommandOutput, OutputLevel};
+use crate::kinds::exec::scope::Isolation;
 use crate::kinds::exec::start_errors::explain_start_error;
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -197,8 +197,8 @@ impl CheckedSettings<'_> {
         let Some(manager) = manager else { return self.spawn(&mut command, &program).await };
         let mut child = self.spawn(command.stdin(Stdio::piped()), &program).await?;
         // If creating the scope fails, dropping `child` ends the waiting process.
-        let grace = self.settings.tuning.grace;
-        let scope = SystemdScope::create(child.pid(), isolation, &self.settings.id, manager, grace, stop).await?;
+        let (properties, grace) = (isolation.properties.clone(), self.settings.tuning.grace);
+        let scope = SystemdScope::create(child.pid(), properties, &self.settings.id, manager, grace, stop).await?;
         child.resume_in_scope(scope).await.map_err(|error| Fault::path("run", &program, error))?;
         Ok(child)
     }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use mgmt_engine::resource::{Fault, Signal};
+use mgmt_host::system::process::{BackgroundProcesses, OutputStream};
 
-use crate::kinds::exec::child::BackgroundProcesses;
 use crate::kinds::exec::command::CommandLine;
-use crate::kinds::exec::output::{OutputLevel, OutputStream, logged_output};
+use crate::kinds::exec::output::{OutputLevel, logged_output};
 use crate::kinds::exec::settings::{CommandSettings, describe_exit};
 
 /// The longest delay. Delays double up to this value. A command that ran for at least this long starts again with the

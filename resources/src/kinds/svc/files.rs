@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use mgmt_host::system::systemd::{InitScript, LoadState, SystemdUnit};
+use mgmt_host::system::systemd::{LoadState, SystemdUnit};
 
+use crate::kinds::svc::init_script::InitScript;
 use crate::kinds::svc::name::{instance_name, template_name};
 
 /// The directories of system units, highest priority first. On some distributions, `/lib` is not a link to `/usr/lib`.

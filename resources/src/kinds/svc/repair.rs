@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use mgmt_engine::Clock;
 use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
 use mgmt_host::safety::restore_point::{EarlierState, PathChange};
-use mgmt_host::system::systemd::{ActiveState, InitScript, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
+use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
 
@@ -13,6 +13,7 @@ use super::crashes::CRASHES_MAX;
 use super::decide::{RefreshAction, UnitDecision, UnitDrift};
 use super::refresh_command::RefreshCommand;
 use super::{Svc, describe_triggers};
+use crate::kinds::svc::init_script::InitScript;
 
 /// How many of the last lines of a failed unit's journal the error shows.
 const JOURNAL_LINES: &str = "5";

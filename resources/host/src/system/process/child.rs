@@ -10,20 +10,19 @@ use std::process::ExitStatus;
 use std::task::Poll;
 use std::time::Duration;
 
-use mgmt_host::system::keeper::signal_below;
-use mgmt_host::system::reaper;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncWriteExt as _, ReadBuf};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use crate::kinds::exec::group::ProcessGroup;
-use crate::kinds::exec::output::OutputStream;
-use crate::kinds::exec::scope::SystemdScope;
+use crate::system::keeper::signal_below;
+use crate::system::process::group::ProcessGroup;
+use crate::system::process::scope::SystemdScope;
+use crate::system::reaper;
 
 /// The time between SIGTERM and SIGKILL.
-pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
+pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// After a command has ended, its output counts as complete when the pipes are silent for this long. A background
 /// process may keep them open forever.
 const OUTPUT_SILENCE: Duration = Duration::from_millis(100);
@@ -42,12 +41,28 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// Delays before a program is started again that another process has open for writing.
 const BUSY_DELAYS_MS: [u64; 4] = [2, 10, 50, 200];
 
+/// One of the two output streams of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputStream {
+    Stdout,
+    Stderr,
+}
+
+impl OutputStream {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stdout => "stdout",
+            Self::Stderr => "stderr",
+        }
+    }
+}
+
 /// Receives the output.
-pub(super) type OutputSink<'a> = &'a mut (dyn FnMut(OutputStream, &[u8]) + Send);
+type OutputSink<'a> = &'a mut (dyn FnMut(OutputStream, &[u8]) + Send);
 
 /// What happens to the background processes of a command that ends by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BackgroundProcesses {
+pub enum BackgroundProcesses {
     /// They keep running; the command has started them on purpose.
     Keep,
     /// They are killed, because nothing else would ever end them.
@@ -56,7 +71,7 @@ pub(super) enum BackgroundProcesses {
 
 /// A running child process.
 #[derive(Debug)]
-pub(super) struct ChildProcess(Option<Inner>);
+pub struct ChildProcess(Option<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -68,7 +83,7 @@ struct Inner {
     scope: Option<SystemdScope>,
     is_keeper: bool,
     grace: Duration,
-    pub(crate) runtime: Handle,
+    runtime: Handle,
 }
 
 impl ChildProcess {
@@ -76,7 +91,7 @@ impl ChildProcess {
     ///
     /// A program that was written a moment ago may still be open for writing in another child that has been forked but
     /// has not called exec yet. "Text file busy" therefore passes within milliseconds.
-    pub(super) async fn start(command: &mut Command, grace: Duration) -> io::Result<Self> {
+    pub async fn start(command: &mut Command, grace: Duration) -> io::Result<Self> {
         for delay in BUSY_DELAYS_MS {
             match Self::try_start(command, grace) {
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
@@ -114,18 +129,18 @@ impl ChildProcess {
     }
 
     /// Says whether the child is the keeper of a command under a lock.
-    pub(super) fn with_keeper(mut self, is_keeper: bool) -> Self {
+    pub fn with_keeper(mut self, is_keeper: bool) -> Self {
         self.0.as_mut().expect("only stop and drop take the value").is_keeper = is_keeper;
         self
     }
 
     /// The process ID of the child.
-    pub(super) fn pid(&self) -> Pid {
+    pub fn pid(&self) -> Pid {
         self.0.as_ref().expect("only stop and drop take the value").group.pid()
     }
 
     /// Lets a child continue that waits for a byte on its input. The child is in `scope` by now.
-    pub(super) async fn resume_in_scope(&mut self, scope: SystemdScope) -> io::Result<()> {
+    pub async fn resume_in_scope(&mut self, scope: SystemdScope) -> io::Result<()> {
         let inner = self.0.as_mut().expect("only stop and drop take the value");
         inner.scope = Some(scope);
         match inner.child.stdin.take() {
@@ -135,11 +150,7 @@ impl ChildProcess {
     }
 
     /// Reads the output until the child has ended. Cancel safe: after a drop it can be called again.
-    pub(super) async fn wait(
-        &mut self,
-        background: BackgroundProcesses,
-        sink: OutputSink<'_>,
-    ) -> io::Result<ExitStatus> {
+    pub async fn wait(&mut self, background: BackgroundProcesses, sink: OutputSink<'_>) -> io::Result<ExitStatus> {
         let inner = self.0.as_mut().expect("only stop and drop take the value");
         let status = inner.wait_for_leader(sink).await?;
         if background == BackgroundProcesses::Kill {
@@ -152,7 +163,7 @@ impl ChildProcess {
     }
 
     /// Stops the child and its whole group: SIGTERM, then SIGKILL after the grace period or when `at_once` is ready.
-    pub(super) async fn stop(mut self, at_once: impl Future<Output = ()> + Send, sink: OutputSink<'_>) {
+    pub async fn stop(mut self, at_once: impl Future<Output = ()> + Send, sink: OutputSink<'_>) {
         if let Some(inner) = self.0.take() {
             inner.stop(at_once, sink).await;
         }

@@ -3,15 +3,15 @@
 
 use mgmt_engine::resource::Fault;
 
-use crate::system::systemd::unit::SystemdUnit;
-use crate::system::tools::{Tool, is_installed};
+use mgmt_host::system::systemd::SystemdUnit;
+use mgmt_host::system::tools::{Tool, is_installed};
 
 /// The program that each distribution provides for this, in its possible places.
 const SYSV_INSTALL_PATHS: [&str; 2] = ["/usr/lib/systemd/systemd-sysv-install", "/lib/systemd/systemd-sysv-install"];
 
 /// An init script whose start at boot can be managed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InitScript {
+pub(super) struct InitScript {
     name: String,
     tool: &'static str,
 }
@@ -19,7 +19,7 @@ pub struct InitScript {
 impl InitScript {
     /// The script of a system unit; `None` if the unit has its own file, or the host has no program to enable scripts.
     #[must_use]
-    pub fn of(unit: &SystemdUnit) -> Option<Self> {
+    pub(super) fn of(unit: &SystemdUnit) -> Option<Self> {
         let script = unit.source_path.as_ref().filter(|path| path.starts_with("/etc/init.d"))?;
         let tool = SYSV_INSTALL_PATHS.into_iter().find(|path| is_installed(path))?;
         let name = script.file_name()?.to_str()?.to_owned();
@@ -28,7 +28,7 @@ impl InitScript {
 
     /// The name of the script.
     #[must_use]
-    pub fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         &self.name
     }
 
@@ -36,7 +36,7 @@ impl InitScript {
     ///
     /// # Errors
     /// The program cannot be run.
-    pub async fn is_enabled(&self) -> Result<bool, Fault> {
+    pub(super) async fn is_enabled(&self) -> Result<bool, Fault> {
         Ok(Tool::new(self.tool).args(["is-enabled", &self.name]).run().await?.status.success())
     }
 
@@ -44,7 +44,7 @@ impl InitScript {
     ///
     /// # Errors
     /// The program fails.
-    pub async fn set_enabled(&self, enabled: bool) -> Result<(), Fault> {
+    pub(super) async fn set_enabled(&self, enabled: bool) -> Result<(), Fault> {
         let verb = if enabled { "enable" } else { "disable" };
         Tool::new(self.tool).args([verb, &self.name]).run_successfully().await.map(|_| ())
     }

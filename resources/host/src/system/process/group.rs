@@ -3,9 +3,10 @@
 //! As long as a `ProcessGroup` exists, its leader's process ID is registered with the reaper, which then does not wait
 //! for it.
 
-use mgmt_host::system::reaper::LeaderRegistration;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid};
+
+use crate::system::reaper::LeaderRegistration;
 
 /// The group of a child that was started as its leader.
 #[derive(Debug)]

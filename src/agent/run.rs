@@ -22,6 +22,7 @@ mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
+pub mod state_files;
 mod whole_input;
 
 use std::collections::BTreeSet;
@@ -131,6 +132,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
 /// # Errors
 /// The run could not start: the graph has errors, or the host lacks something.
 pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: Instant) -> Result<RunOutcome, Failure> {
+    state_files::refuse_newer(&settings.host_directory)?;
     let runtime = runtime()?;
     let exchange_state = ExchangeState::new(std::mem::take(&mut settings.known_exports));
     let deploys = runtime.block_on(HostDeploys::open(&mut settings, host, exchange_state.clone()))?;

@@ -15,4 +15,3 @@ pub mod selector;
 pub mod settings;
 pub mod trust;
 pub mod unit;
-pub mod versioned;

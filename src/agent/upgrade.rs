@@ -3,7 +3,7 @@
 //! If the rules of an earlier release gave another result for a graph that it may have run, the differences are held
 //! until an operator accepts them, the graph is edited, or a new version is deployed.
 
-mod record;
+pub(crate) mod record;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,9 @@ pub struct UpgradeHold {
 impl UpgradeHold {
     /// The hold for the state in this directory.
     pub(crate) fn open(host_directory: &Path) -> Self {
-        let directory = UpgradeRecord::load(host_directory).map(|_| host_directory.to_owned());
+        let is_upgraded =
+            UpgradeRecord::file(host_directory).path().exists() || UpgradeRecord::load(host_directory).is_some();
+        let directory = is_upgraded.then(|| host_directory.to_owned());
         Self { directory, state: Mutex::default() }
     }
 
@@ -108,14 +110,14 @@ impl UpgradeHold {
         });
         let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Current) };
         record.set(&path, state.held.clone().map_or(GraphUpgrade::Ended, GraphUpgrade::Held), graph);
-        match record.save(directory) {
+        match UpgradeRecord::file(directory).save_if_changed(&record) {
             Ok(()) => {
                 state.ended = state.held.is_none().then_some(path);
                 (assembled, IndexRules::Current)
             }
             // The list of resources then tells the next run of the upgrade.
             Err(error) => {
-                tracing::warn!("cannot note the upgrade in {}: {error}", directory.display());
+                tracing::warn!("cannot note the upgrade: {error}");
                 (assembled, if state.held.is_some() { IndexRules::Earlier } else { IndexRules::Current })
             }
         }

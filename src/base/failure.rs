@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
+use mgmt_host::system::files::state::StateError;
+
 use crate::journal::Priority;
 
 /// An exit code of the program. Codes up to 6 describe the result of a graph, those from 64 follow `sysexits.h`.
@@ -160,6 +162,16 @@ pub struct Failure {
     pub exit: Exit,
     /// What failed, why, and what to do: a clause that starts in lower case and has no final full stop.
     pub message: String,
+}
+
+impl From<StateError> for Failure {
+    fn from(error: StateError) -> Self {
+        match &error {
+            StateError::Io { operation, path, error } => Self::path(operation, path, error),
+            StateError::Damaged { .. } => Self::new(Exit::Disk, error),
+            StateError::TooNew(path) => Self::too_new(path.display()),
+        }
+    }
 }
 
 impl Failure {

@@ -30,7 +30,6 @@ use crate::deploy::signed::selector::HostLabels;
 use crate::exchange::ExchangeState;
 use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::{HostPause, PauseFile};
-use crate::service::versioned::save_versioned;
 use crate::settings::{GraphSource, RunSettings};
 
 use command_results::CommandResults;
@@ -121,7 +120,7 @@ impl HostDeploys {
         if let Some(site) = settings.service.as_ref().and_then(|start| start.settings.as_ref()?.obey.as_ref())
             && obedience.as_ref().is_none_or(|known| known.id != site.id)
         {
-            save_versioned(&self.directory.path("obey"), site)?;
+            self.directory.obey_file().save(&Some(site.clone()))?;
             obedience = Some(site.clone());
         }
         (*locked(&self.obedience), *locked(&self.state)) = (obedience, state);
@@ -166,7 +165,7 @@ impl HostDeploys {
         let mut state = known.clone();
         change(&mut state);
         if state != *known {
-            block_in_place(|| save_versioned(&self.directory.path("state"), &state))?;
+            block_in_place(|| self.directory.state_file().save(&state))?;
             *known = state;
         }
         Ok(())

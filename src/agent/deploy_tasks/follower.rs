@@ -27,7 +27,6 @@ use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::selector::label_list;
 use crate::obeyed_site::ObeyedSite;
 use crate::run::control_handler::AgentControlHandler;
-use crate::service::versioned::save_versioned;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two rounds, whatever the store does.
@@ -194,7 +193,7 @@ impl SiteFollower {
         }
         // A run that ends by itself takes no versions, and leaves no file without need.
         if pinned != known && (!node.setup.transient || pinned.labels != known.labels) {
-            block_in_place(|| save_versioned(&deploys.directory.path("labels"), &pinned))?;
+            block_in_place(|| deploys.directory.labels_file().save(&pinned))?;
         }
         if pinned.labels != known.labels {
             let text = format!("labels: {}, before: {}", label_list(&pinned.labels), label_list(&known.labels));

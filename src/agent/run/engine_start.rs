@@ -36,9 +36,6 @@ pub(super) fn start_engine(
 ) -> Result<Arc<AgentControlHandler>, Failure> {
     let (events, counters) = (Arc::new(EventHistory::new()), Arc::new(RunCounters::default()));
     let pauses = PauseFile::in_directory(&settings.host_directory);
-    if let Err(failure @ Failure { exit: Exit::Outdated, .. }) = pauses.load() {
-        return Err(failure);
-    }
     if host.is_service {
         pauses.reserve_room();
     }

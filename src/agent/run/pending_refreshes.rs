@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,10 +14,9 @@ use rustix::fs::{FlockOperation, flock};
 
 use mgmt_engine::Id;
 use mgmt_engine::runner::PendingRefreshStore;
-use mgmt_host::system::files::{Durability, replace_file};
+use mgmt_host::system::files::Durability;
+use mgmt_host::system::files::state::{Damage, StateFile};
 
-/// Longest file that is read, in bytes. The program never writes a longer one.
-const REFRESH_FILE_BYTES_MAX: u64 = 16 << 20;
 /// Number of refreshes of other graphs that are kept. The oldest are dropped first.
 const OTHER_REFRESHES_MAX: usize = 10_000;
 
@@ -50,7 +49,7 @@ impl RefreshOwner {
 
 /// A stored refresh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct StoredRefresh {
+pub(crate) struct StoredRefresh {
     id: Id,
     owner: RefreshOwner,
 }
@@ -124,30 +123,31 @@ impl PendingRefreshFile {
 
     /// The refreshes of all graphs. A damaged file counts as empty: it must not keep new ones from being stored.
     fn read_all(&self) -> Vec<StoredRefresh> {
-        let read_or_warn = |path: &PathBuf| {
-            read(path).unwrap_or_else(|error| {
-                tracing::warn!("cannot read {}, so its pending refreshes are lost: {error}", path.display());
-                Vec::new()
-            })
-        };
-        [&self.path, &self.old_apply_path].into_iter().flat_map(read_or_warn).collect()
+        [&self.path, &self.old_apply_path]
+            .into_iter()
+            .filter_map(|path| refresh_file(path).load_or_warn())
+            .flatten()
+            .collect()
+    }
+
+    pub(crate) fn file(&self) -> StateFile<Vec<StoredRefresh>> {
+        refresh_file(&self.path)
     }
 }
 
-/// Reads a file. There are no refreshes if it does not exist.
-fn read(path: &Path) -> io::Result<Vec<StoredRefresh>> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        file => file?,
-    };
-    let mut refreshes = Vec::new();
-    for line in BufReader::new(io::Read::take(file, REFRESH_FILE_BYTES_MAX)).lines() {
-        match StoredRefresh::parse(&line?) {
-            Some(refresh) => refreshes.push(refresh),
-            None => tracing::warn!("ignoring a line of {} that names no resource", path.display()),
+fn refresh_file(path: &Path) -> StateFile<Vec<StoredRefresh>> {
+    let decode = |bytes: &[u8]| {
+        let parsed: Vec<_> =
+            str::from_utf8(bytes).map_err(io::Error::other)?.lines().map(StoredRefresh::parse).collect();
+        if parsed.contains(&None) {
+            tracing::warn!("ignoring a line of the state file `owed` that names no resource");
         }
-    }
-    Ok(refreshes)
+        Ok(parsed.into_iter().flatten().collect::<Vec<_>>())
+    };
+    let on_damage = Damage::Discard("Its pending refreshes are lost");
+    StateFile::with_layout(path.to_owned(), 1, on_damage, decode, |refreshes, _| {
+        Ok(refreshes.iter().map(StoredRefresh::line).collect::<String>().into())
+    })
 }
 
 impl PendingRefreshStore for PendingRefreshFile {
@@ -161,18 +161,15 @@ impl PendingRefreshStore for PendingRefreshFile {
         let mut others = self.read_all();
         others.retain(|stored| !selection.lines.contains(stored) && !own.contains(stored));
         let surplus = others.len().saturating_sub(OTHER_REFRESHES_MAX);
-        let text: String = others[surplus..].iter().chain(&own).map(StoredRefresh::line).collect();
+        let all: Vec<_> = others.drain(surplus..).chain(own.iter().cloned()).collect();
         let durability = match durable {
             true => Durability::Durable,
-            false if text.is_empty() => Durability::None,
+            false if all.is_empty() => Durability::None,
             false => Durability::Atomic,
         };
-        replace_file(&self.path, 0o600, durability, |file| file.write_all(text.as_bytes()))?;
+        self.file().durability(durability).save(&all)?;
         selection.lines = own;
-        match std::fs::remove_file(&self.old_apply_path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        Ok(refresh_file(&self.old_apply_path).remove()?)
     }
 
     fn persist_failed(&self, error: &io::Error) {

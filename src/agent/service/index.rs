@@ -1,22 +1,21 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use foldhash::HashMap;
 use mgmt_engine::{Graph, Id, Vertex};
-use mgmt_host::system::files::{Durability, if_present, replace_file};
+use mgmt_host::system::files::Durability;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_resources::traits::KindTraits;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use mgmt_site::exports::GraphExchange;
-
-/// The name of the file in a state directory. The next graph writes it again, so it needs no version.
-const INDEX_FILE: &str = "resources";
 
 /// An id that is stored and sent as `kind[name]`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -183,29 +182,27 @@ impl HostIndex {
         Self { numbers: OnceLock::new(), ..self }
     }
 
+    /// The file in a state directory. `T` is the index, or a part of it.
+    pub(crate) fn file<T: Serialize + DeserializeOwned>(directory: &Path) -> StateFile<T> {
+        StateFile::bare(directory.join("resources"), Damage::Discard("The next run writes it again"))
+            .durability(Durability::None)
+    }
+
     /// Reads the index in a state directory. A missing or damaged one is empty.
     pub fn load(directory: &Path) -> Self {
-        let path = directory.join(INDEX_FILE);
-        let read = || match if_present(std::fs::read(&path))? {
-            Some(bytes) => io::Result::Ok(serde_json::from_slice(&bytes)?),
-            None => Ok(Self::default()),
-        };
-        read().unwrap_or_else(|error| {
-            tracing::warn!("cannot read {}: {error}; the next run writes it again", path.display());
-            Self::default()
-        })
+        Self::file(directory).load_or_warn().unwrap_or_default()
     }
 
     /// When the index in a state directory was written, if that was by the earlier rules.
     pub(crate) fn written_by_earlier_release(directory: &Path) -> Option<SystemTime> {
-        #[derive(Deserialize)]
+        #[derive(Serialize, Deserialize)]
         struct OnlyRules {
             #[serde(default)]
             rules: IndexRules,
         }
-        let path = directory.join(INDEX_FILE);
-        match serde_json::from_slice::<OnlyRules>(&std::fs::read(&path).ok()?).ok()?.rules {
-            IndexRules::Earlier => path.metadata().ok()?.modified().ok(),
+        let file = Self::file::<OnlyRules>(directory);
+        match file.load_or_warn()?.rules {
+            IndexRules::Earlier => file.path().metadata().ok()?.modified().ok(),
             IndexRules::Current => None,
         }
     }
@@ -215,10 +212,6 @@ impl HostIndex {
     /// # Errors
     /// It cannot be written.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        let (path, bytes) = (directory.join(INDEX_FILE), serde_json::to_vec(self)?);
-        if std::fs::read(&path).is_ok_and(|present| present == bytes) {
-            return Ok(());
-        }
-        replace_file(&path, 0o600, Durability::None, |file| file.write_all(&bytes)).map(drop)
+        Ok(Self::file(directory).save_if_changed(self)?)
     }
 }

@@ -11,7 +11,8 @@ use mgmt_base::control::status::PauseStatus;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::time::{rfc3339_of_ms, time_after, unix_ms};
 use mgmt_engine::schedule::PausedVertices;
-use mgmt_host::system::files::{Durability, create_private_directories, if_present, ignore_missing, replace_file};
+use mgmt_host::system::files::state::{Damage, StateError, StateFile};
+use mgmt_host::system::files::{Durability, create_private_directories, ignore_missing, replace_file};
 use mgmt_host::system::system_info::boot_id;
 use mgmt_site::document::{self, GRAPH_FILE_BYTES_MAX};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -22,7 +23,6 @@ use serde_json::{Value, json};
 use super::index::{HostIndex, IndexedResource, MemberUse};
 use super::selector::ResourceSelector;
 
-const PAUSES_FORMAT: u64 = 1;
 const PAUSES_MAX: usize = 1000;
 /// Files that hold room for the pauses of a time when the disk is full, and their size: about 50 pauses.
 const SPARE_NAMES: [&str; 2] = [".pauses.spare1", ".pauses.spare2"];
@@ -179,22 +179,18 @@ impl PauseFile {
     }
 
     fn read(&self) -> Result<Vec<HostPause>, Failure> {
-        if if_present(self.0.symlink_metadata()).map_err(|error| Failure::path("read", &self.0, &error))?.is_none() {
-            return Ok(Vec::new());
-        }
-        let damaged = |reason: &dyn fmt::Display| {
-            Failure::new(
-                Exit::Disk,
-                format!("cannot read {}: {reason}. `mgmt resume` removes it, which ends all pauses", self.0.display()),
-            )
+        Ok(self.file().load()?.unwrap_or_default())
+    }
+
+    pub(crate) fn file(&self) -> StateFile<Vec<HostPause>> {
+        let decode = |bytes: &[u8]| {
+            let text = document::decode(bytes).map_err(|problem| io::Error::other(problem.message))?;
+            Ok(Vec::deserialize(&serde_json::from_str::<Value>(&text)?["pauses"])?)
         };
-        let bytes = document::read(&self.0).map_err(|problem| damaged(&problem.message))?;
-        let text = document::decode(&bytes).map_err(|problem| damaged(&problem.message))?;
-        let file: Value = serde_json::from_str(&text).map_err(|error| damaged(&error))?;
-        if file["format_version"].as_u64() > Some(PAUSES_FORMAT) {
-            return Err(Failure::too_new(self.0.display()));
-        }
-        Vec::deserialize(&file["pauses"]).map_err(|error| damaged(&error))
+        let on_damage = Damage::Refuse("`mgmt resume` removes it, which ends all pauses");
+        StateFile::with_layout(self.0.clone(), 1, on_damage, decode, |pauses, version| {
+            Ok(format!("{}\n", json!({"format_version": version, "pauses": serde_json::to_value(pauses)?})).into())
+        })
     }
 
     /// The pauses whose time is not over.
@@ -219,8 +215,7 @@ impl PauseFile {
         if pauses.is_empty() {
             return self.remove().and_then(|()| lock.sync_all()).map_err(failure);
         }
-        let list = serde_json::to_value(&pauses).map_err(|error| failure(error.into()))?;
-        let text = format!("{}\n", json!({"format_version": PAUSES_FORMAT, "pauses": list}));
+        let text = self.file().encode(&pauses)?;
         if pauses.len() > PAUSES_MAX || text.len() > GRAPH_FILE_BYTES_MAX {
             let limits = format!("{PAUSES_MAX} pauses in {} MiB", GRAPH_FILE_BYTES_MAX >> 20);
             return Err(Failure::new(
@@ -232,14 +227,16 @@ impl PauseFile {
         if is_spare(&self.0) && self.write_into_spare(&text).is_ok() {
             return lock.sync_all().map_err(failure);
         }
-        match replace_file(&self.0, 0o600, Durability::Durable, |file| file.write_all(text.as_bytes())) {
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+        match self.file().save(&pauses) {
+            Err(StateError::Io { error, .. })
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
                 self.write_into_spare(&text).and_then(|()| lock.sync_all()).map_err(|_| {
                     let remedy = "Free some space, or stop all repairs with `systemctl stop mgmt`";
                     Failure::new(Exit::Disk, format!("{}. {remedy}", failure(error).message))
                 })
             }
-            result => result.map(drop).map_err(failure),
+            result => Ok(result?),
         }
     }
 
@@ -259,10 +256,10 @@ impl PauseFile {
     }
 
     /// Overwrites a spare file, which needs no new block, and swaps it with the file of pauses.
-    fn write_into_spare(&self, text: &str) -> io::Result<()> {
+    fn write_into_spare(&self, text: &[u8]) -> io::Result<()> {
         let spare = self.spares().find(|spare| is_spare(spare)).ok_or(ErrorKind::StorageFull)?;
         let mut file = File::options().write(true).open(&spare)?;
-        file.write_all(format!("{text}{}", " ".repeat(SPARE_BYTES.saturating_sub(text.len()))).as_bytes())?;
+        file.write_all(&[text, &b" ".repeat(SPARE_BYTES.saturating_sub(text.len()))].concat())?;
         file.set_len(text.len().max(SPARE_BYTES) as u64)?;
         file.sync_all()?;
         let flags = if self.0.exists() { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
@@ -307,7 +304,7 @@ mod tests {
         };
         file.reserve_room();
         file.change(add).unwrap();
-        file.write_into_spare(&std::fs::read_to_string(&file.0).unwrap()).unwrap();
+        file.write_into_spare(&std::fs::read(&file.0).unwrap()).unwrap();
         file.change(add).unwrap();
         assert_eq!(file.load().unwrap().len(), 2);
         file.change(Vec::clear).unwrap();

@@ -4,12 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use mgmt_base::failure::Failure;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use serde::{Deserialize, Serialize};
 
 use super::settings::SettingsSource;
-use crate::service::versioned::{load_versioned, save_versioned};
-
-const RECORD_FILE: &str = "service";
 
 /// The file `service` in the state directory of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,20 +26,24 @@ pub struct ServiceRecord {
 }
 
 impl ServiceRecord {
+    pub(crate) fn file(directory: &Path) -> StateFile<Self> {
+        StateFile::new(
+            directory.join("service"),
+            1,
+            Damage::Refuse("Remove it: the service writes it at its next start"),
+        )
+    }
+
     /// Reads it from the directory of a host. `None` if no service has run there.
     ///
     /// # Errors
     /// It cannot be read, is damaged, or is too new.
     pub fn load(directory: &Path) -> Result<Option<Self>, Failure> {
-        load_versioned(&directory.join(RECORD_FILE), "Remove it: the service writes it at its next start")
+        Ok(Self::file(directory).load()?)
     }
 
     pub(crate) fn save(mut self, directory: &Path) -> Result<(), Failure> {
         self.settings.options.retain(|(key, _)| !key.starts_with("mesh."));
-        match Self::load(directory) {
-            Ok(Some(saved)) if saved == self => Ok(()),
-            Err(failure) if failure.exit == mgmt_base::failure::Exit::Outdated => Err(failure),
-            _ => save_versioned(&directory.join(RECORD_FILE), &self),
-        }
+        Ok(Self::file(directory).save_if_changed(&self)?)
     }
 }

@@ -1,17 +1,14 @@
 //! What a host knows of the graphs that an earlier release has run on it. `run`, `apply` and the service share it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use mgmt_engine::Graph;
-use mgmt_host::system::files::{Durability, replace_file};
+use mgmt_engine::{Clock, Graph};
+use mgmt_host::system::files::state::{Damage, StateFile};
 use serde::{Deserialize, Serialize};
 
 use crate::service::index::HostIndex;
-
-const RECORD_FILE: &str = "upgrade";
 
 /// A hash of each file of a graph.
 pub(super) type FileDigests = BTreeMap<PathBuf, String>;
@@ -25,7 +22,7 @@ pub(super) enum GraphUpgrade {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct UpgradeRecord {
+pub(crate) struct UpgradeRecord {
     /// When the earlier release last wrote a list of resources.
     listed_at: SystemTime,
     /// The resources in its lists, except those of graphs whose hold has ended.
@@ -35,9 +32,17 @@ pub(super) struct UpgradeRecord {
 }
 
 impl UpgradeRecord {
+    pub(crate) fn file(host_directory: &Path) -> StateFile<Self> {
+        StateFile::bare(host_directory.join("upgrade"), Damage::Refuse("It is written anew"))
+    }
+
     /// The saved record, or a new one if an earlier release has run since. `None` on a host that never had one.
     pub(super) fn load(host_directory: &Path) -> Option<Self> {
-        let saved = Self::saved(host_directory);
+        let saved = Self::file(host_directory).load().unwrap_or_else(|error| {
+            // Nothing tells which holds have ended, so the earlier release may have run any graph that exists now.
+            tracing::warn!("{error}; what the upgrade has changed is held again");
+            Some(Self { listed_at: Clock::wall(), managed: BTreeSet::new(), graphs: BTreeMap::new() })
+        });
         let lists = [host_directory.to_owned(), host_directory.join("apply")];
         let earlier: Vec<_> =
             lists.iter().filter_map(|list| Some((list, HostIndex::written_by_earlier_release(list)?))).collect();
@@ -48,19 +53,6 @@ impl UpgradeRecord {
         let resources = earlier.iter().flat_map(|(list, _)| HostIndex::load(list).resources);
         let managed = resources.map(|resource| resource.id.0.to_string()).collect();
         Some(Self { listed_at, managed, graphs: BTreeMap::new() })
-    }
-
-    fn saved(host_directory: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(host_directory.join(RECORD_FILE)).ok()?).ok()
-    }
-
-    pub(super) fn save(&self, host_directory: &Path) -> io::Result<()> {
-        if Self::saved(host_directory).as_ref() == Some(self) {
-            return Ok(());
-        }
-        let bytes = serde_json::to_vec(self)?;
-        replace_file(&host_directory.join(RECORD_FILE), 0o600, Durability::Durable, |file| file.write_all(&bytes))
-            .map(drop)
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&GraphUpgrade> {

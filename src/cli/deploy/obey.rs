@@ -5,7 +5,6 @@ use mgmt_agent::deploy::messages::OperatorRequest;
 use mgmt_agent::deploy::records::{HostStage, OfferReport};
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_agent::service::record::ServiceRecord;
-use mgmt_agent::service::versioned::save_versioned;
 use mgmt_base::control::status::DeployStatus;
 use mgmt_base::control::{ControlRequest, connect_to_agent};
 use mgmt_base::failure::{Exit, Failure};
@@ -50,7 +49,7 @@ pub(in crate::cli) fn set(host_dir: &HostDir, site: Option<&ObeyedSite>) -> Resu
             format!("the settings of {host} say that it obeys {}: {remedy}", settled.name),
         ));
     }
-    save_versioned(&directory.path("obey"), &site)?;
+    directory.obey_file().save(&site.cloned())?;
     let Ok(agent) = connect_to_agent(&HostDirArgs {
         hostname: Some(host_dir.hostname.clone()),
         prefix: Some(host_dir.prefix.clone()),

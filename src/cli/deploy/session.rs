@@ -14,11 +14,11 @@ use mgmt_agent::deploy::signed::selector::HostSelector;
 use mgmt_agent::deploy::signed::text::{Signed, SignedKind};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
-use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::args::OperatorArgs;
@@ -68,11 +68,19 @@ impl KnownSite {
         if SITES.directory().is_none() {
             return Ok(None);
         }
-        load_versioned(&Self::path(name)?, "Remove it, and give the site once as --site NAME:SHA256:HASH")
+        Ok(Self::file(name)?.load()?)
+    }
+
+    fn file(name: &str) -> Result<StateFile<Self>, Failure> {
+        Ok(StateFile::new(
+            Self::path(name)?,
+            1,
+            Damage::Refuse("Remove it, and give the site once as --site NAME:SHA256:HASH"),
+        ))
     }
 
     pub(super) fn save(&self) -> Result<(), Failure> {
-        save_versioned(&Self::path(&self.site.name)?, self)
+        Ok(Self::file(&self.site.name)?.save(self)?)
     }
 
     /// Saves it if that is possible. The mesh has all that a command needs.

@@ -105,6 +105,7 @@ pub(in crate::cli) fn make(
     crate::cli::graph::run::prepare_process()?;
     let runtime = mgmt_agent::run::runtime()?;
     let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), applied_as.or(source.file()));
+    mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());

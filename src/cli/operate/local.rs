@@ -84,6 +84,7 @@ impl OperatedHost {
     pub(super) fn find_for_change(args: &HostDirArgs) -> Result<Self, Failure> {
         let host = Self::find(args)?;
         HistoryFiles::open(&host.directory)?;
+        mgmt_agent::run::state_files::refuse_newer(&host.directory)?;
         match if_present(host.directory.metadata()).map_err(|error| Failure::path("read", &host.directory, &error))? {
             Some(directory) if directory.uid() != rustix::process::geteuid().as_raw() => Err(Failure::new(
                 Exit::NotAllowed,

@@ -4,10 +4,10 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use mgmt_agent::obeyed_site::check_name;
-use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::paths_in;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::login::SshTarget;
@@ -67,11 +67,19 @@ impl KnownMesh {
     }
 
     pub(in crate::cli) fn load(site: &str) -> Result<Option<Self>, Failure> {
-        load_versioned(&Self::path(site)?, "Remove it, and run `mgmt enroll` with the hosts again")
+        Ok(Self::file(site)?.load()?)
+    }
+
+    fn file(site: &str) -> Result<StateFile<Self>, Failure> {
+        Ok(StateFile::new(
+            Self::path(site)?,
+            1,
+            Damage::Refuse("Remove it, and run `mgmt enroll` with the hosts again"),
+        ))
     }
 
     pub(in crate::cli) fn save(&self, site: &str) -> Result<(), Failure> {
-        save_versioned(&Self::path(site)?, self)
+        Ok(Self::file(site)?.save(self)?)
     }
 
     /// Saves later commands the wait for the hosts that have not answered.

@@ -68,6 +68,20 @@ fn a_run_from_cron_holds_until_the_graph_is_edited_or_accepted() {
 }
 
 #[test]
+fn a_record_that_is_too_new_or_damaged_ends_no_hold() {
+    let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
+    site.ends(1, "apply . --hostname web1");
+    for (record, exit) in [(r#"{"format_version":2}"#, 76), ("{", 1), ("", 1)] {
+        site.shell(&format!(r#"printf '{record}' > "$(find . -path '*/web1/upgrade')""#));
+        site.ends(exit, "apply . --hostname web1");
+        assert_eq!(files(&site), HELD);
+    }
+    site.ok("resume out/ssl --accept");
+    site.ok("apply . --hostname web1");
+    assert_eq!(files(&site), ACCEPTED);
+}
+
+#[test]
 fn a_graph_that_the_earlier_release_has_not_run_is_not_held() {
     let site = left_by_earlier_release("apply . --hostname web1", "*/apply/resources");
     // Within one tick of the file system's clock, the graph would not be newer than the list.

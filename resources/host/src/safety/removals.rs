@@ -4,16 +4,15 @@
 //! items, once. Zero bytes separate the resource, the reason and the items.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use mgmt_engine::resource::Fault;
 
 use crate::system::checksum::short_digest;
-use crate::system::files::{
-    Durability, create_private_directories, if_present, ignore_missing, paths_in, replace_file,
-};
+use crate::system::files::state::{Damage, StateError, StateFile};
+use crate::system::files::{Durability, create_private_directories, paths_in};
 
 /// The limit of the service, unless it is set.
 pub const DEFAULT_REMOVALS_MAX: u32 = 20;
@@ -27,6 +26,23 @@ pub struct HeldRemoval {
     pub reason: String,
     /// The paths or packages.
     pub items: BTreeSet<String>,
+}
+
+impl HeldRemoval {
+    /// A file in `held/`.
+    pub fn file(path: PathBuf) -> StateFile<Self> {
+        let decode = |bytes: &[u8]| {
+            let mut fields = str::from_utf8(bytes).map_err(io::Error::other)?.split('\0').map(str::to_owned);
+            let (resource, reason) = fields.next().zip(fields.next()).ok_or(io::ErrorKind::InvalidData)?;
+            Ok(Self { resource, reason, items: fields.collect() })
+        };
+        let encode = |removal: &Self, _| {
+            let fields = [&removal.resource, &removal.reason].into_iter().chain(&removal.items);
+            Ok(fields.map(String::as_bytes).collect::<Vec<_>>().join(&0))
+        };
+        let on_damage = Damage::Refuse("Remove it: the next check holds the removal again");
+        StateFile::with_layout(path, 1, on_damage, decode, encode).durability(Durability::Atomic)
+    }
 }
 
 /// The resource that removes, with its `meta.removals`. Always equal: vertices compare their names and meta themselves.
@@ -66,10 +82,10 @@ impl RemovalGuard {
 
     /// The items whose removal an operator has accepted. A record that cannot be read accepts nothing.
     pub fn accepted(&self, resource: &str) -> BTreeSet<String> {
-        match read_removal(&self.path(resource, "accepted")) {
-            Ok(Some(removal)) => removal.items,
-            Ok(None) | Err(_) => BTreeSet::new(),
-        }
+        HeldRemoval::file(self.path(resource, "accepted"))
+            .load_or_warn()
+            .map(|removal| removal.items)
+            .unwrap_or_default()
     }
 
     /// Stores a held removal, and returns the fault of its resource.
@@ -86,9 +102,9 @@ impl RemovalGuard {
     pub fn release(&self, resource: &str) {
         for path in [self.path(resource, "held"), self.path(resource, "accepted")] {
             if path.exists()
-                && let Err(error) = ignore_missing(std::fs::remove_file(&path))
+                && let Err(error) = HeldRemoval::file(path).remove()
             {
-                tracing::warn!("cannot remove {}: {error}", path.display());
+                tracing::warn!("{error}");
             }
         }
     }
@@ -100,7 +116,15 @@ impl RemovalGuard {
     pub fn held(&self) -> io::Result<Vec<HeldRemoval>> {
         let paths = paths_in(&self.directory)?;
         let records = paths.iter().filter(|path| path.extension().is_some_and(|ending| ending == "held"));
-        records.filter_map(|path| read_removal(path).transpose()).collect()
+        Ok(records.filter_map(|path| HeldRemoval::file(path.clone()).load().transpose()).collect::<Result<_, _>>()?)
+    }
+
+    /// Looks at the versions of all its files.
+    ///
+    /// # Errors
+    /// One is too new.
+    pub fn refuse_newer(&self) -> Result<(), StateError> {
+        paths_in(&self.directory).into_iter().flatten().try_for_each(|path| HeldRemoval::file(path).refuse_newer())
     }
 
     /// Allows a removal.
@@ -129,21 +153,10 @@ impl RemovalGuard {
     }
 
     fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
-        create_private_directories(&self.directory)?;
-        let path = self.path(&removal.resource, ending);
-        let fields: Vec<_> =
-            [&removal.resource, &removal.reason].into_iter().chain(&removal.items).map(String::as_str).collect();
-        replace_file(&path, 0o600, Durability::Atomic, |file| file.write_all(fields.join("\0").as_bytes())).map(drop)
+        Ok(HeldRemoval::file(self.path(&removal.resource, ending)).save(removal)?)
     }
 
     fn path(&self, name: impl AsRef<std::ffi::OsStr>, ending: &str) -> PathBuf {
         self.directory.join(short_digest(name.as_ref().as_encoded_bytes())).with_extension(ending)
     }
-}
-
-fn read_removal(path: &Path) -> io::Result<Option<HeldRemoval>> {
-    let Some(text) = if_present(std::fs::read_to_string(path))? else { return Ok(None) };
-    let mut fields = text.split('\0').map(str::to_owned);
-    let (resource, reason) = fields.next().zip(fields.next()).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(Some(HeldRemoval { resource, reason, items: fields.collect() }))
 }

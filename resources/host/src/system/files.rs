@@ -2,6 +2,7 @@
 
 pub mod fsync;
 pub mod security;
+pub mod state;
 pub mod writers;
 
 use std::collections::BTreeSet;

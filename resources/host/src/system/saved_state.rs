@@ -1,14 +1,13 @@
 //! State that resources keep across restarts: small records in the state directory, replaced atomically.
 //!
-//! A record is read whole or not at all. A record that is damaged or belongs to another name counts as missing, and a
-//! warning says so. This module must not know what a record means.
+//! A record is read whole or not at all. A record that is damaged or belongs to another name counts as missing.
+//! This module must not know what a record means.
 
-use std::fs::{DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::io;
 use std::path::PathBuf;
 
-use crate::system::files::{Durability, ignore_missing, replace_file};
+use crate::system::files::Durability;
+use crate::system::files::state::{Damage, StateFile};
 
 /// The longest record. Resources store a few paths and numbers; a longer record is a mistake of the caller.
 pub const RECORD_BYTES_MAX: usize = 64 * 1024;
@@ -37,21 +36,7 @@ impl SavedState {
     /// # Errors
     /// The file cannot be read.
     pub fn get(&self, kind: &str, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let path = self.record_path(kind, name);
-        let file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let mut bytes = Vec::new();
-        // One byte above the limit is enough to notice that a file is too long.
-        let limit = HEADER_BYTES + NAME_BYTES_MAX + RECORD_BYTES_MAX + 1;
-        file.take(limit as u64).read_to_end(&mut bytes)?;
-        let record = decode(&bytes, name).map(<[u8]>::to_vec);
-        if record.is_none() {
-            tracing::warn!(path = %path.display(), "ignored a damaged record of a resource");
-        }
-        Ok(record)
+        Ok(self.file(kind, name).load()?.filter(|(stored_name, _)| stored_name == name).map(|(_, record)| record))
     }
 
     /// Replaces the record of `name`. After a crash, either the old or the new record is there, complete.
@@ -63,9 +48,7 @@ impl SavedState {
             let message = format!("record too long: {} bytes, at most {RECORD_BYTES_MAX} are allowed", record.len());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let write = |file: &mut File| file.write_all(&encode(name, record));
-        replace_file(&self.record_path(kind, name), 0o600, Durability::Atomic, write).map(drop)
+        Ok(self.file(kind, name).save(&(name.to_owned(), record.to_vec()))?)
     }
 
     /// Removes the record of `name`, if there is one.
@@ -73,7 +56,18 @@ impl SavedState {
     /// # Errors
     /// The file cannot be removed.
     pub fn remove(&self, kind: &str, name: &str) -> io::Result<()> {
-        ignore_missing(std::fs::remove_file(self.record_path(kind, name)))
+        Ok(self.file(kind, name).remove()?)
+    }
+
+    /// The file of a record, which also holds its name.
+    pub fn file(&self, kind: &str, name: &str) -> StateFile<(String, Vec<u8>)> {
+        let on_damage = Damage::Discard("It counts as missing");
+        let decode =
+            |bytes: &[u8]| decode(bytes).ok_or_else(|| io::Error::other("it is a damaged record of a resource"));
+        StateFile::with_layout(self.record_path(kind, name), 1, on_damage, decode, |(name, record), _| {
+            Ok(encode(name, record))
+        })
+        .durability(Durability::Atomic)
     }
 
     /// The path of a record. Names may contain slashes and exceed the length of a file name, so a hash stands for the
@@ -94,14 +88,14 @@ fn encode(name: &str, record: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Returns the record, if the bytes are complete and belong to `name`.
-fn decode<'a>(bytes: &'a [u8], name: &str) -> Option<&'a [u8]> {
+/// Returns the name and the record, if the bytes are complete.
+fn decode(bytes: &[u8]) -> Option<(String, Vec<u8>)> {
     let rest = bytes.strip_prefix(MAGIC.as_slice())?;
     let (checksum, rest) = rest.split_first_chunk::<16>()?;
     let (length, body) = rest.split_first_chunk::<4>()?;
     let (stored_name, record) = body.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     let is_intact = hash(&[length, body]) == u128::from_le_bytes(*checksum);
-    (is_intact && stored_name == name.as_bytes() && record.len() <= RECORD_BYTES_MAX).then_some(record)
+    is_intact.then(|| (String::from_utf8_lossy(stored_name).into_owned(), record.to_vec()))
 }
 
 /// FNV-1a with 128 bits. It is the same in every version and on every machine, unlike the standard library's hashers.

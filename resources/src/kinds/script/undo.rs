@@ -2,7 +2,7 @@
 //!
 //! The restore point gets a folder with one record for each thing, and a copy of each kind. So the rescue needs no graph.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use mgmt_engine::resource::{ApplyContext, Cause, Fault};
 use mgmt_host::Machine;
 use mgmt_host::safety::restore_point::{self, RestoreOutcome};
 use mgmt_host::system::checksum::short_digest;
-use mgmt_host::system::files::{Durability, create_private_directories, paths_in, replace_file, sync_directory};
+use mgmt_host::system::files::paths_in;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::watches::FileWatches;
 use mgmt_host::{HostRef, HostServices};
 use serde::de::DeserializeOwned;
@@ -43,24 +44,21 @@ struct EarlierAnswer {
     is_sensitive: bool,
 }
 
-fn write_once(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    if path.exists() {
-        return Ok(());
-    }
-    replace_file(path, 0o600, Durability::Durable, |file| file.write_all(&serde_json::to_vec(value)?)).map(drop)
+const ON_DAMAGE: Damage = Damage::Refuse("Take the change back by hand");
+
+fn write_once<T: Serialize + DeserializeOwned>(path: &Path, value: &T) -> io::Result<()> {
+    if path.exists() { Ok(()) } else { Ok(StateFile::bare(path.to_owned(), ON_DAMAGE).save(value)?) }
 }
 
-fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Fault> {
-    let value = std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    value.map_err(|error| Fault::path("read", path, error))
+fn read<T: Serialize + DeserializeOwned>(path: &Path) -> Result<T, Fault> {
+    let value = StateFile::bare(path.to_owned(), ON_DAMAGE).load().map_err(|error| Fault::new(error.to_string()))?;
+    value.ok_or_else(|| Fault::path("read", path, "it is missing"))
 }
 
 /// Does nothing unless a deploy is on trial.
 pub(super) fn record(call: ScriptCall<'_>, answer: &Answer, paths: Vec<PathBuf>) -> Result<(), Fault> {
     call.host.safety.restore_point.keep_beside(|top| {
         let (directory, folder) = (top.join(RECORDS_FOLDER), call.folder.digest());
-        create_private_directories(&directory)?;
-        sync_directory(top)?;
         write_once(&directory.join(&folder), call.folder)?;
         let keys = call.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
         let thing = short_digest(format!("{} {:?}", call.folder.name, keys.map(|key| &key.value).collect::<Vec<_>>()));

@@ -21,6 +21,7 @@ use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::some_of;
 use mgmt_host::safety::restore_point::RestoreLeftovers;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::files::{create_private_directories, ignore_missing, paths_in, sync_directory};
 use mgmt_host::system::paths::RealPaths;
 use mgmt_host::system::tools::Tool;
@@ -34,7 +35,6 @@ use crate::deploy::signed::selector::HostLabels;
 use crate::obeyed_site::ObeyedSite;
 use crate::service::pauses::HostPause;
 use crate::service::selector::ResourceSelector;
-use crate::service::versioned::{load_versioned, save_versioned};
 
 use super::labels::PinnedLabels;
 use super::state::{HostDeployState, StateChange};
@@ -58,29 +58,47 @@ impl DeployDirectory {
         self.0.join(name)
     }
 
+    /// The file `obey`.
+    pub fn obey_file(&self) -> StateFile<Option<ObeyedSite>> {
+        StateFile::new(self.path("obey"), 1, Damage::Refuse("Run `mgmt obey SITE` again"))
+    }
+
+    /// The file `state`.
+    pub fn state_file(&self) -> StateFile<HostDeployState> {
+        let remedy = "Remove it, and run `mgmt obey SITE@NUMBER` with the number of the newest version";
+        StateFile::new(self.path("state"), 1, Damage::Refuse(remedy))
+    }
+
+    pub(crate) fn labels_file(&self) -> StateFile<PinnedLabels> {
+        StateFile::new(
+            self.path("labels"),
+            1,
+            Damage::Refuse("Remove it: the host then reads its labels from the mesh"),
+        )
+    }
+
     /// The site that the host obeys.
     ///
     /// # Errors
-    /// As for [`load_versioned`].
+    /// As for [`StateFile::load`].
     pub fn obedience(&self) -> Result<Option<ObeyedSite>, Failure> {
-        load_versioned(&self.path("obey"), "Run `mgmt obey SITE` again").map(Option::flatten)
+        Ok(self.obey_file().load()?.flatten())
     }
 
     /// The memory of the host.
     ///
     /// # Errors
-    /// As for [`load_versioned`].
+    /// As for [`StateFile::load`].
     pub fn state(&self) -> Result<HostDeployState, Failure> {
-        let remedy = "Remove it, and run `mgmt obey SITE@NUMBER` with the number of the newest version";
-        load_versioned(&self.path("state"), remedy).map(Option::unwrap_or_default)
+        Ok(self.state_file().load()?.unwrap_or_default())
     }
 
     /// The labels from the token of the host.
     ///
     /// # Errors
-    /// As for [`load_versioned`].
+    /// As for [`StateFile::load`].
     pub fn labels(&self) -> Result<Option<PinnedLabels>, Failure> {
-        load_versioned(&self.path("labels"), "Remove it: the host then reads its labels from the mesh")
+        Ok(self.labels_file().load()?)
     }
 
     /// Gives labels to a host that founds a mesh, and so has no token.
@@ -88,7 +106,7 @@ impl DeployDirectory {
     /// # Errors
     /// The disk fails.
     pub fn give_labels(&self, labels: HostLabels) -> Result<(), Failure> {
-        save_versioned(&self.path("labels"), &PinnedLabels { labels, ..PinnedLabels::default() })
+        Ok(self.labels_file().save(&PinnedLabels { labels, ..PinnedLabels::default() })?)
     }
 
     /// A directory that is removed when it is dropped.

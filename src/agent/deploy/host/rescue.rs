@@ -21,7 +21,6 @@ use crate::service::pauses::PauseFile;
 use crate::service::program::RUNNING_PROGRAM;
 
 use super::directory::DeployDirectory;
-use crate::service::versioned::save_versioned;
 
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 /// For the copy, where the state directory is mounted with `noexec`.
@@ -200,11 +199,11 @@ impl RescuedService {
         let lock = LockedHostDir::acquire(&self.host_dir, None).map_err(|failure| stopped.err().unwrap_or(failure))?;
         let mut state = directory.state()?;
         state.apply(&StateChange::TurnBack("its agent did not start".to_owned()), unix_ms());
-        save_versioned(&directory.path("state"), &state)?;
+        directory.state_file().save(&state)?;
         for remark in directory.restore(&state, &pauses).await {
             state.apply(&remark, unix_ms());
         }
-        save_versioned(&directory.path("state"), &state)?;
+        directory.state_file().save(&state)?;
         self.restore_program()?;
         drop(lock);
         systemctl(&["daemon-reload"]).await?;

@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use mgmt_agent::progress::ProgressLine;
-use mgmt_agent::service::versioned::{load_versioned, save_versioned};
 use mgmt_base::attempts::attempts;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_base::host_name;
+use mgmt_host::system::files::state::{Damage, StateFile};
 use mgmt_host::system::files::{create_private_directories, ignore_missing};
 use rustix::process::{Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,8 @@ const AWAIT_TIME: Duration = Duration::from_millis(300);
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 /// That of a service.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const DAMAGED: &str = "Apply again";
+const RUN_FORMAT: u32 = 1;
+const ON_DAMAGE: Damage = Damage::Refuse("Apply again");
 
 /// The file `job` of a run. It may have the values of `--set`, and is removed when the run has read it.
 #[derive(Serialize, Deserialize)]
@@ -50,7 +51,7 @@ fn run_directory(run: &str) -> Result<PathBuf, Failure> {
 pub(super) fn start(host_dir: &HostDir, site: StagedSite, run: &str, job: ApplyJob) -> Result<(), Failure> {
     let directory = run_directory(run)?;
     let file = JobFile { hostname: host_dir.hostname.clone(), graph: site.graph, job };
-    save_versioned(&site.directory.path().join("job"), &file)?;
+    StateFile::new(site.directory.path().join("job"), RUN_FORMAT, ON_DAMAGE).save(&file)?;
     fs::rename(site.directory.keep(), &directory).map_err(|error| Failure::path("create", &directory, &error))?;
     let cannot =
         |why: &dyn std::fmt::Display| Failure::new(Exit::Unavailable, format!("cannot start the apply: {why}"));
@@ -84,7 +85,7 @@ pub(super) fn await_end(run: &str, stops: usize) -> Result<JobState, Failure> {
     for () in attempts(AWAIT_TIME, POLL_INTERVAL) {
         // In this order: a run writes its result before it releases the lock.
         process = HostLock::process_of(run)?;
-        let result = load_versioned(&directory.join("result"), DAMAGED)?;
+        let result = StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).load()?;
         // A file for each signal, so that a request which is repeated over a new connection sends none twice.
         let is_new = |number: &usize| File::create_new(directory.join(format!("stop-{number}"))).is_ok();
         match (process, result) {
@@ -106,12 +107,13 @@ pub(super) fn run(directory: &Path, progress: ProgressLine, start: Instant) -> R
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let lock = HostLock::for_run(name.trim_start_matches("run-"));
     let result = lock.as_ref().map_err(Clone::clone).and_then(|_| apply_site(directory, progress, start));
-    save_versioned(&directory.join("result"), &result.map_err(|failure| failure.message))?;
+    StateFile::new(directory.join("result"), RUN_FORMAT, ON_DAMAGE).save(&result.map_err(|failure| failure.message))?;
     Ok(Exit::Done)
 }
 
 fn apply_site(directory: &Path, progress: ProgressLine, start: Instant) -> Result<ApplySummary, Failure> {
-    let file: JobFile = load_versioned(&directory.join("job"), DAMAGED)?.ok_or_else(out_of_order)?;
+    let file: JobFile =
+        StateFile::new(directory.join("job"), RUN_FORMAT, ON_DAMAGE).load()?.ok_or_else(out_of_order)?;
     let host_dir = HostDir { hostname: file.hostname, prefix: PREFIX.into() };
     let (site, replaced) = (applied_site(&host_dir), directory.join("replaced"));
     let install = || {

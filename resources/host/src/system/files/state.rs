@@ -1,0 +1,225 @@
+//! Small private files that hold one value and are replaced as a whole.
+//!
+//! Each declares the version of its format, and what its damage means. Whatever its layout, a file is too new if it
+//! begins with a JSON object whose `format_version` is higher. It is then neither read, replaced nor removed.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{Durability, create_private_directories, ignore_missing, replace_file, sync_directory};
+
+/// Far above the largest file, the list of all resources.
+const STATE_BYTES_MAX: u64 = 256 << 20;
+
+/// What it means if a file is there, but is not in its format.
+#[derive(Debug, Clone, Copy)]
+pub enum Damage {
+    /// It is an error, with this sentence as the remedy.
+    Refuse(&'static str),
+    /// The file counts as missing. A warning has this sentence as the consequence.
+    Discard(&'static str),
+}
+
+/// Why a state file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    #[error("cannot {operation} {}: {error}", path.display())]
+    Io { operation: &'static str, path: PathBuf, error: io::Error },
+    #[error("cannot read {}: {error}. {advice}", path.display())]
+    Damaged { path: PathBuf, error: io::Error, advice: &'static str },
+    #[error("{}: a newer mgmt has written it", .0.display())]
+    TooNew(PathBuf),
+}
+
+impl From<StateError> for io::Error {
+    fn from(error: StateError) -> Self {
+        match error {
+            StateError::Io { error, .. } => error,
+            other => Self::new(ErrorKind::InvalidData, other),
+        }
+    }
+}
+
+/// A file with a `T`.
+#[derive(Debug)]
+pub struct StateFile<T> {
+    path: PathBuf,
+    version: u32,
+    on_damage: Damage,
+    durability: Durability,
+    decode: fn(&[u8]) -> io::Result<T>,
+    encode: fn(&T, u32) -> io::Result<Vec<u8>>,
+}
+
+impl<T: Serialize + DeserializeOwned> StateFile<T> {
+    /// A file with `{"format_version": VERSION, "value": VALUE}`. This is the layout for new files.
+    pub fn new(path: PathBuf, version: u32, on_damage: Damage) -> Self {
+        let decode = |bytes: &[u8]| {
+            let value = serde_json::from_slice::<Map<String, Value>>(bytes)?.remove("value");
+            Ok(serde_json::from_value(value.unwrap_or_default())?)
+        };
+        Self::with_layout(path, version, on_damage, decode, |value, version| {
+            Ok(format!("{}\n", json!({"format_version": version, "value": serde_json::to_value(value)?})).into())
+        })
+    }
+
+    /// A file that was released with only the JSON of its value. That is its version 1.
+    pub fn bare(path: PathBuf, on_damage: Damage) -> Self {
+        let decode = |bytes: &[u8]| Ok(serde_json::from_slice(bytes)?);
+        Self::with_layout(path, 1, on_damage, decode, |value, _| Ok(serde_json::to_vec(value)?))
+    }
+}
+
+impl<T> StateFile<T> {
+    /// A file that was released with a layout of its own. `encode` is given the version.
+    pub fn with_layout(
+        path: PathBuf,
+        version: u32,
+        on_damage: Damage,
+        decode: fn(&[u8]) -> io::Result<T>,
+        encode: fn(&T, u32) -> io::Result<Vec<u8>>,
+    ) -> Self {
+        Self { path, version, on_damage, durability: Durability::Durable, decode, encode }
+    }
+
+    /// Writes are durable, unless this asks for less.
+    #[must_use]
+    pub fn durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The value, or `None` if the file is missing.
+    ///
+    /// # Errors
+    /// It cannot be read, is too new, or has damage that it refuses.
+    pub fn load(&self) -> Result<Option<T>, StateError> {
+        let (Damage::Refuse(advice) | Damage::Discard(advice)) = self.on_damage;
+        let decoded = match self.read() {
+            Err(StateError::Io { error, .. }) if error.kind() == ErrorKind::InvalidData => Err(error),
+            bytes => bytes?.map(|bytes| (self.decode)(without_bom(&bytes))).transpose(),
+        };
+        match decoded.map_err(|error| StateError::Damaged { path: self.path.clone(), error, advice }) {
+            Err(error) if matches!(self.on_damage, Damage::Discard(_)) => {
+                tracing::warn!("{error}");
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    /// For callers that must continue without the value: any error is a warning.
+    pub fn load_or_warn(&self) -> Option<T> {
+        self.load().inspect_err(|error| tracing::warn!("{error}")).ok().flatten()
+    }
+
+    /// Looks only at the version.
+    ///
+    /// # Errors
+    /// The file is too new.
+    pub fn refuse_newer(&self) -> Result<(), StateError> {
+        match self.read() {
+            Err(error @ StateError::TooNew(_)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// The bytes that [`Self::save`] writes.
+    ///
+    /// # Errors
+    /// The layout cannot hold the value.
+    pub fn encode(&self, value: &T) -> Result<Vec<u8>, StateError> {
+        (self.encode)(value, self.version).map_err(|error| self.failed("write", error))
+    }
+
+    /// Replaces the file, also a damaged one. Creates its directory.
+    ///
+    /// # Errors
+    /// It cannot be written, or is too new.
+    pub fn save(&self, value: &T) -> Result<(), StateError> {
+        self.write(&self.encode(value)?)
+    }
+
+    /// Like [`Self::save`], but a file with this value stays.
+    ///
+    /// # Errors
+    /// As for [`Self::save`].
+    pub fn save_if_changed(&self, value: &T) -> Result<(), StateError> {
+        let bytes = self.encode(value)?;
+        if matches!(self.read(), Ok(Some(present)) if present == bytes) { Ok(()) } else { self.write(&bytes) }
+    }
+
+    /// Removes the file, if it is there. A power failure may bring it back.
+    ///
+    /// # Errors
+    /// It cannot be removed, or is too new.
+    pub fn remove(&self) -> Result<(), StateError> {
+        self.refuse_newer()?;
+        ignore_missing(fs::remove_file(&self.path)).map_err(|error| self.failed("remove", error))
+    }
+
+    fn read(&self) -> Result<Option<Vec<u8>>, StateError> {
+        match read_regular(&self.path).map_err(|error| self.failed("read", error))? {
+            Some(bytes) if stated_version(&bytes) > Some(self.version.into()) => {
+                Err(StateError::TooNew(self.path.clone()))
+            }
+            bytes => Ok(bytes),
+        }
+    }
+
+    fn write(&self, bytes: &[u8]) -> Result<(), StateError> {
+        self.refuse_newer()?;
+        let write = || {
+            if let Some(directory) = self.path.parent().filter(|directory| !directory.is_dir()) {
+                create_private_directories(directory)?;
+                directory.parent().filter(|_| self.durability == Durability::Durable).map_or(Ok(()), sync_directory)?;
+            }
+            replace_file(&self.path, 0o600, self.durability, |file| file.write_all(bytes))
+        };
+        write().map(drop).map_err(|error| self.failed("write", error))
+    }
+
+    fn failed(&self, operation: &'static str, error: io::Error) -> StateError {
+        StateError::Io { operation, path: self.path.clone(), error }
+    }
+}
+
+fn read_regular(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let damaged = |reason| Err(io::Error::new(ErrorKind::InvalidData, reason));
+    // Without NONBLOCK, opening a pipe would wait for a writer.
+    let mut file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty()) {
+        Err(rustix::io::Errno::NOENT) if path.is_symlink() => return damaged("it is a link to nothing"),
+        Err(rustix::io::Errno::NOENT) => return Ok(None),
+        file => File::from(file?),
+    };
+    let mut bytes = Vec::new();
+    match file.metadata()? {
+        metadata if !metadata.is_file() => damaged("it is not a regular file"),
+        metadata if metadata.len() > STATE_BYTES_MAX => damaged("it is too large"),
+        _ => file.read_to_end(&mut bytes).map(|_| Some(bytes)),
+    }
+}
+
+/// An editor may have added one.
+fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+}
+
+fn stated_version(bytes: &[u8]) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Stated {
+        format_version: u64,
+    }
+    // Spares a long file without a version from being parsed twice.
+    memchr::memmem::find(bytes, b"\"format_version\"")?;
+    Some(Stated::deserialize(&mut serde_json::Deserializer::from_slice(without_bom(bytes))).ok()?.format_version)
+}

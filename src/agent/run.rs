@@ -22,8 +22,9 @@ mod shutdown;
 pub mod signals;
 mod site_switch;
 mod site_watch;
-pub mod state_files;
 mod whole_input;
+
+pub use records::state_files;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};

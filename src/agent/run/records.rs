@@ -1,6 +1,7 @@
 //! The records of a run that outlast it or leave the host: index, history, undo store, metrics and hooks.
 
 mod problem_notes;
+pub mod state_files;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;

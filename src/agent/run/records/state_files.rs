@@ -5,7 +5,7 @@ use std::path::Path;
 use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
-use super::pending_refreshes::PendingRefreshFile;
+use crate::run::pending_refreshes::PendingRefreshFile;
 use crate::service::index::HostIndex;
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;

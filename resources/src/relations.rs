@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use mgmt_host::system::lines::pattern::EditedLines;
 
@@ -239,6 +239,8 @@ pub struct EditedFile {
     pub path: PathBuf,
     /// The part.
     pub part: Arc<dyn FilePart>,
+    /// The graph sets it if another resource has sensitive contents in the file.
+    pub has_secrets: Arc<OnceLock<()>>,
 }
 
 impl fmt::Debug for WrittenContents {

@@ -57,7 +57,7 @@ The file is written as by `line`: it keeps its encoding, line ends, mode and own
 Several resources can manage settings of the same file. `mgmt validate` refuses two resources for the same key.",
     watches: "Watches the file. A refresh does nothing.",
     undo: "\
-`mgmt undo PATH` brings back an earlier version of the whole file, unless the resource is `sensitive` or the file
+`mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
 exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",
     example: "\
 resources:

@@ -79,7 +79,7 @@ resources of which one removes or replaces a line that the other one wants. Do n
 that manages the contents of that file: the two would undo each other's changes.",
     watches: "Watches the file. A refresh does nothing.",
     undo: "\
-`mgmt undo PATH` brings back an earlier version of the whole file, unless the resource is `sensitive` or the file
+`mgmt undo PATH` brings back an earlier version of the whole file, unless a part of it is `sensitive` or the file
 exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores the whole file too.",
     example: "\
 resources:

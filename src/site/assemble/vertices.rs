@@ -2,6 +2,7 @@
 
 mod announcements;
 mod rejected;
+mod sensitive_files;
 mod waiting;
 mod windowed;
 
@@ -62,8 +63,7 @@ impl VertexBuilder<'_> {
         let mut collector = ExportCollector::new(&declarations, self, &vertices, claims);
         collector.collect_all(&vertices.exchange.exports);
         let ExportCollector { resources: collected_resources, collected, skipped, unpurged_paths, .. } = collector;
-        let (claims, has_taken_id) = (collector.claims, collector.has_taken_id);
-        vertices.claims = (!has_taken_id && !collected.is_empty()).then(|| claims.shrink());
+        vertices.claims = (!collector.has_taken_id && !collected.is_empty()).then(|| collector.claims.shrink());
         vertices.exchange.skipped = skipped;
         let own_count = declarations.built.len();
         declarations.extend(collected_resources);
@@ -71,6 +71,7 @@ impl VertexBuilder<'_> {
             collected.meta.noop |= vertices.gaps.noop_sources.contains(&collected.location.source);
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
+        sensitive_files::mark_editors(&mut declarations, own_count, &mut vertices);
         let translation = expansion.translation.as_ref();
         if translation.is_some() || declarations.declared.iter().any(|declared| declared.info.name == FOREIGN_KIND.name)
         {

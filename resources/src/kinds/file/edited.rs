@@ -14,8 +14,8 @@ use std::fs::File as Open;
 use std::hash::{Hash as _, Hasher as _};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use mgmt_engine::resource::BoxedFuture;
 use mgmt_host::system::blocking::run_blocking;
@@ -104,6 +104,8 @@ pub(crate) struct PartlyManagedFile<E> {
     file: FileResource,
     edit: Arc<E>,
     share: Arc<FileShare>,
+    /// See [`EditedFile::has_secrets`].
+    has_secrets: Arc<OnceLock<()>>,
 }
 
 /// The managed part, as other modules see it.
@@ -181,7 +183,7 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             graph_paths: Arc::default(),
         };
         let file = FileResource::new(desired, context);
-        Self { file, edit: Arc::new(edit), share }
+        Self { file, edit: Arc::new(edit), share, has_secrets: Arc::default() }
     }
 
     /// Lets a command accept or refuse each new version.
@@ -192,7 +194,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
 
     /// The file and the managed part of it, for comparison with other resources of the graph.
     pub(crate) fn edited_file(&self) -> EditedFile {
-        EditedFile { path: self.file.desired.path.clone(), part: Arc::new(ManagedEdit(Arc::clone(&self.edit))) }
+        EditedFile {
+            path: self.file.desired.path.clone(),
+            part: Arc::new(ManagedEdit(Arc::clone(&self.edit))),
+            has_secrets: Arc::clone(&self.has_secrets),
+        }
     }
 
     pub(crate) fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {
@@ -327,7 +333,11 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     /// The same file with `contents` as its desired contents.
     fn with_contents(&self, contents: Vec<u8>) -> FileResource {
         let entry_type = DesiredType::File(DesiredContents::Inline(contents.into()));
-        FileResource { desired: Arc::new(FileSpec { entry_type, ..(*self.file.desired).clone() }), ..self.file.clone() }
+        let sensitive = self.file.desired.sensitive || self.has_secrets.get().is_some();
+        FileResource {
+            desired: Arc::new(FileSpec { entry_type, sensitive, ..(*self.file.desired).clone() }),
+            ..self.file.clone()
+        }
     }
 
     async fn read_present(&self, context: &CheckContext) -> Result<PresentText, Fault> {

@@ -2,6 +2,7 @@
 //!
 //! They know no kind.
 
+pub mod change;
 pub mod mounts;
 pub mod removals;
 pub mod restore_point;

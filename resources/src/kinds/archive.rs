@@ -27,7 +27,7 @@ use mgmt_engine::resource::{
     Signal, StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::restore_point::PathChange;
+use mgmt_host::safety::change::{Keep, PathChange};
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp};
 use mgmt_host::system::files::fsync::SyncDirectory;
@@ -58,6 +58,7 @@ struct Archive {
     group: Option<String>,
     setuid: bool,
     force: bool,
+    sensitive: bool,
     bytes_max: Option<u64>,
     host: HostRef,
     checksum_cache: ArchiveChecksumCache,
@@ -302,8 +303,13 @@ impl Archive {
         if replaces {
             file::check_no_mounts(&self.path)?;
         }
-        self.host.safety.restore_point.keep_paths([(self.path.clone(), PathChange::Tree)])?;
-        self.host.safety.restore_point.note_tree(staging.path(), &self.path);
+        let change = self.host.safety.change(
+            &[(self.path.clone(), PathChange::Tree)],
+            context.cause,
+            Keep::by_sensitivity(self.sensitive),
+        )?;
+        change.staged(staging.path(), &self.path);
+        change.sync(&self.host.fsync).await;
         staging.swap_into_place(&self.path, replaces)?;
         let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
         let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;

@@ -20,7 +20,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, LoadState, ServiceManager, SystemdUnit};
@@ -183,7 +183,7 @@ impl Cron {
         let (manager, timer) = (self.manager(), self.unit_name("timer"));
         let Drift { timer: timer_file, service: service_file, changes, .. } = drift;
         keep_unit_state(&self.host, false, &timer).await?;
-        self.host.safety.restore_point.keep(EarlierState::Restarted(timer.clone()))?;
+        self.host.safety.change_state(EarlierState::Restarted(timer.clone()))?;
         let changed = timer_file.is_some();
         let reload = changes.reload || changed || service_file.is_some();
         // The timer is stopped before its files are removed, so that it starts nothing in between.

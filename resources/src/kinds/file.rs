@@ -384,7 +384,7 @@ impl FileResource {
     }
 
     async fn repair(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        if !repair::may_block(&drift) && !self.host.safety.restore_point.is_open() {
+        if !repair::may_block(&drift) && !self.host.safety.is_on_trial() {
             return repair::apply_repair(&self.host, &drift, context).await;
         }
         let (this, context) = (self.clone(), context.clone());

@@ -17,7 +17,7 @@ use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
     ResourceWatch, Signal,
 };
-use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::paths::mount_table::{MOUNT_TABLE, MountTable, MountTableEntry, processes_using};
 use mgmt_host::system::tools::Tool;
@@ -144,8 +144,8 @@ impl Resource for Mount {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
-        if drift.mount.is_some() && self.host.safety.restore_point.is_open() {
-            self.host.safety.restore_point.keep(self.present_state()?)?;
+        if drift.mount.is_some() && self.host.safety.is_on_trial() {
+            self.host.safety.change_state(self.present_state()?)?;
         }
         let refreshed = self.remounts && drift.mount.is_some();
         match (drift.mount, &self.wanted) {
@@ -187,8 +187,8 @@ impl Resource for Mount {
         let mounted = table.mount_at(&self.resolve(&table)?).filter(|mounted| !mounted.is_automount_point());
         let Some(mounted) = mounted else { return Ok(Applied::Unchanged) };
         let difference = option_difference(spec, mounted, &table).await?;
-        if self.host.safety.restore_point.is_open() {
-            self.host.safety.restore_point.keep(self.present_state()?)?;
+        if self.host.safety.is_on_trial() {
+            self.host.safety.change_state(self.present_state()?)?;
         }
         self.remount(spec, &difference, &mounted.source).await?;
         Ok(Applied::changed("remounted"))

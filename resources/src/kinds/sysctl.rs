@@ -20,7 +20,7 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::restore_point::EarlierState;
+use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::blocking::run_blocking;
 
 use crate::kind::{
@@ -195,7 +195,7 @@ impl Resource for Sysctl {
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
         if let Some(running) = drift.running {
-            self.host.safety.restore_point.keep(earlier_state(&self.proc_path, running))?;
+            self.host.safety.change_state(earlier_state(&self.proc_path, running))?;
             self.write()?;
             summaries.push(format!("set to {}", self.value));
         }

@@ -21,7 +21,6 @@ use mgmt_engine::resource::{
     ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::undo::change::UndoChange;
 use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
 use mgmt_host::system::accounts::shadow::{self, SHADOW_FILE};
@@ -217,10 +216,7 @@ impl Resource for User {
             && let Some(keys) = desired.authorized_keys.clone()
         {
             let (user, host, cause) = (user.clone(), self.host.clone(), context.cause);
-            // Public keys are kept also for a sensitive resource, whose secret is its password.
-            let write =
-                move || ssh_directory::write(&user, &keys, &UndoChange::for_repair(host.safety.undo.as_ref(), cause));
-            run_blocking(write).await??;
+            run_blocking(move || ssh_directory::write(&user, &keys, &host.safety, cause)).await??;
         }
         Ok(Applied::changed(match (drift.differences.as_slice(), user) {
             ([UserDifference::Missing], Some(user)) => format!("created, uid {}", user.uid),

@@ -17,12 +17,14 @@ fn a_script_runs_only_once_it_is_deployed_and_its_changes_go_back() {
     fleet.anna.run("deploy site").shows(0, &["is done"]);
     assert_eq!(fleet.read("lb1", "a").unwrap(), "hello\n");
 
-    fs::write(fleet.path("lb1", "b"), "by hand\n").unwrap();
+    // The script alone would bring it back with a line break.
+    fs::write(fleet.path("lb1", "b"), "by hand").unwrap();
     fleet.write_site(
         "  flag:\n  - {name: a, path: 'HERE/a'}\n  - {name: b, path: 'HERE/b'}\n  - {name: c, path: 'HERE/c'}\n  \
          exec:\n  - {name: broken, cmd: 'cat HERE/b HERE/c >HERE/seen; false', shell: /bin/sh, after: ['flag[b]', 'flag[c]']}\n",
     );
     fleet.anna.run("deploy site").shows(5, &["text is by hand, wanted hello", "went back to 1"]);
     assert_eq!(fleet.read("lb1", "seen").unwrap(), "hello\nhello\n");
-    assert_eq!((fleet.read("lb1", "b").unwrap(), fleet.read("lb1", "c")), ("by hand\n".to_owned(), None));
+    assert_eq!((fleet.read("lb1", "b").unwrap(), fleet.read("lb1", "c")), ("by hand".to_owned(), None));
+    assert!(!fleet.anna.run("deploy status").out.contains("written by others"));
 }

@@ -41,6 +41,57 @@ fn a_purged_tree_and_an_edited_file_come_back() {
 }
 
 #[test]
+fn the_directory_of_an_archive_is_kept_as_a_whole_or_not_at_all() {
+    for (bytes, sensitive, exit, text) in [(1, false, 0, "old"), (2 << 20, false, 1, "new"), (1, true, 1, "new")] {
+        let host =
+            site(&format!("resources: {{archive: [{{name: a, source: ./a.tar, path: ./d, sensitive: {sensitive}}}]}}"));
+        host.write("from/other", vec![b'x'; bytes]);
+        for version in ["old", "new"] {
+            host.write("from/sub/a", version);
+            host.shell("tar -C from -cf a.tar sub other");
+            host.ok("apply graph.yaml");
+        }
+        host.ends(exit, "undo d");
+        assert_eq!(host.read("d/sub/a"), text);
+    }
+}
+
+#[test]
+fn a_file_that_a_script_owns_comes_back_unless_it_is_private() {
+    let host = site("resources: {flag: [{name: a, path: ./a}, {name: b, path: ./b}]}");
+    host.ok("kind new flag");
+    host.shell("echo old | tee a b; chmod 644 a; chmod 600 b");
+    host.ok("apply graph.yaml");
+    host.ok("undo a");
+    assert_eq!(host.read("a"), "old\n");
+    assert_has(&host.ends(1, "undo b").err, &["no earlier version"]);
+}
+
+#[test]
+fn a_file_with_a_sensitive_part_is_neither_shown_nor_kept() {
+    for (secret, ordinary) in [
+        ("line: hunter2", "path: ./d/a"),
+        ("line: hunter2", "path: ./link/a"),
+        ("line: hunter2", "path: ./d/a, check: 'grep -h hunter %s /nonexistent'"),
+        ("line: \"{{ file('/nonexistent') }}\"", "path: ./d/a"),
+    ] {
+        let host = site(&format!(
+            "resources:\n  line:\n  - {{name: o, line: plain, {ordinary}}}\n  \
+             - {{name: s, path: ./d/a, sensitive: true, {secret}}}\n  - {{name: b, path: ./b, line: shown}}"
+        ));
+        host.shell("mkdir d; ln -s d link; echo hunter2 >d/a; echo old >b; chmod 644 d/a b");
+        assert_has(&host.mgmt(["plan", "graph.yaml"]).out, &["line[o]", "+shown"]);
+        for command in ["plan graph.yaml", "apply graph.yaml -v", "history"] {
+            let output = host.mgmt(command.split(' '));
+            assert!(!(output.out + &output.err).contains("hunter2"), "{command}: {secret}, {ordinary}");
+        }
+        assert_eq!(host.read("d/a").contains("plain"), !ordinary.contains("check"));
+        assert_has(&host.ends(1, "undo d/a").err, &["no earlier version"]);
+        host.ok("undo b");
+    }
+}
+
+#[test]
 fn versions_are_listed_chosen_and_forgotten() {
     let host = site(NOTIFYING);
     for text in ["one", "two"] {

@@ -57,8 +57,12 @@ const TREE_DEPTH_MAX: usize = 256;
 pub enum PathChange {
     /// It sets the owner or the mode.
     Attributes,
+    /// It also sets the ACLs or the label.
+    Security,
     /// It creates, replaces or removes the entry, with everything below it.
     Entry,
+    /// Another program does that, or writes the file in place.
+    ByProgram,
     /// It puts a tree there whose members it does not name.
     Tree,
 }
@@ -128,6 +132,11 @@ impl RestorePoint {
         self.is_open.load(Ordering::Acquire)
     }
 
+    /// Whether the earlier state of this path is recorded.
+    pub fn has_path(&self, path: &Path) -> bool {
+        self.list().as_ref().is_some_and(|list| list.subjects.contains(&(entry::PATH_SUBJECT, path.to_owned())))
+    }
+
     /// Lets a kind write records of its own into the directory, one writer at a time.
     pub fn keep_beside(&self, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), Fault> {
         self.append(|list, _| write(&list.directory))
@@ -142,8 +151,11 @@ impl RestorePoint {
         self.append(|list, entries| {
             for (path, change) in paths {
                 let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                let change = if change == PathChange::Security { PathChange::Attributes } else { change };
                 list.add_path(&path, change, 0, entries).map_err(describe)?;
-                if change == PathChange::Entry && FileStamp::of(&path).is_none_or(|stamp| list.has(&path, stamp)) {
+                if matches!(change, PathChange::Entry | PathChange::ByProgram)
+                    && FileStamp::of(&path).is_none_or(|stamp| list.has(&path, stamp))
+                {
                     untouched.push(path);
                 }
             }
@@ -162,7 +174,7 @@ impl RestorePoint {
     }
 
     /// Records the members of a new tree, before it moves from `staging` to `path`.
-    pub fn note_tree(&self, staging: &Path, path: &Path) {
+    pub(super) fn note_tree(&self, staging: &Path, path: &Path) {
         let mut unread = Vec::from_iter(self.is_open().then(|| staging.to_owned()));
         let members = std::iter::from_fn(|| {
             let member = unread.pop()?;
@@ -192,12 +204,12 @@ impl RestorePoint {
     }
 
     /// Records the ACLs and the label of a path, in addition to [`PathChange::Attributes`].
-    pub fn keep_security(&self, path: &Path) -> Result<(), Fault> {
+    pub(super) fn keep_security(&self, path: &Path) -> Result<(), Fault> {
         self.append(|list, _| security::record(&list.directory, path))
     }
 
     /// Records a state that is no file.
-    pub fn keep(&self, state: EarlierState) -> Result<(), Fault> {
+    pub(super) fn keep(&self, state: EarlierState) -> Result<(), Fault> {
         self.append(|list, entries| {
             entries.extend(Some(state).filter(|state| !list.subjects.contains(&state.subject())));
             Ok(())
@@ -249,7 +261,7 @@ impl OpenList {
         let is_known = |subject| self.subjects.contains(&(subject, path.clone()));
         match present {
             Some(file) if file.is_file() && change != PathChange::Attributes && is_known(entry::PATH_SUBJECT) => {
-                self.keep_overwritten(&path)?;
+                self.keep_overwritten(&path, change)?;
             }
             _ if is_known(entry::PATH_SUBJECT) => {}
             None => entries.push(EarlierState::Absent(path.clone())),
@@ -275,12 +287,12 @@ impl OpenList {
     }
 
     /// Keeps a file that another program has written after an earlier repair.
-    fn keep_overwritten(&mut self, path: &Path) -> io::Result<()> {
+    fn keep_overwritten(&mut self, path: &Path, change: PathChange) -> io::Result<()> {
         let Some(stamp) = FileStamp::of(path).filter(|stamp| !self.has(path, *stamp)) else { return Ok(()) };
         let store = UndoStore::at(self.directory.join(OVERWRITTEN_FOLDER));
         let place = store.place_of(path, UndoChange::begin(None).micros)?;
         // With a link, a program that has the file open writes on into the kept one.
-        if std::fs::hard_link(path, &place).is_err() {
+        if change == PathChange::ByProgram || std::fs::hard_link(path, &place).is_err() {
             copy_entry((CWD, path), (CWD, &place), u64::MAX)?.map_or(Ok(()), |copy| copy.sync_all())?;
         }
         place.parent().map_or(Ok(()), sync_directory)?;

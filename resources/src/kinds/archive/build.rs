@@ -50,8 +50,9 @@ If one member is unsafe, nothing is unpacked, and the error names the member. Un
 `setuid`. Limits: 4096 bytes a path, 150 directories deep, 2,000,000 members, and `bytes_max` for the unpacked size.",
     watches: "Watches the archive, the directory, and the path in `creates`. A refresh does nothing.",
     undo: "\
-A deploy that goes back restores the earlier directory. At other times the old directory is not kept, so `mgmt undo`
-cannot bring it back.",
+A deploy that goes back restores the earlier directory. `mgmt undo PATH` brings back its files, and leaves those that
+only the new archive has. Undo keeps all of the directory or nothing: nothing if the resource is `sensitive`, or if the
+directory exceeds the limits of undo, by default 1 MiB for each file.",
     example: "\
 resources:
   download:
@@ -165,6 +166,7 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         group: params.non_empty_text("group"),
         setuid: params.bool("setuid").unwrap_or(false),
         force: params.bool("force").unwrap_or(false),
+        sensitive: context.sensitive,
         bytes_max: params.count("bytes_max"),
         host: HostRef(Arc::clone(context.host)),
         checksum_cache: ArchiveChecksumCache::default(),

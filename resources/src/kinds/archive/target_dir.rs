@@ -13,7 +13,7 @@ use rustix::fs::{CWD, FlockOperation, Mode, OFlags, RenameFlags, flock, open, op
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::Change;
 use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
 use mgmt_host::system::selinux;
 
@@ -182,7 +182,7 @@ fn remove(path: &Path, stop: &StopSignal) -> Result<(), Fault> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let parent = open(parent, flags, Mode::empty()).map_err(|error| Fault::path("open", parent, error))?;
-    file::remove_tree(parent, name, path, &UndoChange::begin(None), stop)
+    file::remove_tree(parent, name, path, &Change::unrecorded(), stop)
 }
 
 #[cfg(test)]

@@ -11,8 +11,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
-use mgmt_host::safety::restore_point::PathChange;
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::{Keep, PathChange};
 use mgmt_host::system::accounts::editing;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::tools::{Tool, format_status};
@@ -92,17 +91,16 @@ impl Resource for Crontab {
         let Some(version) = self.new_version().await? else { return Ok(Applied::Unchanged) };
         let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
         let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
-        let untouched =
-            self.host.safety.restore_point.keep_paths(files.clone().map(|path| (path.clone(), PathChange::Entry)))?;
-        let undo = UndoChange::for_repair(self.host.safety.undo.as_ref().filter(|_| !self.sensitive), context.cause);
-        files.filter(|path| !is_directory(path)).for_each(|path| undo.keep_copy(path));
-        undo.finish_in_batch(&self.host.fsync).await;
+        let files: Vec<_> =
+            files.filter(|path| !is_directory(path)).map(|path| (path.clone(), PathChange::ByProgram)).collect();
+        let mut change = self.host.safety.change(&files, context.cause, Keep::by_sensitivity(self.sensitive))?;
+        change.sync(&self.host.fsync).await;
         let output = self.tool("-").input(version.after).run().await?;
         if self.sensitive && !output.status.success() {
             return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))));
         }
         output.require_success("crontab")?;
-        self.host.safety.restore_point.note_left(untouched, None);
+        change.done(None);
         Ok(Applied::changed(version.change))
     }
 }

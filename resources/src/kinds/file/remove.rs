@@ -12,7 +12,7 @@ use rustix::fs::{Access, AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, acc
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::Change;
 
 use super::entry_ref::EntryRef;
 use crate::kinds::file::attributes::file_type;
@@ -77,11 +77,11 @@ pub(crate) fn remove(
     parent: impl AsFd,
     name: &OsStr,
     path: &Path,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     match contains_mount(&parent, name, 0) {
-        Ok(false) => remove_recursively(&parent, name, path, undo, stop, 0),
+        Ok(false) => remove_recursively(&parent, name, path, change, stop, 0),
         Ok(true) => Err(Fault::path("remove", path, "something is mounted there or below")),
         Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(Fault::path("remove", path, error)),
@@ -92,7 +92,7 @@ fn remove_recursively(
     parent: &impl AsFd,
     name: &OsStr,
     path: &Path,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     stop: &StopSignal,
     depth: usize,
 ) -> Result<(), Fault> {
@@ -105,7 +105,7 @@ fn remove_recursively(
     }
     let fault = |error| Fault::path("remove", path, error);
     let entry = EntryRef { dir: parent.as_fd(), name: Path::new(name), path, confined: false };
-    match unlink(entry, AtFlags::empty(), undo) {
+    match unlink(entry, AtFlags::empty(), change) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         // For a directory, Linux returns EISDIR and POSIX specifies EPERM.
         Err(Errno::ISDIR | Errno::PERM) => {}
@@ -118,20 +118,20 @@ fn remove_recursively(
         Err(error) => return Err(fault(error)),
     };
     for member in entry_names(&directory).map_err(fault)? {
-        remove_recursively(&directory, &member, &path.join(&member), undo, stop, depth + 1)?;
+        remove_recursively(&directory, &member, &path.join(&member), change, stop, depth + 1)?;
     }
-    match unlink(entry, AtFlags::REMOVEDIR, undo) {
+    match unlink(entry, AtFlags::REMOVEDIR, change) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(fault(error)),
     }
 }
 
 /// Like `unlinkat`, but keeps the entry in the undo store.
-pub(super) fn unlink(entry: EntryRef<'_>, flags: AtFlags, undo: &UndoChange<'_>) -> Result<(), Errno> {
+pub(super) fn unlink(entry: EntryRef<'_>, flags: AtFlags, change: &Change<'_>) -> Result<(), Errno> {
     if flags.is_empty() && file_type(&entry.stat()?) == FileType::Directory {
         return Err(Errno::ISDIR);
     }
-    undo.replacing(entry.dir, entry.name, entry.path, || unlinkat(entry.dir, entry.name, flags))
+    change.replacing(entry.dir, entry.name, entry.path, || unlinkat(entry.dir, entry.name, flags))
 }
 
 #[cfg(test)]
@@ -144,8 +144,7 @@ mod tests {
         let path = directory.path().join("d");
         std::fs::create_dir_all((0..DEPTH_MAX + 50).fold(path.clone(), |path, _| path.join("d"))).unwrap();
         let at: OwnedFd = std::fs::File::open(directory.path()).unwrap().into();
-        let removed =
-            remove_recursively(&at, OsStr::new("d"), &path, &UndoChange::begin(None), &StopSignal::never(), 0);
+        let removed = remove_recursively(&at, OsStr::new("d"), &path, &Change::unrecorded(), &StopSignal::never(), 0);
         assert!(removed.unwrap_err().to_string().contains("deeper than"));
     }
 }

@@ -14,8 +14,7 @@ use rustix::io::Errno;
 
 use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, StopSignal};
 use mgmt_host::HostServices;
-use mgmt_host::safety::restore_point::PathChange;
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::system::files::fsync::SyncDirectory;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
@@ -47,25 +46,22 @@ pub(super) async fn apply_repair(
     drift: &FileDrift,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    let restore_point = &host.safety.restore_point;
-    let mut untouched = restore_point.is_open().then(|| restore_point.keep_paths(changed_paths(drift))).transpose()?;
-    if drift.security.is_some() && drift.repair == FileRepair::Attributes {
-        restore_point.keep_security(&attributes_path(&drift.desired))?;
-    }
-    let store = host.safety.undo.as_ref();
+    let keep = Keep::by_sensitivity(drift.desired.sensitive);
+    let mut change = host.safety.change(&changed_paths(drift), context.cause, keep)?;
     let mut may_make_room = true;
     loop {
-        let undo = UndoChange::for_repair(store.filter(|_| !drift.desired.sensitive), context.cause);
-        let result = try_repair(host, drift, &undo, context).await;
-        if let Some(paths) = untouched.take_if(|_| result.is_ok()) {
+        let result = try_repair(host, drift, &change, context).await;
+        if result.is_ok() {
             let is_written = matches!(drift.repair, FileRepair::Write { .. });
-            restore_point.note_left(paths, is_written.then(|| (&*drift.desired.path, written_bytes(drift))));
+            change.done(is_written.then(|| (&*drift.desired.path, written_bytes(drift))));
         }
-        undo.finish_in_batch(&host.fsync).await;
+        change.sync(&host.fsync).await;
         let is_full = result.as_ref().is_err_and(|fault| fault.to_string().contains(&Errno::NOSPC.to_string()));
-        let store = store.filter(|_| is_full && std::mem::take(&mut may_make_room));
         // If no room can be made, the full disk is the failure to report.
-        if !matches!(store.map(|store| store.make_room(drift.desired.parent(), written_bytes(drift))), Some(Ok(true))) {
+        if !(is_full
+            && std::mem::take(&mut may_make_room)
+            && change.make_room(drift.desired.parent(), written_bytes(drift)))
+        {
             return result;
         }
     }
@@ -87,6 +83,9 @@ fn written_bytes(drift: &FileDrift) -> u64 {
 fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
     let path = &drift.desired.path;
     let (own, change) = match drift.repair {
+        FileRepair::Attributes if drift.security.is_some() => {
+            (attributes_path(&drift.desired), Some(PathChange::Security))
+        }
         FileRepair::Attributes => (attributes_path(&drift.desired), Some(PathChange::Attributes)),
         FileRepair::Members | FileRepair::Sync => (path.clone(), None),
         FileRepair::Directory { .. } | FileRepair::Write { .. } | FileRepair::Link { .. } | FileRepair::Remove => {
@@ -106,7 +105,7 @@ fn changed_paths(drift: &FileDrift) -> Vec<(PathBuf, PathChange)> {
 async fn try_repair(
     host: &HostServices,
     drift: &FileDrift,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -126,15 +125,15 @@ async fn try_repair(
     }
     match drift.repair {
         FileRepair::Write { remove_first, .. } => {
-            write_file(host, drift, parent_dir, remove_first, undo, context).await
+            write_file(host, drift, parent_dir, remove_first, change, context).await
         }
-        FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, undo, context).await,
+        FileRepair::Link { remove_first } => write_link(host, drift, parent_dir, remove_first, change, context).await,
         FileRepair::Directory { remove_first } => {
-            repair_directory(host, drift, parent_dir, remove_first, undo, context).await
+            repair_directory(host, drift, parent_dir, remove_first, change, context).await
         }
-        FileRepair::Members => repair_members_only(host, drift, parent_dir, undo, context).await,
-        FileRepair::Attributes => repair_attributes(host, drift, parent_dir, undo, context).await,
-        FileRepair::Remove => remove_entry(host, drift, parent_dir, undo, context).await,
+        FileRepair::Members => repair_members_only(host, drift, parent_dir, change, context).await,
+        FileRepair::Attributes => repair_attributes(host, drift, parent_dir, change, context).await,
+        FileRepair::Remove => remove_entry(host, drift, parent_dir, change, context).await,
         FileRepair::Sync => sync_file_system(host, desired, parent_dir).await,
     }
 }
@@ -144,7 +143,7 @@ async fn write_file(
     drift: &FileDrift,
     parent_dir: ParentDir,
     remove_first: bool,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -176,14 +175,14 @@ async fn write_file(
         return Ok(Applied::Unchanged);
     }
     if remove_first {
-        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
+        remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
-    if !temporary.persist(entry, drift.only_creates(), undo)? {
+    if !temporary.persist(entry, drift.only_creates(), change)? {
         return Ok(Applied::Unchanged);
     }
     let (length, file) = (temporary.length, temporary.into_file());
     // On another file system, the old version has to be durable before its replacement is.
-    undo.finish_in_batch(&host.fsync).await;
+    change.sync(&host.fsync).await;
     sync(host, desired, parent_dir, file.filter(|_| !has_good_version)).await?;
     let is_about_contents = |it: &FileDifference| matches!(it, FileDifference::Contents);
     if drift.security.is_some() && replaces.is_some() && !drift.differences.iter().any(is_about_contents) {
@@ -233,7 +232,7 @@ async fn write_link(
     drift: &FileDrift,
     parent_dir: ParentDir,
     remove_first: bool,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -254,9 +253,9 @@ async fn write_link(
         )?;
     }
     if remove_first {
-        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
+        remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
-    if !temporary.persist(entry, drift.only_creates(), undo)? {
+    if !temporary.persist(entry, drift.only_creates(), change)? {
         return Ok(Applied::Unchanged);
     }
     drop(temporary);
@@ -270,15 +269,15 @@ async fn repair_directory(
     drift: &FileDrift,
     parent_dir: ParentDir,
     remove_first: bool,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
     if remove_first {
-        remove_present(host, desired, &parent_dir, undo, &context.stop)?;
+        remove_present(host, desired, &parent_dir, change, &context.stop)?;
     }
     create_directory(parent_dir.entry_or_fault(desired)?, drift)?;
-    let members = repair_members(host, drift, &parent_dir, undo, context)?;
+    let members = repair_members(host, drift, &parent_dir, change, context)?;
     match drift.missing_parents > 0 || members > 0 {
         true => sync_members(host, desired, parent_dir).await?,
         false => {
@@ -294,10 +293,10 @@ async fn repair_members_only(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    let members = repair_members(host, drift, &parent_dir, undo, context)?;
+    let members = repair_members(host, drift, &parent_dir, change, context)?;
     sync_members(host, &drift.desired, parent_dir).await?;
     Ok(Applied::changed(members_change_text("", members)))
 }
@@ -306,7 +305,7 @@ async fn repair_attributes(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let desired = &*drift.desired;
@@ -314,7 +313,7 @@ async fn repair_attributes(
         wanted_bits(desired, drift.ids, stat)
     })?;
     if !drift.steps.is_empty() {
-        let members = repair_members(host, drift, &parent_dir, undo, context)?;
+        let members = repair_members(host, drift, &parent_dir, change, context)?;
         sync_members(host, desired, parent_dir).await?;
         return Ok(Applied::changed(members_change_text("attributes set", members)));
     }
@@ -345,10 +344,10 @@ async fn remove_entry(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: ParentDir,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
-    remove_present(host, &drift.desired, &parent_dir, undo, &context.stop)?;
+    remove_present(host, &drift.desired, &parent_dir, change, &context.stop)?;
     sync(host, &drift.desired, parent_dir, None).await?;
     Ok(Applied::changed("removed"))
 }
@@ -367,27 +366,27 @@ fn remove_present(
     host: &HostServices,
     desired: &FileSpec,
     parent_dir: &ParentDir,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let (path, entry) = (&desired.path, parent_dir.entry_or_fault(desired)?);
     ProtectedPaths::new(&host.protected_paths).check_removable(entry, &ParentDir::resolved_path(desired))?;
     let is_absent = matches!(desired.entry_type, DesiredType::Absent { .. });
-    match remove::unlink(entry, AtFlags::empty(), undo) {
+    match remove::unlink(entry, AtFlags::empty(), change) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         // A directory has taken the place of the entry since the check.
         Err(Errno::ISDIR) if is_absent && desired.options.keep_directories => return Ok(()),
         Err(Errno::ISDIR | Errno::PERM) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    match remove::unlink(entry, AtFlags::REMOVEDIR, undo) {
+    match remove::unlink(entry, AtFlags::REMOVEDIR, change) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::NOTDIR) => return Err(Fault::path("remove", path, Errno::PERM)),
         // Making room for another entry takes only `force`, as in the check.
         Err(Errno::NOTEMPTY | Errno::EXIST) if desired.force && (desired.recurse || !is_absent) => {}
         Err(error) => return Err(Fault::path("remove", path, error)),
     }
-    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, undo, stop)
+    remove::remove(open_parent_dir(desired, parent_dir)?, &desired.name(), path, change, stop)
 }
 
 /// Creates a parent directory. If another program has just created it, it is left as it is.
@@ -415,7 +414,7 @@ fn repair_members(
     host: &HostServices,
     drift: &FileDrift,
     parent_dir: &ParentDir,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     context: &ApplyContext,
 ) -> Result<usize, Fault> {
     if drift.steps.is_empty() {
@@ -428,7 +427,7 @@ fn repair_members(
         parent_dir.entry_or_fault(&drift.desired)?,
         &ProtectedPaths::new(&host.protected_paths),
         keep_good,
-        undo,
+        change,
         &context.stop,
     )?;
     Ok(drift.steps.len())

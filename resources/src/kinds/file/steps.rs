@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fdatasync, fstat, openat
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::Change;
 
 use crate::kinds::file::attributes::{self, file_type};
 use crate::kinds::file::contents::ContentStream;
@@ -37,7 +37,7 @@ pub(super) fn apply_steps(
     entry: EntryRef<'_>,
     protected: &ProtectedPaths,
     keep_good: bool,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let root = &drift.desired.path;
@@ -64,7 +64,7 @@ pub(super) fn apply_steps(
         if removes && protected.relation(&resolved.join(&step.path)) != PathRelation::Unrelated {
             return Err(Fault::path("remove", &path, "mgmt needs it"));
         }
-        apply_step(drift, step, directory, &path, keep_good, undo, stop)?;
+        apply_step(drift, step, directory, &path, keep_good, change, stop)?;
     }
     Ok(())
 }
@@ -75,24 +75,24 @@ fn apply_step(
     directory: &OwnedFd,
     path: &Path,
     keep_good: bool,
-    undo: &UndoChange<'_>,
+    change: &Change<'_>,
     stop: &StopSignal,
 ) -> Result<(), Fault> {
     let Some(name) = step.path.file_name() else { unreachable!("a step names an entry") };
     let entry =
         EntryRef { dir: directory.as_fd(), name: Path::new(name), path, confined: drift.desired.confined_to.is_some() };
-    let remove_old = || if step.remove_first { remove(directory, name, path, undo, stop) } else { Ok(()) };
+    let remove_old = || if step.remove_first { remove(directory, name, path, change, stop) } else { Ok(()) };
     let options = &drift.desired.options;
     let put_in_place = |mut temporary: TempFile<'_>| {
         remove_old()?;
-        temporary.persist(entry, !options.replace, undo).map(drop)
+        temporary.persist(entry, !options.replace, change).map(drop)
     };
     match &step.action {
-        TreeAction::Remove if options.keep_directories => match unlink(entry, AtFlags::empty(), undo) {
+        TreeAction::Remove if options.keep_directories => match unlink(entry, AtFlags::empty(), change) {
             Ok(()) | Err(Errno::NOENT | Errno::ISDIR) => Ok(()),
             Err(error) => Err(Fault::path("remove", path, error)),
         },
-        TreeAction::Remove => remove(directory, name, path, undo, stop),
+        TreeAction::Remove => remove(directory, name, path, change, stop),
         TreeAction::SetAttributes(mode) => attributes::repair(entry, drift.ids, None, |_| *mode).map(drop),
         TreeAction::Directory(mode) => {
             remove_old()?;

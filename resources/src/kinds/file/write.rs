@@ -17,7 +17,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::change::Change;
 use mgmt_host::system::selinux;
 
 use crate::kinds::file::attributes::{self, OwnerIds};
@@ -138,9 +138,9 @@ impl<'a> TempFile<'a> {
         &mut self,
         entry: EntryRef<'_>,
         only_create: bool,
-        undo: &UndoChange<'_>,
+        change: &Change<'_>,
     ) -> Result<bool, Fault> {
-        match undo.replacing(entry.dir, entry.name, entry.path, || self.rename(entry, only_create)) {
+        match change.replacing(entry.dir, entry.name, entry.path, || self.rename(entry, only_create)) {
             Err(Errno::EXIST) if only_create => return Ok(false),
             result => result.map_err(|error| rename_fault(entry.path, error))?,
         }

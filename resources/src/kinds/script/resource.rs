@@ -360,7 +360,9 @@ impl Resource for ScriptResource {
         if self.kind.manifest.undo {
             undo::record(call, &answer, self.changed_paths())?;
         }
-        Box::pin(call.set(&differences.names, context)).await?;
+        let owned = self.paths(&self.kind.manifest.owns);
+        let set = Box::pin(call.set(&differences.names, context));
+        undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await?;
         Ok(Applied::changed(differences.summary()))
     }
 }

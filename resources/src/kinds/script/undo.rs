@@ -3,12 +3,14 @@
 //! The restore point gets a folder with one record for each thing, and a copy of each kind. So the rescue needs no graph.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::redaction::add_secret;
 use mgmt_engine::resource::{ApplyContext, Cause, Fault};
 use mgmt_host::Machine;
+use mgmt_host::safety::change::{Keep, PathChange};
 use mgmt_host::safety::restore_point::{self, RestoreOutcome};
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::paths_in;
@@ -70,6 +72,28 @@ pub(super) fn record(call: ScriptCall<'_>, answer: &Answer, paths: Vec<PathBuf>)
     })
 }
 
+/// Records the files and links among `paths`, and runs `set`. A directory may hold a whole database, and is left out.
+/// Only a kind with `undo` is recorded `for_deploy`: of any other, the files would go back without the rest of the thing.
+pub(super) async fn recording(
+    call: ScriptCall<'_>,
+    mut paths: Vec<PathBuf>,
+    cause: Cause,
+    for_deploy: bool,
+    set: impl Future<Output = Result<(), Fault>>,
+) -> Result<(), Fault> {
+    paths.retain(|path| path.is_symlink() || !path.is_dir());
+    // A script may make secrets of its own, such as a password or a key.
+    let has_secret = call.is_sensitive
+        || call.arguments.iter().any(|argument| argument.value_type == ValueType::Secret)
+        || paths.iter().any(|path| path.symlink_metadata().is_ok_and(|file| file.mode() & 0o004 == 0));
+    let paths: Vec<_> = paths.into_iter().map(|path| (path, PathChange::ByProgram)).collect();
+    let mut change = call.host.safety.change(&paths, cause, Keep { for_undo: !has_secret, for_deploy })?;
+    change.sync(&call.host.fsync).await;
+    let result = set.await;
+    change.done(None);
+    result
+}
+
 impl EarlierAnswer {
     async fn restore(&self, directory: &Path, host: &HostRef) -> Result<(), Fault> {
         let Self { id, rules, arguments, is_sensitive, .. } = self;
@@ -82,7 +106,13 @@ impl EarlierAnswer {
         let call = ScriptCall { folder: &folder, rules: *rules, arguments, id, is_sensitive: *is_sensitive, host };
         let result = match call.get_when_ready().await {
             Ok((_, differences)) if differences.is_empty() => Ok(()),
-            Ok((_, differences)) => call.set(&differences.names, &ApplyContext::for_cause(Cause::Reload)).await,
+            Ok((_, differences)) => {
+                // Otherwise, what the script writes now would be kept as the work of another program.
+                let recorded =
+                    self.paths.iter().filter(|path| host.safety.restore_point.has_path(path)).cloned().collect();
+                let context = ApplyContext::for_cause(Cause::Reload);
+                recording(call, recorded, context.cause, true, Box::pin(call.set(&differences.names, &context))).await
+            }
             Err(fault) => Err(fault),
         };
         result.map_err(|fault| Fault::new(if *is_sensitive { id.clone() } else { format!("{id}: {fault}") }))
@@ -107,6 +137,8 @@ pub async fn restore(top: &Path, paused: &[PathBuf], is_paused: PauseTest<'_>) -
         None => {}
         Some(Err(error)) => problems.push(Fault::path("read", &directory, error)),
         Some(Ok((records, host))) => {
+            // If it is damaged, restoring its files says so.
+            host.safety.restore_point.open(top).ok();
             for record in records {
                 let has_paused_path = record.paths.iter().any(|path| paused.iter().any(|top| path.starts_with(top)));
                 if has_paused_path || is_paused(&record.id, &record.paths) {
@@ -127,6 +159,7 @@ pub async fn restore(top: &Path, paused: &[PathBuf], is_paused: PauseTest<'_>) -
     }
     let mut outcome = Box::pin(restore_point::restore(top, paused)).await;
     for (record, host) in failed {
+        host.safety.restore_point.close();
         problems.extend(Box::pin(record.restore(&directory, &host)).await.err());
     }
     outcome.problems.append(&mut problems);

@@ -3,8 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
-use mgmt_engine::resource::{Applied, ApplyContext, Fault, Urgency};
-use mgmt_host::safety::restore_point::{EarlierState, PathChange};
+use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, Urgency};
+use mgmt_host::safety::change::{EarlierState, Keep, PathChange};
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
 use mgmt_host::system::tools::Tool;
 use tokio::time::Instant;
@@ -120,10 +120,10 @@ impl Svc {
     async fn mask(&self) -> Result<(), Fault> {
         let unit = self.checked_unit().await?;
         let name = &unit.id;
-        let link = self.files.mask_link(name);
-        let untouched = self.host.safety.restore_point.keep_paths(link.map(|link| (link, PathChange::Entry)))?;
+        let link = self.files.mask_link(name).map(|link| (link, PathChange::Entry));
+        let mut change = self.host.safety.change(link.as_slice(), Cause::Reload, Keep::ALWAYS)?;
         let masked = self.manager().change_links_and_reload(&unit, LinkChange::Mask).await;
-        self.host.safety.restore_point.note_left(untouched, None);
+        change.done(None);
         masked.map_err(|fault| Fault::new(format!("cannot mask {name}: {fault}")))?;
         // The file of a transient unit has priority over the link.
         match self.manager().read_unit(name).await?.file_state.as_str() {
@@ -322,7 +322,7 @@ impl Svc {
         }
         self.run_check(context).await?;
         // The command may restart the unit.
-        self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
+        self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         command.run(&context.stop).await?;
         self.confirm_running("refreshcmd", context).await?;
         Ok(Applied::changed("ran refreshcmd"))
@@ -346,7 +346,7 @@ impl Svc {
             return Err(Fault::new(format!("cancelled before its {action}")));
         }
         if job_type != JobType::Reload {
-            self.host.safety.restore_point.keep(EarlierState::Restarted(self.unit.clone()))?;
+            self.host.safety.change_state(EarlierState::Restarted(self.unit.clone()))?;
         }
         let result = self.manager().run_job(job_type, &self.unit, &context.stop).await?;
         let result = match result {

@@ -57,7 +57,7 @@ its `uid` and `homedir` are not changed. The resource fails, and mgmt tries agai
 The user root is never removed. A user that exists only in a directory service (found with getent) counts as existing.
 It is never changed, and `state: absent` ignores it.",
     watches: "Watches /etc/passwd, /etc/group, and the files with managed passwords and keys. A refresh does nothing.",
-    undo: "`mgmt undo PATH` brings back an earlier authorized_keys file.",
+    undo: "But it restores the authorized_keys file, and `mgmt undo PATH` brings back an earlier version of that.",
     example: "\
 resources:
   group:

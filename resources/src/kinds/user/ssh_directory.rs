@@ -8,7 +8,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use mgmt_engine::resource::ContentChange;
-use mgmt_host::safety::undo::change::UndoChange;
+use mgmt_host::safety::Safeguards;
+use mgmt_host::safety::change::{Change, Keep, PathChange};
 use mgmt_host::system::accounts::database::AccountUser;
 use mgmt_host::system::selinux;
 use rustix::fs::{
@@ -17,7 +18,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Cause, Fault};
 
 use crate::kinds::file::edited::EDIT_ATTEMPTS_MAX;
 use crate::kinds::user::authorized_keys::AuthorizedKeys;
@@ -58,9 +59,16 @@ pub(super) fn difference(user: &AccountUser, keys: &AuthorizedKeys) -> Result<Op
 }
 
 /// Writes the wanted keys, and makes directory and file private to the user.
-pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange<'_>) -> Result<(), Fault> {
+pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, safety: &Safeguards, cause: Cause) -> Result<(), Fault> {
+    // This refuses the links of the user before anything is copied.
+    read(user)?;
+    let directory = user.home.join(DIRECTORY);
+    let paths = [(directory.clone(), PathChange::Attributes), (directory.join(FILE), PathChange::Entry)];
+    // Public keys are kept also for a sensitive resource, whose secret is its password.
+    let mut change = safety.change(&paths, cause, Keep::ALWAYS)?;
     for _ in 0..EDIT_ATTEMPTS_MAX {
-        if try_write(user, keys, undo)? {
+        if try_write(user, keys, &change)? {
+            change.done(None);
             return Ok(());
         }
     }
@@ -68,7 +76,7 @@ pub(super) fn write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange
 }
 
 /// Returns false, and leaves the file alone, if another program has changed it meanwhile.
-fn try_write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange<'_>) -> Result<bool, Fault> {
+fn try_write(user: &AccountUser, keys: &AuthorizedKeys, change: &Change<'_>) -> Result<bool, Fault> {
     let path = user.home.join(DIRECTORY);
     let fault = |error: Errno| Fault::path("write keys into", &path, error);
     let (home, present) = read(user)?;
@@ -99,8 +107,8 @@ fn try_write(user: &AccountUser, keys: &AuthorizedKeys, undo: &UndoChange<'_>) -
         return Ok(false);
     }
     let rename = || renameat(&directory, NEW_FILE, &directory, FILE);
-    undo.replacing(directory.as_fd(), Path::new(FILE), &path.join(FILE), rename).map_err(fault)?;
-    undo.finish();
+    change.replacing(directory.as_fd(), Path::new(FILE), &path.join(FILE), rename).map_err(fault)?;
+    change.sync_blocking();
     fsync(&directory).map_err(fault)?;
     Ok(true)
 }
@@ -179,7 +187,7 @@ mod tests {
     use super::*;
 
     fn write(user: &AccountUser, keys: &AuthorizedKeys) -> Result<(), Fault> {
-        super::write(user, keys, &UndoChange::begin(None))
+        super::write(user, keys, &Safeguards::new(&mgmt_host::Machine::of_process()), Cause::First)
     }
     use crate::kinds::user::authorized_keys::parse_keys;
 
@@ -199,6 +207,25 @@ mod tests {
             groups: Vec::new(),
         };
         (directory, user, parse_keys(&[KEY.to_owned()], false).unwrap())
+    }
+
+    #[tokio::test]
+    async fn going_back_restores_the_keys_or_removes_new_ones() {
+        for earlier in [None, Some("ssh-ed25519 AAAAC3bob\n")] {
+            let (home, user, keys) = home();
+            let (file, point) = (home.path().join(DIRECTORY).join(FILE), home.path().join("before"));
+            if let Some(text) = earlier {
+                fs::create_dir(home.path().join(DIRECTORY)).unwrap();
+                fs::write(&file, text).unwrap();
+            }
+            let safety = Safeguards::in_directory(&mgmt_host::Machine::of_process(), home.path());
+            safety.restore_point.open(&point).unwrap();
+            super::write(&user, &keys, &safety, Cause::First).unwrap();
+            let outcome = mgmt_host::safety::restore_point::restore(&point, &[]).await;
+            assert!(outcome.problems.is_empty() && outcome.kept.is_empty());
+            assert_eq!(fs::read_to_string(&file).ok().as_deref(), earlier);
+            assert_eq!(safety.undo.unwrap().versions().unwrap().len(), earlier.iter().len());
+        }
     }
 
     fn mode(path: &Path) -> u32 {

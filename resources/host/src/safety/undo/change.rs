@@ -72,8 +72,13 @@ impl<'a> UndoChange<'a> {
     }
 
     /// Begins a repair with this cause.
-    pub fn for_repair(store: Option<&'a UndoStore>, cause: Cause) -> Self {
+    pub(in crate::safety) fn for_repair(store: Option<&'a UndoStore>, cause: Cause) -> Self {
         Self { repairs_drift: matches!(cause, Cause::Drift | Cause::Poll), ..Self::begin(store) }
+    }
+
+    /// Begins another attempt at the same repair.
+    pub(in crate::safety) fn again(&self) -> Self {
+        Self { repairs_drift: self.repairs_drift, ..Self::begin(self.store) }
     }
 
     /// A change that is only asked what it would keep.
@@ -122,10 +127,13 @@ impl<'a> UndoChange<'a> {
     }
 
     /// Keeps a file that another program is about to change, perhaps in place.
-    pub fn keep_copy(&self, path: &Path) {
-        match self.store.map(|store| (store, self.keep(store, (CWD, path), path, false))) {
-            Some((store, Ok(Some(version)))) => self.add(store, version),
-            Some((_, Err(error))) => self.report(Err(error)),
+    pub(in crate::safety) fn keep_copy(&self, path: &Path) {
+        let Some(store) = self.store else { return };
+        match if_present(
+            open_parent(path).and_then(|(parent, name)| self.keep(store, (parent.as_fd(), name), path, false)),
+        ) {
+            Ok(Some(Some(version))) => self.add(store, version),
+            Err(error) => self.report(Err(error)),
             _ => {}
         }
     }
@@ -210,7 +218,7 @@ impl<'a> UndoChange<'a> {
     }
 
     /// Like [`UndoChange::finish`], together with the syncs of other repairs.
-    pub async fn finish_in_batch(&self, batcher: &FsyncBatcher) {
+    pub(in crate::safety) async fn finish_in_batch(&self, batcher: &FsyncBatcher) {
         let versions = std::mem::take(&mut *self.unsynced());
         let sync = async |paths: Vec<PathBuf>| {
             if paths.len() > SINGLE_SYNCS_MAX {

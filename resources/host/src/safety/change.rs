@@ -1,0 +1,139 @@
+//! The one way for a repair to record what it changes. It feeds the undo store and the restore point of a deploy.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::path::{Path, PathBuf};
+
+use mgmt_engine::resource::{Cause, Fault};
+
+use super::Safeguards;
+use super::restore_point::UntouchedPaths;
+pub use super::restore_point::{EarlierState, EarlierUnit, PathChange};
+use super::undo::change::UndoChange;
+use crate::system::files::fsync::FsyncBatcher;
+use crate::system::files::paths_in;
+
+/// What the earlier versions are kept for.
+#[derive(Debug, Clone, Copy)]
+pub struct Keep {
+    pub for_undo: bool,
+    pub for_deploy: bool,
+}
+
+impl Keep {
+    pub const ALWAYS: Self = Self::by_sensitivity(false);
+
+    /// Sensitive contents are kept only as long as a deploy may go back.
+    pub const fn by_sensitivity(is_sensitive: bool) -> Self {
+        Self { for_undo: !is_sensitive, for_deploy: true }
+    }
+}
+
+/// The paths that one repair changes. Its versions for undo are complete after [`Change::sync`].
+#[derive(Debug)]
+pub struct Change<'a> {
+    safety: Option<&'a Safeguards>,
+    undo: UndoChange<'a>,
+    untouched: UntouchedPaths,
+}
+
+impl Safeguards {
+    /// Records paths, in the order in which they are about to change. Undo gets a [`PathChange::Entry`] only at
+    /// [`Change::replacing`], where a link to the old file spares the repair the wait for a copy.
+    ///
+    /// # Errors
+    /// A deploy is on trial, and a path cannot be copied. It must not change then.
+    pub fn change(&self, paths: &[(PathBuf, PathChange)], cause: Cause, keep: Keep) -> Result<Change<'_>, Fault> {
+        let untouched = self.restore_point.keep_paths(paths.iter().filter(|_| keep.for_deploy).cloned())?;
+        let store = self.undo.as_ref().filter(|_| keep.for_undo);
+        let undo = UndoChange::for_repair(store, cause);
+        for (path, change) in paths {
+            match change {
+                PathChange::Attributes | PathChange::Entry => {}
+                PathChange::Security => self.restore_point.keep_security(path)?,
+                PathChange::ByProgram => undo.keep_copy(path),
+                PathChange::Tree => {
+                    let members = whole_tree(path, &UndoChange::preview(store)).unwrap_or_default();
+                    members.iter().for_each(|member| undo.keep_copy(member));
+                }
+            }
+        }
+        Ok(Change { safety: Some(self), undo, untouched })
+    }
+
+    /// Records a state that is no file. Only a deploy restores those.
+    pub fn change_state(&self, state: EarlierState) -> Result<(), Fault> {
+        self.restore_point.keep(state)
+    }
+
+    /// Whether a deploy may go back, so that states are recorded, and recording waits for the disk.
+    pub fn is_on_trial(&self) -> bool {
+        self.restore_point.is_open()
+    }
+}
+
+/// All entries of a tree, if undo can keep them all. A part would come back as a mixture of two versions.
+fn whole_tree(top: &Path, room: &UndoChange<'_>) -> io::Result<Vec<PathBuf>> {
+    let (mut unread, mut members) = (vec![top.to_owned()], Vec::new());
+    while let Some(path) = unread.pop() {
+        let entry = path.symlink_metadata()?;
+        if room.refusal(entry.len()).is_some() {
+            return Ok(Vec::new());
+        } else if entry.is_dir() {
+            unread.extend(paths_in(&path)?);
+        }
+        members.push(path);
+    }
+    Ok(members)
+}
+
+impl Change<'_> {
+    /// For temporary files of this program.
+    pub fn unrecorded() -> Self {
+        Self { safety: None, undo: UndoChange::begin(None), untouched: UntouchedPaths::default() }
+    }
+
+    /// Keeps the entry `name` of `directory`, whose full path is `path`, and then calls `replace`.
+    ///
+    /// # Errors
+    /// Those of `replace`.
+    pub fn replacing<E>(
+        &self,
+        directory: BorrowedFd<'_>,
+        name: &Path,
+        path: &Path,
+        replace: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.undo.replacing(directory, name, path, replace)
+    }
+
+    /// Notes that the paths now hold the work of the repair, which going back need not keep. `written` is a file of
+    /// them, and the number of its bytes.
+    pub fn done(&mut self, written: Option<(&Path, u64)>) {
+        if let Some(safety) = self.safety {
+            safety.restore_point.note_left(std::mem::take(&mut self.untouched), written);
+        }
+    }
+
+    /// The same for a new tree, before it moves from `staging` to `path`.
+    pub fn staged(&self, staging: &Path, path: &Path) {
+        self.safety.inspect(|safety| safety.restore_point.note_tree(staging, path));
+    }
+
+    /// Makes the versions that were kept so far durable, together with the syncs of other repairs.
+    pub async fn sync(&self, batcher: &FsyncBatcher) {
+        self.undo.finish_in_batch(batcher).await;
+    }
+
+    /// Like [`Change::sync`], on a thread that may block.
+    pub fn sync_blocking(&self) {
+        self.undo.finish();
+    }
+
+    /// Drops old versions for a repair that has found the disk of `directory` full. Returns whether it can try again.
+    pub fn make_room(&mut self, directory: &Path, bytes: u64) -> bool {
+        self.undo = self.undo.again();
+        let store = self.safety.and_then(|safety| safety.undo.as_ref());
+        store.is_some_and(|store| matches!(store.make_room(directory, bytes), Ok(true)))
+    }
+}

@@ -144,7 +144,7 @@ fn an_interrupted_clone_is_not_in_the_way() {
     host.wait_for("ls /tmp", "packing");
     host.reset();
     assert!(host.sh("ls -A /srv/app").starts_with(".mgmt-clone-"));
-    assert_refused(&host, "ref: v1, timeout: 2", "took longer than 2 s");
+    assert_refused(&host, "ref: v1, timeout: 2", "ran longer than 2 s");
     host.sh("git config --system --unset uploadpack.packObjectsHook");
     assert_changes(&host, "ref: v1", "1");
     host.sh("cd /srv/app; mkdir .mgmt-cloned; mv .git version .mgmt-cloned");

@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes use the real clock")]
 
 mod authoring;
+mod background_processes;
 mod batch_mesh;
 mod bench_processes;
 mod bench_verdicts;

@@ -199,7 +199,7 @@ impl Exec {
                     tracing::debug!(target: "exec", id = &self.settings.id, "{tries_left} of its tries are left");
                     tokio::select! {
                         () = tokio::time::sleep(delay) => {}
-                        () = context.stop.wait_for(Urgency::Cancel) => return Err(fault),
+                        () = context.stop.wait_for(Urgency::Cancel) => return Err(fault.into()),
                     }
                 }
                 result => {
@@ -316,7 +316,8 @@ impl Resource for Exec {
 }
 
 /// Starts the message of a fault with the parameter whose command has failed.
-fn name_command(field: &str, fault: Fault) -> Fault {
+fn name_command(field: &str, error: impl Into<Fault>) -> Fault {
+    let fault: Fault = error.into();
     let message = format!("{field}: {fault}");
     fault.with_message(message)
 }

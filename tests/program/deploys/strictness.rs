@@ -92,3 +92,21 @@ fn the_plan_names_a_change_that_locks_the_operator_out() {
     let warning = ["may lock you out of lb1", "file[keys] removes your key SHA256:", "guarded on lb1"];
     fleet.anna.run("deploy site --plan").shows(0, &warning);
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn checks_and_undo_do_not_wait_for_the_child_of_their_script() {
+    let fleet = LocalFleet::start(&[]);
+    fleet.anna.write("start", crate::background_processes::LEAVES_CHILD);
+    let start = fleet.anna.home.join("start").display().to_string();
+    let deploy = |resources: &str| {
+        let rules = format!("checks: [sh {start} check], undo: [sh {start} undo], soak:");
+        fleet.anna.write("site/graph.yaml", fleet.graph(resources).replace("soak:", &rules));
+        fleet.anna.run("deploy site")
+    };
+    deploy(MOTD).shows(0, &["is done"]);
+    let failed = deploy("  exec: [{name: e, cmd: 'false'}]\n");
+    assert!(!format!("{failed:?}").contains("not restored"), "{failed:?}");
+    failed.shows(5, &["went back to 1"]);
+    crate::site::assert_has(&std::fs::read_to_string(format!("{start}.ran")).unwrap(), &["check", "undo"]);
+}

@@ -5,7 +5,9 @@
 
 mod child;
 mod group;
+mod limits;
 mod scope;
 
-pub use child::{BackgroundProcesses, ChildProcess, OutputStream, STOP_GRACE};
+pub use child::{BackgroundProcesses, ChildProcess, OutputStream, ProcessRole, STOP_GRACE};
+pub use limits::{Interruption, RunError, RunLimits, push_tail};
 pub use scope::SystemdScope;

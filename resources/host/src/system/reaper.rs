@@ -31,7 +31,7 @@ static START_LOCK: RwLock<()> = RwLock::new(());
 /// Registered group leaders. The value distinguishes two processes with the same ID. Never held across anything that
 /// waits.
 static GROUP_LEADERS: Mutex<BTreeMap<RawPid, u64>> = Mutex::new(BTreeMap::new());
-/// The number of process groups that are being stopped after their `Running` was dropped.
+/// The number of process groups that are being stopped after their `ChildProcess` was dropped.
 static STOPPING_GROUPS: LazyLock<latest::Sender<usize>> = LazyLock::new(|| latest::Sender::new(0));
 /// The task that sweeps. Replaced after its runtime has ended.
 static SWEEPER: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
@@ -46,7 +46,7 @@ pub fn become_subreaper() -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until every process group whose `Running` was dropped has been stopped: at most the grace period and a few
+/// Waits until every process group whose `ChildProcess` was dropped has been stopped: at most the grace period and a few
 /// seconds.
 pub async fn wait_for_stopping_groups() {
     let mut stopping = STOPPING_GROUPS.subscribe();
@@ -81,16 +81,19 @@ impl Drop for LeaderRegistration {
     }
 }
 
-/// Starts a child and registers it, with no sweep in between.
-pub fn spawn_registered<T>(spawn: impl FnOnce() -> io::Result<(T, Pid)>) -> io::Result<(T, Pid, LeaderRegistration)> {
+/// Starts a child and registers it, with no sweep in between. `is_recorded` costs a file, see [`running`].
+pub fn spawn_registered<T>(
+    is_recorded: bool,
+    spawn: impl FnOnce() -> io::Result<(T, Pid)>,
+) -> io::Result<(T, Pid, LeaderRegistration)> {
     static GENERATIONS: AtomicU64 = AtomicU64::new(0);
-    ensure_sweeper();
     let _guard = START_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     let (child, pid) = spawn()?;
     let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
     let raw_pid = pid.as_raw_nonzero().get();
     GROUP_LEADERS.lock().unwrap_or_else(PoisonError::into_inner).insert(raw_pid, generation);
-    Ok((child, pid, LeaderRegistration { pid: raw_pid, generation, _record: running::RunningRecord::create(pid) }))
+    let record = is_recorded.then_some(pid).and_then(running::RunningRecord::create);
+    Ok((child, pid, LeaderRegistration { pid: raw_pid, generation, _record: record }))
 }
 
 /// Stops a process group in a task, because the caller's future is already dropped. `work` stops it.

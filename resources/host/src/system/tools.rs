@@ -1,7 +1,7 @@
 //! Runs the host's own programs for a kind: `useradd`, `apt-get`, `mount`. They run without a terminal and with a
 //! small, fixed environment. Their output is bounded and returned with the exit status.
 //!
-//! Commands from graph files run in `exec` instead. This module must not know what any program does.
+//! Checks and hooks run in the same way. This module must not know what any program does.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -14,15 +14,12 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, Command};
-use tokio::time::timeout;
+use tokio::process::Command;
 
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 
-use crate::system::reaper::ensure_sweeper;
+use crate::system::process::{BackgroundProcesses, ChildProcess, ProcessRole, RunError, RunLimits, push_tail};
 
 /// The search path for these programs, and the `PATH` that they get.
 pub const TOOL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -35,23 +32,24 @@ pub const PROXY_VARIABLES: [[&str; 2]; 5] = [
 ];
 /// How much is kept of each output stream by default: the last bytes.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024;
+/// The most output that is parsed: room for the paths of a million files.
+const WHOLE_OUTPUT_BYTES_MAX: usize = 128 << 20;
 /// A fault shows this many of the last output lines, and this much of each.
 const SHOWN_LINES_MAX: usize = 3;
 const SHOWN_CHARS_MAX: usize = 300;
 /// The default time limit.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a cancelled program may take to remove its lock files.
-const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// A command to run: a program with its arguments, environment, input and limits.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Tool {
-    name: Cow<'static, str>,
+    pub(crate) name: Cow<'static, str>,
     arguments: Vec<OsString>,
     environment: Vec<(&'static str, OsString)>,
     input: Vec<u8>,
     time_limit: Option<Duration>,
     output_bytes_max: usize,
+    is_output_whole: bool,
     /// The arguments of a copy of mgmt that starts the program. Empty: it is started directly.
     launcher: Vec<String>,
     stop: StopSignal,
@@ -129,6 +127,7 @@ impl Tool {
             input: Vec::new(),
             time_limit: Some(DEFAULT_TIMEOUT),
             output_bytes_max: OUTPUT_BYTES_MAX,
+            is_output_whole: false,
             launcher: Vec::new(),
             stop: StopSignal::never(),
         }
@@ -138,6 +137,11 @@ impl Tool {
     #[must_use]
     pub fn through_mgmt(self, launcher: Vec<String>) -> Self {
         Self { launcher, ..self }
+    }
+
+    /// Lets another program start it, which gets `options` and then this command.
+    pub(crate) fn through(self, program: &'static str, options: &[&str]) -> Self {
+        Self { name: program.into(), arguments: Vec::new(), ..self }.args(options).arg(&*self.name).args(self.arguments)
     }
 
     /// Lets this signal end the whole process group, unless the program is [uninterrupted](Self::uninterrupted).
@@ -167,6 +171,10 @@ impl Tool {
         self
     }
 
+    pub(crate) fn envs(self, variables: &[(&'static str, &str)]) -> Self {
+        variables.iter().fold(self, |tool, (name, value)| tool.env(name, value))
+    }
+
     /// Passes on the proxy variables of this process, in both spellings: apt reads only the lower-case one. They may
     /// contain a password, so only programs that download get them.
     #[must_use]
@@ -182,7 +190,7 @@ impl Tool {
         self
     }
 
-    /// Sets the time limit. When it expires, the whole process group gets SIGKILL.
+    /// Sets the time limit. When it expires, the whole process group is stopped.
     #[must_use]
     pub fn within(mut self, time: Duration) -> Self {
         self.time_limit = Some(time);
@@ -204,12 +212,41 @@ impl Tool {
         self
     }
 
-    /// Runs the program to its end, whatever its exit status. If the future is dropped, the program is killed, unless
-    /// it is [uninterrupted](Self::uninterrupted).
+    /// Keeps all output, for a caller that parses it. A program that floods fails instead of being misread.
+    #[must_use]
+    pub fn whole_output(self) -> Self {
+        Self { output_bytes_max: WHOLE_OUTPUT_BYTES_MAX, is_output_whole: true, ..self }
+    }
+
+    /// Runs the program to its end, whatever its exit status. If the future is dropped, its process group is stopped,
+    /// unless it is [uninterrupted](Self::uninterrupted).
     ///
     /// # Errors
-    /// The program does not exist, cannot be started, or exceeds its time limit.
+    /// The program does not exist, cannot be started, is cancelled, or exceeds a limit.
     pub async fn run(self) -> Result<ToolOutput, Fault> {
+        Ok(Box::pin(self.attempt()).await?)
+    }
+
+    /// Like [`run`](Self::run), with an error that tells whether the program was started.
+    pub async fn attempt(self) -> Result<ToolOutput, RunError> {
+        let (name, bytes_max) = (&self.name, self.output_bytes_max);
+        let (child, files) = self.start().await.map_err(RunError::NotStarted)?;
+        let output_bytes = self.is_output_whole.then_some(bytes_max);
+        let limits = RunLimits { time: self.time_limit, output_bytes, stop: self.time_limit.and(Some(&self.stop)) };
+        let mut tails = [VecDeque::new(), VecDeque::new()];
+        let mut sink = |stream, bytes: &[u8]| push_tail(&mut tails[stream as usize], bytes, bytes_max);
+        let result = child.finish(&self.input, limits, BackgroundProcesses::Keep, &mut sink).await;
+        let failure = |message| RunError::Failed(Fault::new(message));
+        let status = result.map_err(|why| failure(format!("{name} {why}")))?;
+        for (tail, file) in tails.iter_mut().zip(&files) {
+            *tail = read_end(file, bytes_max).map_err(|error| failure(format!("cannot read from {name}: {error}")))?;
+        }
+        let [stdout, stderr] = tails.map(|mut tail| String::from_utf8_lossy(tail.make_contiguous()).into_owned());
+        Ok(ToolOutput { status, stdout, stderr })
+    }
+
+    /// Also returns the files that take the output, if no pipes do.
+    async fn start(&self) -> Result<(ChildProcess, Vec<File>), Fault> {
         let Some(path) = find_tool(&self.name) else {
             let message = format!("the program '{}' is not installed (looked in {TOOL_PATH})", self.name);
             return Err(Fault::missing(message));
@@ -222,45 +259,14 @@ impl Tool {
         command.args(&self.arguments).env_clear().env("PATH", TOOL_PATH).env("HOME", "/root").env("LANG", "C.UTF-8");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(if self.input.is_empty() { Stdio::null() } else { Stdio::piped() });
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir("/").process_group(0);
-        command.kill_on_drop(self.time_limit.is_some());
-        let (name, bytes_max) = (&*self.name, self.output_bytes_max);
-        let files = if self.time_limit.is_none() {
-            Some(OutputFiles::of(&mut command).map_err(output_fault(name))?)
-        } else {
-            None
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir("/");
+        let cannot_run = |error| Fault::path("run", &path, error);
+        let (role, files) = match self.time_limit {
+            None => (ProcessRole::Uninterruptible, redirect_to_memory(&mut command).map_err(cannot_run)?),
+            Some(_) if self.stop.urgency() < Urgency::Cancel => (ProcessRole::Tool, Vec::new()),
+            Some(_) => return Err(Fault::new(format!("{} cancelled before it started", self.name))),
         };
-        ensure_sweeper();
-        let mut child = command.spawn().map_err(|error| Fault::path("run", &path, error))?;
-        let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let communication = communicate(&mut child, self.input, bytes_max);
-        let result = match self.time_limit {
-            None => match (communication.await, files) {
-                (Ok(output), Some(files)) => files.read_output(output.status, bytes_max),
-                (result, _) => result,
-            },
-            Some(time) => {
-                // The group may have ended by itself just now.
-                let signal = |signal| group.and_then(|group| kill_process_group(group, signal).ok());
-                let mut communication = Box::pin(communication);
-                tokio::select! {
-                    biased;
-                    result = &mut communication => result,
-                    () = self.stop.wait_for(Urgency::Cancel) => {
-                        signal(Signal::TERM);
-                        if timeout(STOP_GRACE, communication).await.is_err() {
-                            signal(Signal::KILL);
-                        }
-                        return Err(Fault::new(format!("{name} was cancelled")));
-                    }
-                    () = tokio::time::sleep(time) => {
-                        signal(Signal::KILL);
-                        return Err(Fault::new(format!("{name} took longer than {} s and was killed", time.as_secs())));
-                    }
-                }
-            }
-        };
-        result.map_err(output_fault(name))
+        Ok((ChildProcess::start(&mut command, role).await.map_err(cannot_run)?, files))
     }
 
     /// Runs the program and requires success.
@@ -273,35 +279,20 @@ impl Tool {
     }
 }
 
-fn output_fault(name: &str) -> impl Fn(std::io::Error) -> Fault {
-    move |error| Fault::new(format!("cannot read the output of {name}: {error}"))
+/// Sends both streams to files in memory. A pipe would break when mgmt ends, and an uninterrupted program with it.
+fn redirect_to_memory(command: &mut Command) -> std::io::Result<Vec<File>> {
+    let memory_file = || memfd_create("output", MemfdFlags::CLOEXEC).map(File::from);
+    let (out, err) = (memory_file()?, memory_file()?);
+    command.stdout(out.try_clone()?).stderr(err.try_clone()?);
+    Ok(vec![out, err])
 }
 
-/// Files in memory that take the output of an uninterrupted program. A pipe would break when mgmt ends, and the program
-/// with it. A background process of the program could also hold a pipe open and keep mgmt waiting.
-struct OutputFiles {
-    out: File,
-    err: File,
-}
-
-impl OutputFiles {
-    fn of(command: &mut Command) -> std::io::Result<Self> {
-        let memory_file = || Ok::<_, std::io::Error>(File::from(memfd_create("output", MemfdFlags::CLOEXEC)?));
-        let files = Self { out: memory_file()?, err: memory_file()? };
-        command.stdout(files.out.try_clone()?).stderr(files.err.try_clone()?);
-        Ok(files)
-    }
-
-    fn read_output(self, status: ExitStatus, bytes_max: usize) -> std::io::Result<ToolOutput> {
-        let read_end = |file: File| {
-            let length = file.metadata()?.len();
-            let mut bytes = vec![0; usize::try_from(length).unwrap_or(bytes_max).min(bytes_max)];
-            let start = length - bytes.len() as u64;
-            file.read_exact_at(&mut bytes, start)?;
-            Ok::<_, std::io::Error>(String::from_utf8_lossy(&bytes).into_owned())
-        };
-        Ok(ToolOutput { status, stdout: read_end(self.out)?, stderr: read_end(self.err)? })
-    }
+fn read_end(file: &File, bytes_max: usize) -> std::io::Result<VecDeque<u8>> {
+    let length = file.metadata()?.len();
+    let mut bytes = vec![0; usize::try_from(length).unwrap_or(bytes_max).min(bytes_max)];
+    let start = length - bytes.len() as u64;
+    file.read_exact_at(&mut bytes, start)?;
+    Ok(bytes.into())
 }
 
 /// Formats an exit status: `exit status 9`, `signal 15`.
@@ -309,33 +300,6 @@ pub fn format_status(status: ExitStatus) -> String {
     match status.signal() {
         Some(signal) => format!("signal {signal}"),
         None => format!("exit status {}", status.code().unwrap_or_default()),
-    }
-}
-
-async fn communicate(child: &mut Child, input: Vec<u8>, bytes_max: usize) -> std::io::Result<ToolOutput> {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let write_input = async {
-        if let Some(mut stdin) = stdin {
-            // A program may exit without reading all of its input. Its exit status tells whether that is a failure.
-            stdin.write_all(&input).await.ok();
-        }
-    };
-    let (status, stdout, stderr, ()) =
-        tokio::join!(child.wait(), read_tail(stdout, bytes_max), read_tail(stderr, bytes_max), write_input);
-    Ok(ToolOutput { status: status?, stdout: stdout?, stderr: stderr? })
-}
-
-/// Reads a stream to its end and returns its last bytes.
-async fn read_tail(stream: Option<impl AsyncRead + Unpin>, bytes_max: usize) -> std::io::Result<String> {
-    let Some(mut stream) = stream else { return Ok(String::new()) };
-    let (mut tail, mut buffer) = (VecDeque::new(), vec![0; 16 * 1024]);
-    loop {
-        let count = stream.read(&mut buffer).await?;
-        if count == 0 {
-            return Ok(String::from_utf8_lossy(tail.make_contiguous()).into_owned());
-        }
-        tail.extend(&buffer[..count]);
-        tail.drain(..tail.len().saturating_sub(bytes_max));
     }
 }
 
@@ -350,6 +314,7 @@ mod tests {
             (output.status.code(), output.stdout.as_str(), output.stderr.as_str()),
             (Some(3), "hello", "oops\n")
         );
+        assert_eq!(Tool::new("b").arg("c").through("echo", &["a"]).run().await.unwrap().stdout, "a b c\n");
         let fault = Tool::new("sh").args(["-c", "echo a; echo b >&2; exit 3"]).run_successfully().await.unwrap_err();
         assert_eq!(fault.to_string(), "sh failed with exit status 3: b");
     }
@@ -360,12 +325,56 @@ mod tests {
         assert!(fault.starts_with("the program 'no-such-tool' is not installed"), "{fault}");
         let fault =
             Tool::new("sleep").arg("1000").within(Duration::from_millis(20)).run_successfully().await.unwrap_err();
-        assert_eq!(fault.to_string(), "sleep took longer than 0 s and was killed");
+        assert_eq!(fault.to_string(), "sleep ran longer than 0.02 s");
         let output = Tool::new("sh").args(["-c", "echo a; echo b >&2; sleep 3 & exit 3"]).uninterrupted().run().await;
         let output = output.unwrap();
         assert_eq!((output.status.code(), output.stdout.as_str(), output.stderr.as_str()), (Some(3), "a\n", "b\n"));
         let output =
             Tool::new("sh").args(["-c", "yes | head -c 100000; echo end"]).output_bytes_max(8).run_successfully().await;
         assert_eq!(output.unwrap().stdout, "y\ny\nend\n");
+    }
+
+    fn shell(script: &str) -> Tool {
+        Tool::new("sh").args(["-c", script])
+    }
+
+    #[tokio::test]
+    async fn large_input_and_output_are_whole_while_a_child_holds_the_pipes() {
+        let text = "0123456789\n".repeat(300_000);
+        // The child ends at its first write after the pipe is closed.
+        let child = "exec 3<&0; (while sleep 0.3; do echo >&2 || exit; done) <&3 &";
+        let run = |rest| shell(&format!("{child} {rest}")).input(&*text).whole_output().run_successfully();
+        assert!(run("cat").await.unwrap().stdout == text);
+        assert_eq!(run("echo unread").await.unwrap().stdout, "unread\n");
+    }
+
+    #[tokio::test]
+    async fn the_error_tells_whether_the_program_was_started() {
+        assert!(matches!(Tool::new("no-such-tool").attempt().await, Err(RunError::NotStarted(_))));
+        assert!(matches!(shell("\0").attempt().await, Err(RunError::NotStarted(_))));
+        let flood = Tool::new("yes").whole_output().attempt().await.unwrap_err();
+        assert_eq!(flood, RunError::Failed(Fault::new("yes printed more than 128 MiB")));
+    }
+
+    #[tokio::test]
+    async fn a_dropped_run_stops_the_whole_group_unless_it_is_uninterrupted() {
+        for expected in ["stopped", "finished"] {
+            let directory = tempfile::tempdir().unwrap();
+            let appears = async |name| {
+                while !directory.path().join(name).exists() {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            let child = "trap ': >stopped; exit' TERM; : >runs; while [ -e runs ]; do sleep 0.01; done; : >finished";
+            let tool = shell(&format!("cd \"$0\"; ({child}) & wait")).arg(directory.path());
+            let tool = if expected == "finished" { tool.uninterrupted() } else { tool };
+            tokio::select! {
+                result = tool.run() => panic!("{result:?}"),
+                () = appears("runs") => {}
+            }
+            crate::system::reaper::wait_for_stopping_groups().await;
+            std::fs::remove_file(directory.path().join("runs")).unwrap();
+            tokio::time::timeout(DEFAULT_TIMEOUT, appears(expected)).await.expect(expected);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::tools::{Tool, format_status};
 
 use crate::kind::{ParamInfo, ParamProblem, ParamType, Params, field};
@@ -61,12 +61,8 @@ impl CheckCommand {
             }
             None => word.clone(),
         };
-        let tool = Tool::new(self.0[0].clone()).args(self.0[1..].iter().map(fill_in));
-        let output = tokio::select! {
-            biased;
-            () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("its check was cancelled")),
-            output = Box::pin(tool.run()) => output.map_err(|fault| fault.clone().with_message(format!("check: {fault}")))?,
-        };
+        let tool = Tool::new(self.0[0].clone()).args(self.0[1..].iter().map(fill_in)).stopped_by(stop);
+        let output = tool.run().await.map_err(|fault| fault.clone().with_message(format!("check: {fault}")))?;
         if output.status.success() {
             return Ok(());
         }

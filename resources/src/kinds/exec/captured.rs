@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mgmt_engine::resource::{ApplyContext, Fault, Signal, StopSignal, Urgency};
+use mgmt_engine::resource::{ApplyContext, Fault, Signal};
 use mgmt_host::HostRef;
-use mgmt_host::system::process::{BackgroundProcesses, OutputStream};
+use mgmt_host::system::process::{BackgroundProcesses, OutputStream, RunError, RunLimits};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -76,46 +76,31 @@ impl CapturedCommand {
 
     /// # Errors
     /// It cannot be started, or was stopped: for its time, for its output, or with the repair.
-    pub(crate) async fn run(&self, mode: RunMode<'_>, limit: Duration) -> Result<CapturedOutput, Fault> {
-        let settings = self.settings.check_settings().await?;
-        let (settings, stop, background, bytes_max) = match mode {
-            RunMode::Question { .. } => (settings, StopSignal::never(), BackgroundProcesses::Kill, QUESTION_BYTES_MAX),
+    pub(crate) async fn run(&self, mode: RunMode<'_>, limit: Duration) -> Result<CapturedOutput, RunError> {
+        let mut settings = self.settings.check_settings().await.map_err(RunError::NotStarted)?;
+        let (stop, background, bytes_max) = match mode {
+            RunMode::Question { .. } => (None, BackgroundProcesses::Kill, QUESTION_BYTES_MAX),
             RunMode::Change(context) => {
-                (settings.under_lock_of(context)?, context.stop.clone(), BackgroundProcesses::Keep, CHANGE_BYTES_MAX)
+                settings = settings.under_lock_of(context).map_err(RunError::NotStarted)?;
+                (Some(&context.stop), BackgroundProcesses::Keep, CHANGE_BYTES_MAX)
             }
         };
-        let mut child = match mode {
-            RunMode::Question { is_read_only: true } => settings.start_read_only(&self.line).await?,
-            _ => settings.start(&self.line).await?,
+        let child = match mode {
+            RunMode::Question { is_read_only: true } => settings.start_read_only(&self.line).await,
+            _ => settings.start(&self.line).await,
         };
         let mut output = logged_output(&self.settings.id, self.settings.log_level(OutputLevel::Debug));
-        let (mut answer, mut printed, flood) = (Vec::new(), 0, Notify::new());
-        let flood_message = || format!("printed more than {} MiB, and was stopped", bytes_max >> 20);
-        let mut sink = |stream, bytes: &[u8]| {
-            printed += bytes.len();
-            match (stream, mode) {
-                _ if printed > bytes_max => flood.notify_one(),
-                (OutputStream::Stdout, RunMode::Question { .. }) => answer.extend_from_slice(bytes),
-                _ => output.push(stream, bytes),
-            }
+        let mut answer = Vec::new();
+        let mut sink = |stream, bytes: &[u8]| match (stream, mode) {
+            (OutputStream::Stdout, RunMode::Question { .. }) => answer.extend_from_slice(bytes),
+            _ => output.push(stream, bytes),
         };
-        let result = tokio::select! {
-            biased;
-            () = stop.wait_for(Urgency::Cancel) => Err("was cancelled".to_owned()),
-            () = flood.notified() => Err(flood_message()),
-            () = sleep(limit) => Err(format!("ran longer than {} s, and was stopped", limit.as_secs_f64())),
-            status = child.wait(background, &mut sink) => status.map_err(|error| format!("cannot be awaited: {error}")),
-        };
-        if result.is_err() {
-            child.stop(stop.wait_for(Urgency::Kill), &mut |_, _| {}).await;
-        }
+        let limits = RunLimits { time: Some(limit), output_bytes: Some(bytes_max), stop };
+        let result = child.map_err(RunError::NotStarted)?.finish(&[], limits, background, &mut sink).await;
         output.finish();
         let last_lines = output.last_lines();
-        match result {
-            _ if printed > bytes_max => Err(Fault::new(flood_message())),
-            Ok(status) => Ok(CapturedOutput { code: status.code(), ending: describe_exit(status), answer, last_lines }),
-            Err(why) => Err(Fault::new(format!("{why}{last_lines}"))),
-        }
+        let status = result.map_err(|why| RunError::Failed(Fault::new(format!("{why}{last_lines}"))))?;
+        Ok(CapturedOutput { code: status.code(), ending: describe_exit(status), answer, last_lines })
     }
 
     /// Raises the signal whenever the program prints, until it ends. Returns how it has ended.

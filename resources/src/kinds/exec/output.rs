@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_host::system::process::OutputStream;
+use mgmt_host::system::process::{OutputStream, push_tail};
 
 /// The longest line in the log. A longer line is split.
 const LINE_BYTES_MAX: usize = 4 * 1024;
@@ -73,7 +73,7 @@ impl<L: FnMut(OutputStream, &str)> CommandOutput<L> {
 
     /// Handles what a stream has printed.
     pub(super) fn push(&mut self, stream: OutputStream, bytes: &[u8]) {
-        push_tail(&mut self.streams[stream as usize].tail, bytes);
+        push_tail(&mut self.streams[stream as usize].tail, bytes, TAIL_BYTES_MAX);
         let mut rest = bytes;
         while !rest.is_empty() {
             if self.lines_left == 0 || self.bytes_left == 0 {
@@ -139,13 +139,6 @@ impl<L: FnMut(OutputStream, &str)> CommandOutput<L> {
 /// Counts newlines. The compiler vectorises this loop, so a gigabyte takes a fraction of a second.
 fn count_newlines(bytes: &[u8]) -> u64 {
     bytes.chunks(255).map(|chunk| u64::from(chunk.iter().map(|byte| u8::from(*byte == b'\n')).sum::<u8>())).sum()
-}
-
-fn push_tail(tail: &mut VecDeque<u8>, bytes: &[u8]) {
-    let bytes = &bytes[bytes.len().saturating_sub(TAIL_BYTES_MAX)..];
-    let excess = (tail.len() + bytes.len()).saturating_sub(TAIL_BYTES_MAX);
-    tail.drain(..excess);
-    tail.extend(bytes);
 }
 
 fn last_lines(tail: &mut VecDeque<u8>) -> Vec<String> {
@@ -251,7 +244,7 @@ mod tests {
     fn the_tail_is_bounded() {
         let mut tail = VecDeque::new();
         for piece in [TAIL_BYTES_MAX - 1, 3, 5 * TAIL_BYTES_MAX, 7] {
-            push_tail(&mut tail, &vec![b'x'; piece]);
+            push_tail(&mut tail, &vec![b'x'; piece], TAIL_BYTES_MAX);
             assert!(tail.len() <= TAIL_BYTES_MAX);
         }
     }

@@ -1,13 +1,11 @@
 //! Runs one command of a resource to its end, and returns the result.
 
-use std::pin::pin;
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
-use mgmt_host::system::process::BackgroundProcesses;
+use mgmt_host::system::process::{BackgroundProcesses, RunError, RunLimits};
 
 use crate::kinds::exec::command::CommandLine;
 use crate::kinds::exec::output::{OutputLevel, logged_output};
@@ -52,7 +50,7 @@ pub(super) async fn run_guard(
 ) -> Result<bool, Fault> {
     let _permit = acquire_permit().await;
     let mut output = logged_output(&settings.id, settings.log_level(OutputLevel::Debug));
-    let mut child = checked_settings.start(command).await.map_err(|fault| {
+    let child = checked_settings.start(command).await.map_err(|fault| {
         let message = format!("{name}: {fault}");
         fault.with_message(message)
     })?;
@@ -62,13 +60,10 @@ pub(super) async fn run_guard(
         unprinted = unprinted.and_then(|rest| rest.strip_prefix(bytes));
         output.push(stream, bytes);
     };
-    let limit = rules.timeout.unwrap_or(Duration::MAX);
-    let Ok(result) = tokio::time::timeout(limit, child.wait(BackgroundProcesses::Keep, &mut sink)).await else {
-        child.stop(std::future::pending(), &mut sink).await;
-        return Err(Fault::new(format!("{name}: ran longer than {} s", limit.as_secs_f64())));
-    };
+    let limits = RunLimits { time: rules.timeout, ..RunLimits::default() };
+    let result = child.finish(&[], limits, BackgroundProcesses::Keep, &mut sink).await;
     output.finish();
-    let status = exit_status(result)?;
+    let status = result.map_err(|why| Fault::new(format!("{name}: {why}")))?;
     if let Some(code @ (126 | 127)) = status.code() {
         let why = "which a shell gives for a program that it cannot find or start";
         if rules.is_strict && code == COMMAND_NOT_FOUND {
@@ -94,33 +89,17 @@ pub(super) async fn run_command(
     returns: &[u8],
     limit: Option<Duration>,
     stop: &StopSignal,
-) -> Result<u8, Fault> {
+) -> Result<u8, RunError> {
     let _permit = tokio::select! {
         biased;
-        () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started")),
+        () = stop.wait_for(Urgency::Cancel) => return Err(RunError::NotStarted(Fault::new("cancelled before it started"))),
         permit = acquire_permit() => permit,
     };
     let mut output = logged_output(&settings.id, settings.log_level(OutputLevel::Info));
-    let mut child = checked_settings.start_isolated(command, stop).await?;
+    let child = checked_settings.start_isolated(command, stop).await.map_err(RunError::NotStarted)?;
     let mut sink = |stream, bytes: &[u8]| output.push(stream, bytes);
-    let timed_out = async {
-        match limit {
-            Some(limit) => tokio::time::sleep(limit).await,
-            None => std::future::pending().await,
-        }
-    };
-    let result = {
-        let mut exit = pin!(child.wait(BackgroundProcesses::Keep, &mut sink));
-        tokio::select! {
-            biased;
-            () = stop.wait_for(Urgency::Cancel) => Err("cancelled".to_owned()),
-            status = &mut exit => Ok(exit_status(status)?),
-            () = timed_out => Err(format!("ran longer than {} s", limit.unwrap_or_default().as_secs_f64())),
-        }
-    };
-    if result.is_err() {
-        child.stop(stop.wait_for(Urgency::Kill), &mut sink).await;
-    }
+    let limits = RunLimits { time: limit, output_bytes: None, stop: Some(stop) };
+    let result = child.finish(&[], limits, BackgroundProcesses::Keep, &mut sink).await;
     output.finish();
     match result {
         Ok(status) => {
@@ -133,19 +112,15 @@ pub(super) async fn run_command(
             let program = checked_settings.locate(command).ok();
             let scripts = [program.as_deref(), command.script.as_deref()];
             let line_ends = scripts.into_iter().flatten().find_map(|script| Some((script, explain_line_ends(script)?)));
-            Err(match line_ends {
+            Err(RunError::Failed(match line_ends {
                 // The copy of mgmt that changes to another user reports it, too.
                 Some((script, reason)) if !message.contains(&reason) => {
                     Fault::new(format!("{message}; {}: {reason}", script.display()))
                 }
                 None if status.code() == Some(COMMAND_NOT_FOUND) => Fault::missing(message),
                 _ => Fault::new(message),
-            })
+            }))
         }
-        Err(why) => Err(Fault::new(format!("{why}{}", settings.shown_lines(&mut output)))),
+        Err(why) => Err(RunError::Failed(Fault::new(format!("{why}{}", settings.shown_lines(&mut output))))),
     }
-}
-
-fn exit_status(status: std::io::Result<ExitStatus>) -> Result<ExitStatus, Fault> {
-    status.map_err(|error| Fault::new(format!("cannot wait for a child: {error}")))
 }

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use mgmt_engine::resource::{ApplyContext, Fault, StopSignal};
 use mgmt_host::HostRef;
 use mgmt_host::system::keeper::feed::LeaseFeed;
-use mgmt_host::system::process::{ChildProcess, OutputStream, STOP_GRACE, SystemdScope};
+use mgmt_host::system::process::{ChildProcess, OutputStream, ProcessRole, STOP_GRACE, SystemdScope};
 
 use crate::kinds::exec::command::{CommandLine, find_program};
 use crate::kinds::exec::identity::{CommandIdentity, PreExecSetup, ProcessIds};
@@ -204,8 +204,8 @@ impl CheckedSettings<'_> {
     }
 
     async fn spawn(&self, command: &mut Command, program: &Path) -> Result<ChildProcess, Fault> {
-        let result = ChildProcess::start(command, self.settings.tuning.grace).await;
-        let result = result.map(|child| child.with_keeper(self.lease_feed.is_some()));
+        let role = ProcessRole::Command { grace: self.settings.tuning.grace, is_keeper: self.lease_feed.is_some() };
+        let result = ChildProcess::start(command, role).await;
         result.map_err(|error| Fault::path("run", program, explain_start_error(program, &error)))
     }
 

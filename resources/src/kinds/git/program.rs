@@ -23,8 +23,6 @@ const SETTINGS: [&str; 7] = [
     "fetch.prune=false",
 ];
 const CREDENTIAL_HELPER: &str = r#"!printf 'username=%s\npassword=%s\n' "$MGMT_GIT_USER" "$MGMT_GIT_PASSWORD"; :"#;
-/// Room for the paths of thousands of submodules.
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A failure shows the start of the output, where git names the cause.
 const SHOWN_CHARS_MAX: usize = 500;
 
@@ -60,7 +58,7 @@ impl GitProgram<'_> {
             // Otherwise `git status` writes the index.
             .env("GIT_OPTIONAL_LOCKS", "0")
             .env("GIT_LITERAL_PATHSPECS", "1")
-            .output_bytes_max(OUTPUT_BYTES_MAX)
+            .whole_output()
             .within(self.source.timeout)
             .stopped_by(&self.stop)
     }
@@ -97,12 +95,12 @@ impl GitProgram<'_> {
     }
 
     pub(super) async fn run_tool(&self, verb: &str, tool: Tool) -> Result<String, Fault> {
-        self.require_success(verb, &Box::pin(tool.run()).await?)
+        self.require_success(verb, &tool.run().await?)
     }
 
     /// The output of a command that exits with 1 if it finds nothing.
     pub(super) async fn find(&self, arguments: &[&str]) -> Result<Option<String>, Fault> {
-        let output = Box::pin(self.tool(arguments).run()).await?;
+        let output = self.tool(arguments).run().await?;
         if output.status.code() == Some(1) { Ok(None) } else { self.require_success(arguments[0], &output).map(Some) }
     }
 

@@ -23,8 +23,6 @@ const UNFINISHED: [(&str, &str); 6] = [
     ("REVERT_HEAD", "revert"),
     ("BISECT_LOG", "bisect"),
 ];
-/// Room for the paths of half a million files.
-const LISTING_BYTES_MAX: usize = 64 << 20;
 /// An older lock is probably left from a crash. Git then explains how to remove it.
 const LOCK_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -156,7 +154,7 @@ impl<'a> WorkTree<'a> {
         if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
             return Ok(None);
         }
-        let listing = self.git.tool(&["ls-files", "-vz"]).output_bytes_max(LISTING_BYTES_MAX);
+        let listing = self.git.tool(&["ls-files", "-vz"]);
         let listing = self.git.run_tool("ls-files", listing).await?;
         for entry in listing.split('\0') {
             let Some(("S" | "s" | "h", path)) = entry.split_once(' ') else { continue };

@@ -199,7 +199,7 @@ impl ScriptCall<'_> {
                 ))
             }
             Ok(output) => Fault::new(output.ending + &output.last_lines),
-            Err(fault) => fault,
+            Err(error) => error.into(),
         };
         let message = self.message(verb, &fault).replace(&copy, &self.folder.shown());
         Err(fault.with_message(message))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mgmt_engine::resource::{Fault, StopSignal, Urgency};
+use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::tools::{Tool, format_status};
 
 /// Longer than systemd waits by default for a unit to stop and to start again.
@@ -29,12 +29,7 @@ impl RefreshCommand {
                 tool = tool.env(name, value);
             }
         }
-        let output = tokio::select! {
-            biased;
-            () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("its refreshcmd was cancelled")),
-            output = Box::pin(tool.run()) => output,
-        };
-        let output = output.map_err(|fault| Fault::new(format!("refreshcmd: {fault}")))?;
+        let output = tool.stopped_by(stop).run().await.map_err(|fault| Fault::new(format!("refreshcmd: {fault}")))?;
         if self.sensitive && !output.status.success() {
             return Err(Fault::new(format!("refreshcmd failed with {}", format_status(output.status))));
         }
@@ -52,6 +47,7 @@ mod tests {
             let command = RefreshCommand { text: text.to_owned(), session: false, sensitive };
             command.run(&StopSignal::never()).await.map_err(|fault| fault.to_string())
         };
+        assert_eq!(run("(while sleep 0.3; do echo || exit; done) &", false).await, Ok(()));
         assert_eq!(run("false || true", false).await, Ok(()));
         assert_eq!(run("echo no; exit 3", false).await.unwrap_err(), "refreshcmd failed with exit status 3: no");
         assert_eq!(run("echo no; exit 3", true).await.unwrap_err(), "refreshcmd failed with exit status 3");

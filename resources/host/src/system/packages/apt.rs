@@ -252,7 +252,7 @@ impl AptBackend {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut lock_reported = false;
         loop {
-            let output = run_to_end(Self::command("apt-get", &[]).args(&common_options()).args(arguments))
+            let output = run_to_end(Self::command("apt-get", &[]).args(common_options()).args(arguments))
                 .await
                 .map_err(|fault| TransactionError::general(fault.to_string()))?;
             if output.status.success() {
@@ -283,8 +283,8 @@ impl AptBackend {
         }
     }
 
-    fn command(name: &'static str, arguments: &[&str]) -> command::UninterruptibleCommand {
-        command::UninterruptibleCommand::new(name, OUTPUT_BYTES_MAX).args(arguments).env(&ENVIRONMENT)
+    fn command(name: &'static str, arguments: &[&str]) -> Tool {
+        Tool::new(name).output_bytes_max(OUTPUT_BYTES_MAX).args(arguments).envs(&ENVIRONMENT)
     }
 }
 
@@ -327,8 +327,8 @@ pub(super) async fn simulate_upgrade(
 
 async fn run_simulation(arguments: &[String]) -> Result<String, TransactionError> {
     let tool = Tool::new("apt-get").args(["--simulate"]).args(common_options()).args(arguments);
-    let tool = ENVIRONMENT.iter().fold(tool, |tool, (name, value)| tool.env(name, value));
-    let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
+    let tool = tool.envs(&ENVIRONMENT);
+    let output = tool.within(QUERY_TIMEOUT).whole_output().run().await;
     let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
     if !output.status.success() {
         return Err(output::explain_failure(&output, &format_status(output.status)).1);
@@ -371,7 +371,7 @@ fn transaction_arguments(action: PackageAction, members: &[PackageChange]) -> Ve
 async fn query_cache<N: AsRef<str>>(query: &str, names: impl IntoIterator<Item = N>) -> Result<String, Fault> {
     let names = names.into_iter().map(|name| name.as_ref().to_owned());
     let tool = Tool::new("apt-cache").args([query, "--"]).args(names).env("LC_ALL", "C.UTF-8");
-    Ok(tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run_successfully().await?.stdout)
+    Ok(tool.within(QUERY_TIMEOUT).whole_output().run_successfully().await?.stdout)
 }
 
 /// Whether this machine has package lists.

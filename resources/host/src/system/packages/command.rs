@@ -21,53 +21,19 @@ const LOCK_ERRORS: [&str; 2] = ["locked by another process", "lock was locked by
 const LOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1_800);
 
-/// A program with its arguments and environment.
-#[derive(Debug, Clone)]
-pub(super) struct UninterruptibleCommand {
-    name: &'static str,
-    arguments: Vec<String>,
-    environment: Vec<(&'static str, &'static str)>,
-    output_bytes_max: usize,
-}
-
-impl UninterruptibleCommand {
-    pub(super) fn new(name: &'static str, output_bytes_max: usize) -> Self {
-        Self { name, arguments: Vec::new(), environment: Vec::new(), output_bytes_max }
-    }
-
-    pub(super) fn args<A: AsRef<str>>(mut self, arguments: &[A]) -> Self {
-        self.arguments.extend(arguments.iter().map(|argument| argument.as_ref().to_owned()));
-        self
-    }
-
-    pub(super) fn env(mut self, variables: &[(&'static str, &'static str)]) -> Self {
-        self.environment.extend(variables);
-        self
-    }
-
-    fn tool(&self, in_scope: bool) -> Tool {
-        let tool = if in_scope {
-            Tool::new(SYSTEMD_RUN).args(["--scope", "--quiet", "--collect", "--", self.name])
-        } else {
-            Tool::new(self.name)
-        };
-        let tool = self.environment.iter().fold(tool, |tool, (name, value)| tool.env(name, value));
-        tool.args(&self.arguments).with_proxies().output_bytes_max(self.output_bytes_max).uninterrupted()
-    }
-}
-
 /// Runs the program to its end, and returns its output and status.
-pub(super) async fn run_to_end(command: UninterruptibleCommand) -> Result<ToolOutput, Fault> {
+pub(super) async fn run_to_end(command: Tool) -> Result<ToolOutput, Fault> {
+    let command = command.with_proxies().uninterrupted();
     // Checked first, because the error of systemd-run would hide that the program is missing.
-    if tools::is_installed(command.name) && tools::is_installed(SYSTEMD_RUN) && Machine::of_process().has_systemd() {
-        let output = command.tool(true).run().await?;
+    if tools::is_installed(&command.name) && tools::is_installed(SYSTEMD_RUN) && Machine::of_process().has_systemd() {
+        let output = command.clone().through(SYSTEMD_RUN, &["--scope", "--quiet", "--collect", "--"]).run().await?;
         let refused = !output.status.success() && SCOPE_ERRORS.iter().any(|message| output.stderr.starts_with(message));
         if !refused {
             return Ok(output);
         }
         tracing::warn!("{} runs without its own systemd scope: {}", command.name, output.last_lines());
     }
-    command.tool(false).run().await
+    command.run().await
 }
 
 /// Runs a program again while another process has its lock, and requires success.

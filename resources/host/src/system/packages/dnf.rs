@@ -15,7 +15,7 @@ use mgmt_engine::resource::Fault;
 use crate::system::packages::change::{
     PackageAction, PackageChange, PackageOrigin, StatesByPackage, TransactionPreview, UpgradePreview, UpgradeStep,
 };
-use crate::system::packages::command::{self, UninterruptibleCommand, run_to_end};
+use crate::system::packages::command::run_to_end;
 use crate::system::packages::dpkg::split_architecture;
 use crate::system::packages::error::{self, TransactionError, join_lines};
 use crate::system::packages::file_cache::FileCache;
@@ -138,7 +138,7 @@ impl DnfBackend {
         let paths = DATABASES.map(|name| directory.join(name));
         let read = || async {
             let tool = Tool::new("rpm").args(["-qa", "--qf", RPM_LINE]).env("LC_ALL", "C.UTF-8");
-            let text = tool.within(QUERY_TIMEOUT).output_bytes_max(64 << 20).run_successfully().await?.stdout;
+            let text = tool.within(QUERY_TIMEOUT).whole_output().run_successfully().await?.stdout;
             Ok(InstalledPackages { versions: parse_packages(&text), providers: parse_provides(&text) })
         };
         self.installed.get(&paths, read).await
@@ -279,13 +279,13 @@ impl DnfBackend {
         let mut command = Self::command(&[subcommand]);
         if subcommand == "remove" {
             // Keeps the dependencies of the removed packages.
-            command = command.args(&["--setopt=clean_requirements_on_remove=False"]);
+            command = command.args(["--setopt=clean_requirements_on_remove=False"]);
         }
         if let Some(is_on) = members.first().and_then(|member| member.recommends) {
-            command = command.args(&[format!("--setopt=install_weak_deps={is_on}")]);
+            command = command.args([format!("--setopt=install_weak_deps={is_on}")]);
         }
         // No `--` before the names: dnf 5 refuses it, and no name of a package starts with a dash.
-        let command = command.args(&specs.keys().collect::<Vec<_>>());
+        let command = command.args(specs.keys());
         Self::run_command(command, &specs).await
     }
 
@@ -293,10 +293,7 @@ impl DnfBackend {
         Self::run_command(Self::command(&[]).args(&preview.arguments), &BTreeMap::new()).await
     }
 
-    async fn run_command(
-        command: UninterruptibleCommand,
-        specs: &BTreeMap<String, &str>,
-    ) -> Result<(), TransactionError> {
+    async fn run_command(command: Tool, specs: &BTreeMap<String, &str>) -> Result<(), TransactionError> {
         let (mut may_retry, deadline) = (true, Instant::now() + LOCK_TIMEOUT);
         loop {
             let output =
@@ -317,10 +314,11 @@ impl DnfBackend {
         }
     }
 
-    fn command(arguments: &[&str]) -> UninterruptibleCommand {
-        command::UninterruptibleCommand::new("dnf", OUTPUT_BYTES_MAX)
-            .env(&[("LC_ALL", "C.UTF-8")])
-            .args(&["-y", "--setopt=color=never"])
+    fn command(arguments: &[&str]) -> Tool {
+        Tool::new("dnf")
+            .output_bytes_max(OUTPUT_BYTES_MAX)
+            .envs(&[("LC_ALL", "C.UTF-8")])
+            .args(["-y", "--setopt=color=never"])
             .args(arguments)
     }
 }
@@ -343,7 +341,7 @@ async fn simulate(arguments: Vec<String>, specs: &BTreeMap<String, &str>) -> Res
     let tool = Tool::new("dnf").args(["--assumeno", "--setopt=color=never"]).args(&arguments).args(specs.keys());
     // dnf 5 cuts names that do not fit into its table.
     let tool = tool.env("LC_ALL", "C.UTF-8").env("FORCE_COLUMNS", "1000").with_proxies();
-    let output = tool.within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run().await;
+    let output = tool.within(QUERY_TIMEOUT).whole_output().run().await;
     let output = output.map_err(|fault| TransactionError::general(fault.to_string()))?;
     if !output.status.success() && !output.stdout.contains("Transaction Summary") {
         return Err(explain_failure(&output, &format_status(output.status), specs));
@@ -354,7 +352,7 @@ async fn simulate(arguments: Vec<String>, specs: &BTreeMap<String, &str>) -> Res
 /// Runs `dnf repoquery`.
 async fn repoquery(arguments: &[&str]) -> Result<ToolOutput, Fault> {
     let tool = Tool::new("dnf").args(["-q", "repoquery"]).args(arguments).env("LC_ALL", "C.UTF-8");
-    tool.with_proxies().within(QUERY_TIMEOUT).output_bytes_max(OUTPUT_BYTES_MAX).run_successfully().await
+    tool.with_proxies().within(QUERY_TIMEOUT).whole_output().run_successfully().await
 }
 
 /// The files that determine the available versions. dnf 5 has a directory for each source, with the lists below.

@@ -15,10 +15,10 @@ use mgmt_engine::resource::Fault;
 use crate::machine::Machine;
 use crate::system::files::writers::OtherProcess;
 use crate::system::files::writers::lock_holder;
-use crate::system::packages::command::{self, UninterruptibleCommand};
+use crate::system::packages::command;
 use crate::system::packages::file_cache::FileCache;
 use crate::system::packages::model::CurrentPackageState;
-use crate::system::tools::format_status;
+use crate::system::tools::{Tool, format_status};
 
 /// The limit for the status file: that of a full desktop has 10 MiB.
 const STATUS_BYTES_MAX: u64 = 256 << 20;
@@ -76,8 +76,8 @@ impl Dpkg {
     pub(super) async fn configure_pending(&self) {
         tracing::warn!("dpkg was interrupted earlier; continuing it with: dpkg --configure -a");
         let command =
-            UninterruptibleCommand::new("dpkg", OUTPUT_BYTES_MAX).args(&CONFFILE_OPTIONS).args(&["--configure", "-a"]);
-        match command::run_to_end(command.env(&ENVIRONMENT)).await {
+            Tool::new("dpkg").output_bytes_max(OUTPUT_BYTES_MAX).args(CONFFILE_OPTIONS).args(["--configure", "-a"]);
+        match command::run_to_end(command.envs(&ENVIRONMENT)).await {
             Ok(output) if output.status.success() => {}
             Ok(output) => {
                 let status = format_status(output.status);

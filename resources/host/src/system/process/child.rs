@@ -5,24 +5,30 @@
 
 use std::future::{Future, pending, poll_fn};
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::process::ExitStatus;
 use std::task::Poll;
 use std::time::Duration;
 
+use mgmt_engine::resource::Urgency;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncWriteExt as _, ReadBuf};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::system::keeper::signal_below;
 use crate::system::process::group::ProcessGroup;
+use crate::system::process::limits::{Interruption, RunLimits};
 use crate::system::process::scope::SystemdScope;
 use crate::system::reaper;
 
 /// The time between SIGTERM and SIGKILL.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
+/// How long a tool may take to remove its lock files.
+const TOOL_GRACE: Duration = Duration::from_secs(2);
 /// After a command has ended, its output counts as complete when the pipes are silent for this long. A background
 /// process may keep them open forever.
 const OUTPUT_SILENCE: Duration = Duration::from_millis(100);
@@ -69,6 +75,21 @@ pub enum BackgroundProcesses {
     Kill,
 }
 
+/// What a process is to mgmt, which decides how it is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessRole {
+    /// A command of a graph, or its keeper under a lock. It is recorded on disk, so the start after a crash ends it.
+    Command {
+        grace: Duration,
+        is_keeper: bool,
+    },
+    Tool,
+    /// It has nothing to clean up, and its runtime rests after it, so no task may start there.
+    Lookup,
+    /// It runs on if it is dropped or mgmt ends.
+    Uninterruptible,
+}
+
 /// A running child process.
 #[derive(Debug)]
 pub struct ChildProcess(Option<Inner>);
@@ -81,31 +102,34 @@ struct Inner {
     /// The scope of the command, if it has one. Signals go to the scope, which includes processes that have left the
     /// group.
     scope: Option<SystemdScope>,
-    is_keeper: bool,
-    grace: Duration,
+    role: ProcessRole,
     runtime: Handle,
 }
 
 impl ChildProcess {
-    /// Starts `command` as the leader of a new process group, with piped output.
+    /// Starts `command` as the leader of a new process group.
     ///
     /// A program that was written a moment ago may still be open for writing in another child that has been forked but
     /// has not called exec yet. "Text file busy" therefore passes within milliseconds.
-    pub async fn start(command: &mut Command, grace: Duration) -> io::Result<Self> {
+    pub async fn start(command: &mut Command, role: ProcessRole) -> io::Result<Self> {
         for delay in BUSY_DELAYS_MS {
-            match Self::try_start(command, grace) {
+            match Self::try_start(command, role) {
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
                     sleep(Duration::from_millis(delay)).await;
                 }
                 started => return started,
             }
         }
-        Self::try_start(command, grace)
+        Self::try_start(command, role)
     }
 
-    fn try_start(command: &mut Command, grace: Duration) -> io::Result<Self> {
+    fn try_start(command: &mut Command, role: ProcessRole) -> io::Result<Self> {
         link_chdir();
-        let (mut child, pid, registration) = reaper::spawn_registered(|| {
+        if role != ProcessRole::Lookup {
+            reaper::ensure_sweeper();
+        }
+        let is_recorded = matches!(role, ProcessRole::Command { .. });
+        let (mut child, pid, registration) = reaper::spawn_registered(is_recorded, || {
             let child = command.process_group(0).spawn()?;
             let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             Ok((child, pid.expect("a child has a process ID until it is waited for")))
@@ -116,32 +140,18 @@ impl ChildProcess {
             stdout_first: false,
             buffer: vec![0; READ_BYTES_FIRST],
         };
-        let runtime = Handle::current();
-        Ok(Self(Some(Inner {
-            child,
-            pipes,
-            group: ProcessGroup::new(pid, registration),
-            scope: None,
-            is_keeper: false,
-            grace,
-            runtime,
-        })))
-    }
-
-    /// Says whether the child is the keeper of a command under a lock.
-    pub fn with_keeper(mut self, is_keeper: bool) -> Self {
-        self.0.as_mut().expect("only stop and drop take the value").is_keeper = is_keeper;
-        self
+        let group = ProcessGroup::new(pid, (role != ProcessRole::Uninterruptible).then_some(registration));
+        Ok(Self(Some(Inner { child, pipes, group, scope: None, role, runtime: Handle::current() })))
     }
 
     /// The process ID of the child.
     pub fn pid(&self) -> Pid {
-        self.0.as_ref().expect("only stop and drop take the value").group.pid()
+        self.0.as_ref().expect("only finish and drop take the value").group.pid()
     }
 
     /// Lets a child continue that waits for a byte on its input. The child is in `scope` by now.
     pub async fn resume_in_scope(&mut self, scope: SystemdScope) -> io::Result<()> {
-        let inner = self.0.as_mut().expect("only stop and drop take the value");
+        let inner = self.0.as_mut().expect("only finish and drop take the value");
         inner.scope = Some(scope);
         match inner.child.stdin.take() {
             Some(mut input) => input.write_all(b"\n").await,
@@ -151,22 +161,62 @@ impl ChildProcess {
 
     /// Reads the output until the child has ended. Cancel safe: after a drop it can be called again.
     pub async fn wait(&mut self, background: BackgroundProcesses, sink: OutputSink<'_>) -> io::Result<ExitStatus> {
-        let inner = self.0.as_mut().expect("only stop and drop take the value");
+        let inner = self.0.as_mut().expect("only finish and drop take the value");
         let status = inner.wait_for_leader(sink).await?;
         if background == BackgroundProcesses::Kill {
             inner.signal(Signal::KILL).await;
         }
         inner.release();
+        inner.pipes.read_buffered(sink);
         // After this time, only a background process is still printing.
         timeout(DRAIN_TIME_MAX, inner.pipes.drain(sink)).await.ok();
         Ok(status)
     }
 
-    /// Stops the child and its whole group: SIGTERM, then SIGKILL after the grace period or when `at_once` is ready.
-    pub async fn stop(mut self, at_once: impl Future<Output = ()> + Send, sink: OutputSink<'_>) {
-        if let Some(inner) = self.0.take() {
-            inner.stop(at_once, sink).await;
+    /// Runs the child to its end. It gets `input` if its standard input is a pipe. At a limit, its whole group gets
+    /// SIGTERM, then SIGKILL after the grace period or when the stop signal demands it.
+    pub async fn finish(
+        mut self,
+        input: &[u8],
+        limits: RunLimits<'_>,
+        background: BackgroundProcesses,
+        sink: OutputSink<'_>,
+    ) -> Result<ExitStatus, Interruption> {
+        let inner = self.0.as_mut().expect("only finish and drop take the value");
+        let (bytes_max, mut printed, flood) = (limits.output_bytes.unwrap_or(usize::MAX), 0_usize, Notify::new());
+        let mut sink = |stream, bytes: &[u8]| {
+            printed = printed.saturating_add(bytes.len());
+            if printed > bytes_max { flood.notify_one() } else { sink(stream, bytes) }
+        };
+        let stopped = |urgency| async move {
+            if let Some(stop) = limits.stop { stop.wait_for(urgency).await } else { pending().await }
+        };
+        let stdin = inner.child.stdin.take();
+        let write_input = async {
+            if let Some(mut stdin) = stdin {
+                // A program may exit without reading all of its input. Its exit status tells whether that is a failure.
+                stdin.write_all(input).await.ok();
+            }
+            pending().await
+        };
+        let exit = async {
+            let exit = inner.wait_for_leader(&mut sink);
+            let Some(time) = limits.time else { return Ok(exit.await?) };
+            Ok(timeout(time, exit).await.map_err(|_| Interruption::Time(time))??)
+        };
+        let result = tokio::select! {
+            biased;
+            () = stopped(Urgency::Cancel) => Err(Interruption::Cancelled),
+            () = flood.notified() => Err(Interruption::Output(bytes_max)),
+            never = write_input => never,
+            result = exit => result,
+        };
+        if let Some(inner) = self.0.take_if(|inner| result.is_err() && !inner.group.is_released()) {
+            Box::pin(inner.stop(stopped(Urgency::Kill), &mut sink)).await;
+            return result;
         }
+        self.wait(background, &mut sink).await?;
+        if printed > bytes_max { Err(Interruption::Output(bytes_max)) } else { result }
     }
 }
 
@@ -192,7 +242,11 @@ impl Inner {
 
     async fn stop(mut self, at_once: impl Future<Output = ()> + Send, sink: OutputSink<'_>) {
         self.signal(Signal::TERM).await;
-        let grace = self.grace;
+        let (grace, is_keeper) = match self.role {
+            ProcessRole::Command { grace, is_keeper } => (grace, is_keeper),
+            ProcessRole::Tool | ProcessRole::Uninterruptible => (TOOL_GRACE, false),
+            ProcessRole::Lookup => (Duration::ZERO, false),
+        };
         let ended_in_time = tokio::select! {
             biased;
             () = self.wait_until_gone(None, sink) => true,
@@ -200,7 +254,7 @@ impl Inner {
             () = sleep(grace) => false,
         };
         // A keeper that is late dies with its group, and nothing would end the processes in other groups after that.
-        if !ended_in_time && self.is_keeper && self.child.id().is_some() {
+        if !ended_in_time && is_keeper && self.child.id().is_some() {
             signal_below(self.group.pid(), Signal::KILL, None);
         }
         if !ended_in_time && timeout(KILL_TIMEOUT, self.wait_until_gone(Some(Signal::KILL), sink)).await.is_err() {
@@ -311,6 +365,21 @@ impl Pipes {
             Poll::Pending
         })
         .await;
+    }
+
+    /// Reads what the pipes hold now. No timer can cut this short, however busy the host is.
+    fn read_buffered(&mut self, sink: OutputSink<'_>) {
+        let (out, err) = (self.out.as_ref().map(AsFd::as_fd), self.err.as_ref().map(AsFd::as_fd));
+        for (source, pipe) in [(OutputStream::Stdout, out), (OutputStream::Stderr, err)] {
+            let Some(pipe) = pipe else { continue };
+            let mut left = rustix::io::ioctl_fionread(pipe).unwrap_or(0);
+            while left > 0
+                && let Ok(count @ 1..) = rustix::io::read(pipe, &mut self.buffer[..])
+            {
+                sink(source, &self.buffer[..count]);
+                left = left.saturating_sub(count as u64);
+            }
+        }
     }
 
     async fn drain(&mut self, sink: OutputSink<'_>) {

@@ -1,7 +1,6 @@
 //! A process group that this process has started: signals all of it, and tells whether any process is left.
 //!
-//! As long as a `ProcessGroup` exists, its leader's process ID is registered with the reaper, which then does not wait
-//! for it.
+//! The reaper does not wait for a leader that is registered with it, and kills its group when mgmt exits at once.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid};
@@ -14,12 +13,13 @@ pub(super) struct ProcessGroup {
     pid: Pid,
     /// Set once the remaining processes may live on.
     released: bool,
-    _registration: LeaderRegistration,
+    _registration: Option<LeaderRegistration>,
 }
 
 impl ProcessGroup {
-    pub(super) const fn new(pid: Pid, registration: LeaderRegistration) -> Self {
-        Self { pid, released: false, _registration: registration }
+    /// Without a registration, the group is released from the start.
+    pub(super) const fn new(pid: Pid, registration: Option<LeaderRegistration>) -> Self {
+        Self { pid, released: registration.is_none(), _registration: registration }
     }
 
     /// The process ID of the leader.

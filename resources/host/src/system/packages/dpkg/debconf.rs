@@ -5,7 +5,7 @@ use std::fmt;
 use mgmt_engine::redaction::add_secret;
 use mgmt_engine::resource::Fault;
 
-use crate::system::packages::command::{UninterruptibleCommand, run_to_end, when_unlocked};
+use crate::system::packages::command::{run_to_end, when_unlocked};
 use crate::system::packages::dpkg::{ENVIRONMENT, split_architecture};
 use crate::system::tools::Tool;
 
@@ -73,7 +73,7 @@ pub(in crate::system::packages) async fn store(package: &str, answers: &[Debconf
 
 /// The questions that have another answer. Passwords are left out, because packages erase them after use.
 pub async fn differing(package: &str, answers: &[DebconfAnswer]) -> Result<Vec<String>, Fault> {
-    let tool = Tool::new("debconf-show").arg(split_architecture(package).0).output_bytes_max(OUTPUT_BYTES_MAX);
+    let tool = Tool::new("debconf-show").arg(split_architecture(package).0).whole_output();
     let text = tool.run_successfully().await?.stdout;
     let differs = |answer: &&DebconfAnswer| {
         let mut stored = text.lines().filter_map(|line| line.get(2..)?.split_once(':'));
@@ -87,6 +87,6 @@ pub async fn differing(package: &str, answers: &[DebconfAnswer]) -> Result<Vec<S
 pub(in crate::system::packages) async fn reconfigure(package: &str) -> Result<(), Fault> {
     let name = "dpkg-reconfigure";
     let command =
-        UninterruptibleCommand::new(name, OUTPUT_BYTES_MAX).args(&["-f", "noninteractive", package]).env(&ENVIRONMENT);
+        Tool::new(name).output_bytes_max(OUTPUT_BYTES_MAX).args(["-f", "noninteractive", package]).envs(&ENVIRONMENT);
     when_unlocked(name, || run_to_end(command.clone())).await
 }

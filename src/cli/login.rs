@@ -17,6 +17,7 @@ use mgmt_base::attempts::attempts;
 use mgmt_base::control::mesh::MeshControlReply;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_host::shell::quoted;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::terminal;
@@ -100,10 +101,6 @@ pub(super) struct Login {
     /// Disconnects at the end of standard error.
     messages_end: mpsc::Receiver<()>,
     skipped: String,
-}
-
-pub(super) fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// The command that runs a script as root. The script has to print the marker before anything is sent to it.

@@ -5,6 +5,7 @@
 mod machine;
 pub mod safety;
 mod services;
+pub mod shell;
 pub mod system;
 
 pub use machine::Machine;

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use mgmt_base::diagnostic::Escaped;
+use mgmt_host::shell::quoted_if_needed;
 
 /// Why one of these files, or its directory, must not be used, with the command that corrects it.
 pub fn untrusted_file(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Option<String> {
@@ -18,8 +19,7 @@ pub fn untrusted_file(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Opti
 fn write_access(path: &Path, is_parent: bool) -> Option<String> {
     let (Ok(file), own) = (path.metadata(), rustix::process::geteuid().as_raw()) else { return None };
     let name = Escaped(&path.to_string_lossy()).to_string();
-    let is_plain = name.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
-    let word = if is_plain { name.clone() } else { format!("'{}'", name.replace('\'', r"'\''")) };
+    let word = quoted_if_needed(&name);
     // In a sticky directory, no user can replace the file of another one.
     let is_sticky = is_parent && file.mode() & 0o1000 != 0;
     if ![0, own].contains(&file.uid()) {

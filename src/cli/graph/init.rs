@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_host::shell::{quoted, quoted_if_needed};
 use mgmt_host::system::files::{Durability, replace_file};
 
 use crate::cli::{args, print};
@@ -71,12 +72,8 @@ fn next_steps(directory: &Path, path: &Path) -> String {
 /// A path, quoted for a shell.
 fn shell_quoted(path: &Path) -> String {
     let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@%:,=".contains(c);
     // A leading dash would be read as an option.
-    match text.strip_prefix('-') {
-        None if text.chars().all(is_plain) => text,
-        _ => format!("'{}{}'", if text.starts_with('-') { "./" } else { "" }, text.replace('\'', r"'\''")),
-    }
+    if text.starts_with('-') { quoted(&format!("./{text}")) } else { quoted_if_needed(&text) }
 }
 
 #[cfg(test)]

@@ -13,12 +13,13 @@ use mgmt_base::control::status::AgentStatus;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
+use mgmt_host::shell::quoted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cli::args::HostDirArgs;
-use crate::cli::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword, quoted, through_sudo};
+use crate::cli::login::{Greeting, Login, MARKER, Sharing, SshTarget, SudoPassword, through_sudo};
 
 use super::memory::KnownMesh;
 

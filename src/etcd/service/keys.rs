@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_host::shell::quoted;
 use mgmt_store::command::range_txn::{PutLease, RangeOp, RangePut, RangeRead, RangeTxn};
 use mgmt_store::model::outcome::Denied;
 use mgmt_store::model::range::{KeyRange, TxnAnswer};
@@ -116,8 +117,8 @@ impl<P: Proposer> Service<P> {
         let all = written
             .map(|(_, range)| range)
             .reduce(|a, b| KeyRange { start: a.start.min(b.start), end: a.end.zip(b.end).map(|(a, b)| a.max(b)) });
-        let prefix = all.as_ref().map(enclosing_prefix).unwrap_or_default().replace('\'', r"'\''");
-        let command = format!("mgmt cluster allow {} '{prefix}'", self.member.host);
+        let prefix = all.as_ref().map(enclosing_prefix).unwrap_or_default();
+        let command = format!("mgmt cluster allow {} {}", self.member.host, quoted(&prefix));
         Status::PERMISSION_DENIED
             .because(format_args!("this host may not write there; on an admin host, run: {command}"))
     }

@@ -34,7 +34,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
     (
         "resources/host/src",
         &[
-            (&["machine"], ImportAbove),
+            (&["machine", "shell"], ImportAbove),
             (&["system"], ImportAbove),
             (&["safety"], ImportAbove),
             (&["services"], ImportAbove),

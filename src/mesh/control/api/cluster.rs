@@ -8,6 +8,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_name::normalize_hostname;
 use mgmt_base::plural::counted;
 use mgmt_base::time::unix_ms;
+use mgmt_host::shell::quoted_if_needed;
 use mgmt_store::{CommandBody, HostName, Key, Keyspace, PeerRole, StoreHandle};
 
 use crate::admin::backup;
@@ -85,7 +86,7 @@ fn remains_of(keyspace: &Keyspace, host: &HostName) -> Vec<String> {
     for (_, prefix) in keyspace.rules().filter(|(hosts, _)| *hosts == host.as_str()) {
         remains.push(format!(
             "still in force: a rule; withdraw with `mgmt cluster disallow {host} {}`",
-            errors::shell_quoted(prefix)
+            quoted_if_needed(prefix)
         ));
     }
     for (id, token) in keyspace.tokens() {
@@ -145,16 +146,4 @@ pub(super) async fn save(node: Arc<Node>, file: PathBuf) -> Result<BackupSummary
 pub(super) fn rules(store: &StoreHandle) -> RuleList {
     let rule = |(hosts, prefix): (&str, &str)| WriteRule { hosts: hosts.to_owned(), prefix: prefix.to_owned() };
     RuleList { rules: store.read(|keyspace| keyspace.rules().map(rule).collect()) }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::control::api::errors::shell_quoted;
-
-    #[test]
-    fn words_are_quoted_for_a_shell() {
-        assert_eq!(shell_quoted("app/x"), "app/x");
-        assert_eq!(shell_quoted("it's"), r"'it'\''s'");
-        assert_eq!(shell_quoted(""), "''");
-    }
 }

@@ -3,21 +3,12 @@
 use std::time::Duration;
 
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_host::shell::quoted_if_needed;
 use mgmt_store::model::outcome::{CommandError, Denied};
 use mgmt_store::{PeerRole, StoreCallError};
 
 /// Time limit for an admin command.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Quotes a word for a shell if needed.
-pub(super) fn shell_quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_' | ':' | '@' | '=');
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
 
 /// The caller, for the message.
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +50,7 @@ pub fn store_failure(error: StoreCallError, caller: RequestCaller<'_>) -> Failur
 fn denial_message(denied: Denied, host: &str, role: PeerRole, key: Option<&str>) -> String {
     let remedy = match (denied, key) {
         (Denied::Prefix, Some(key)) => {
-            format!("ask an admin to run `mgmt cluster allow {host} {}`", shell_quoted(key))
+            format!("ask an admin to run `mgmt cluster allow {host} {}`", quoted_if_needed(key))
         }
         (Denied::Role | Denied::Prefix, _) => "run the command on a host with the role admin (`mgmt members`; if all are lost: `mgmt cluster grant-admin`)".to_owned(),
         (Denied::Owner, _) => "run the command on that host, or on a host with the role admin".to_owned(),

@@ -10,13 +10,14 @@ use mgmt_base::control::keys::{ListedClaim, ListedLock, LockBroken, LockLine, Lo
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
+use mgmt_host::shell::quoted_if_needed;
 use mgmt_store::client::{LeaseState, LockError, ReadConsistency};
 use mgmt_store::model::key::InvalidKey;
 use mgmt_store::model::outcome::{Clash, Missing};
 use mgmt_store::model::record::{LockClaim, LockRecord};
 use mgmt_store::{CommandError, Key, Keyspace, Space, StoreCallError};
 
-use crate::control::api::errors::{self, ADMIN_TIMEOUT, shell_quoted};
+use crate::control::api::errors::{self, ADMIN_TIMEOUT};
 use crate::control::api::keys::request_caller;
 use crate::control::api::members::state_age_ms;
 use crate::control::lease::lease_deadlines;
@@ -130,7 +131,7 @@ pub(super) fn list(mesh: &Mesh) -> LockList {
 async fn end_turns(node: &Node, turns: &[RebootTurn], force: bool) -> Result<(), Failure> {
     for RebootTurn { key, name, host, .. } in turns {
         if !force {
-            let remedy = format!("mgmt locks --break {} --holder {host} --force", shell_quoted(name));
+            let remedy = format!("mgmt locks --break {} --holder {host} --force", quoted_if_needed(name));
             let message =
                 format!("{host} is not ready after its reboot. To let the next host reboot anyway: `{remedy}`");
             return Err(Failure::new(Exit::TryAgain, message));
@@ -184,7 +185,7 @@ pub(super) async fn break_lock(
         }
     };
     if tokio::time::timeout(BREAK_TIMEOUT, released).await.is_err() {
-        let (silent, name) = (hosts(&node.store.read(remaining)).join(", "), shell_quoted(name));
+        let (silent, name) = (hosts(&node.store.read(remaining)).join(", "), quoted_if_needed(name));
         let remedy = format!("If its command cannot be running, use `mgmt locks --break {name} --force`");
         let message = format!("{silent} has not released the lock; it is free when its lease ends. {remedy}");
         return Err(Failure::new(Exit::TryAgain, message));

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_host::shell::quoted;
 use mgmt_resources::kind::{ParamType, ParamValue, Params};
 
 use crate::assemble::convert::{self, ValueError};
@@ -143,7 +144,7 @@ impl Reader {
         let schedule = self.result.schedule_or_default(find("time"));
         self.set_text("schedule", schedule);
         let unit = self.text(find("unit")).map_or_else(|| Cow::Owned(format!("{name}.service")), Cow::Borrowed);
-        self.set_text("cmd", format!("systemctl start -- '{}'", unit.replace('\'', r"'\''")));
+        self.set_text("cmd", format!("systemctl start -- {}", quoted(&unit)));
         for (key, field) in [("accuracysec", "accuracy"), ("randomizeddelaysec", "delay")] {
             let Some(pair) = find(key) else { continue };
             let Some(text) = self.text(Some(pair)).filter(|text| !text.is_empty()) else { continue };

@@ -12,7 +12,7 @@ pub(super) const FILTERS: &[(&str, Filter)] = &[
     ("join", join),
     ("string", |_, value, _| text(value).map(Value::from)),
     ("safe", |state, value, _| spelled(state, value)),
-    ("quote", |_, value, _| Ok(format!("'{}'", text(value)?.replace('\'', r"'\''")).into())),
+    ("quote", |_, value, _| Ok(mgmt_host::shell::quoted(&text(value)?).into())),
     ("replace", |state, value, args| on_texts(state, "replace", value, args)),
     ("lower", |state, value, args| on_texts(state, "lower", value, args)),
     ("upper", |state, value, args| on_texts(state, "upper", value, args)),

@@ -124,9 +124,3 @@ impl<'c> ParameterReader<'c> {
         unread.filter(|_| !is_known("*")).map_or(Ok(()), |(name, _)| Err(format!("no kind of mgmt has `{name}`")))
     }
 }
-
-/// A word for a shell.
-pub(super) fn quote(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+:,@".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}

@@ -5,8 +5,10 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
+use mgmt_host::shell::quoted_if_needed;
+
 use crate::puppet::catalog::item::{CatalogItem, POLL_SECONDS};
-use crate::puppet::catalog::parameters::{ParameterReader, Unsupported, quote};
+use crate::puppet::catalog::parameters::{ParameterReader, Unsupported};
 use crate::puppet::equivalence::{Refusals, demand, entry_type, prefer};
 
 const SHELL: &str = "/bin/sh";
@@ -110,7 +112,7 @@ fn command_line(name: &str, value: &Value, has_shell: bool) -> Result<ShellLine,
             ((*line).to_owned(), program.unwrap_or_default(), !line.contains(|c| SHELL_CHARACTERS.contains(c)))
         }
         Some(words @ [program, ..]) if !has_shell => {
-            (words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "), *program, true)
+            (words.iter().map(|word| quoted_if_needed(word)).collect::<Vec<_>>().join(" "), *program, true)
         }
         _ => return Err(format!("`{name}` is no plain text")),
     };
@@ -143,7 +145,7 @@ fn set_guards(
     let (all_of, mut none_of) = (commands("onlyif")?, commands("unless")?);
     let created = reader.texts("creates")?;
     item.set("creates", created.first().cloned());
-    let exists = |path: &String| ShellLine { text: format!("test -e {}", quote(path)), program: None };
+    let exists = |path: &String| ShellLine { text: format!("test -e {}", quoted_if_needed(path)), program: None };
     none_of.splice(..0, created.iter().skip(1).map(exists));
     // A guard whose program is missing ends the list.
     let or_else = " || case $? in 127) exit 127 ;; *) false ;; esac || ";

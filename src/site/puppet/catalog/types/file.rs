@@ -4,9 +4,11 @@ use std::fs::FileType;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use mgmt_host::shell::quoted_if_needed;
+
 use crate::puppet::catalog::index::clean_path;
 use crate::puppet::catalog::item::CatalogItem;
-use crate::puppet::catalog::parameters::{ParameterReader, Unsupported, quote};
+use crate::puppet::catalog::parameters::{ParameterReader, Unsupported};
 use crate::puppet::catalog::sources::ModuleFiles;
 use crate::puppet::equivalence::{Equivalence, demand, entry_type, prefer};
 use crate::puppet::values::encode_contents;
@@ -295,7 +297,7 @@ fn check_command(command: &str, token: &str) -> Result<String, Unsupported> {
         command.starts_with('/') && command.chars().all(|c| c.is_ascii_alphanumeric() || " /._-+:,=%".contains(c));
     Ok(match (parts.len() > 1, is_plain) {
         (true, true) => command,
-        (true, false) => format!("/bin/sh -c {}", quote(&command)),
-        (false, _) => format!("/bin/sh -c {} %", quote(&command)),
+        (true, false) => format!("/bin/sh -c {}", quoted_if_needed(&command)),
+        (false, _) => format!("/bin/sh -c {} %", quoted_if_needed(&command)),
     })
 }

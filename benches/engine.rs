@@ -57,9 +57,7 @@ fn graph(count: usize, version: impl Fn(usize) -> u32, edges: &[(usize, usize)])
     let mut graph = Graph::new("bench");
     for n in 0..count {
         let resource = Arc::new(Noop(version(n)));
-        graph
-            .add(Vertex { id: Id::new("noop", &format!("n{n}")), resource, meta: Meta::default() })
-            .expect("new names");
+        graph.add(Vertex::new(Id::new("noop", &format!("n{n}")), resource, Meta::default())).expect("new names");
     }
     for (from, to) in edges {
         graph.connect(*from, *to, false);

@@ -16,6 +16,8 @@ use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef as _;
 
 use crate::dyn_resource::AnyResource;
+use crate::failed_repairs::DeclarationDigest;
+use crate::gate::{GatedResource, Gates};
 
 use id::Id;
 use meta::Meta;
@@ -29,17 +31,31 @@ pub struct Vertex {
     pub resource: AnyResource,
     /// How the engine treats it.
     pub meta: Meta,
+    pub gates: Gates,
+    pub declaration: DeclarationDigest,
 }
 
 impl Vertex {
+    /// A vertex without gates.
+    pub fn new(id: Id, resource: AnyResource, meta: Meta) -> Self {
+        Self { id, resource, meta, gates: Gates::default(), declaration: DeclarationDigest::default() }
+    }
+
+    pub fn gated(&self) -> GatedResource {
+        GatedResource { id: self.id.clone(), resource: self.resource.clone(), gates: self.gates.clone() }
+    }
+
     /// Whether both are equal in everything that matters to a running engine. Such a vertex continues with a new graph.
     pub fn equals(&self, other: &Self) -> bool {
-        self.id == other.id && self.meta == other.meta && self.resource.equals(&*other.resource)
+        self.id == other.id
+            && self.meta == other.meta
+            && self.resource.equals(&*other.resource)
+            && self.gates.declared().eq(other.gates.declared())
     }
 
     /// Whether a refresh reaches its own notify edges, although it changes nothing.
     pub fn passes_refresh(&self) -> bool {
-        self.meta.pass_refresh || self.resource.passes_refresh()
+        self.meta.pass_refresh || self.resource.traits().passes_refresh
     }
 }
 
@@ -125,6 +141,10 @@ impl Graph {
     /// Gives a vertex another desired state, and returns the earlier one.
     pub fn set_resource(&mut self, number: usize, resource: AnyResource) -> AnyResource {
         std::mem::replace(&mut self.vertices[number].resource, resource)
+    }
+
+    pub fn set_gates(&mut self, number: usize, gates: Gates) {
+        self.vertices[number].gates = gates;
     }
 
     /// Makes `from` run before `to`. Repeated edges are merged: the result notifies if any of them does.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::graph::id::Id;
+use crate::reason::Reason;
 use crate::resource::Cause;
 
 /// Something that happened to one vertex.
@@ -146,6 +147,11 @@ pub struct VertexDetails {
     pub id: Id,
     /// Its state.
     pub state: VertexState,
+    /// Why it is not repaired. It stays while the vertex is checked again. `None`: it is right, is at work, or waits
+    /// for its predecessors.
+    pub reason: Option<Reason>,
+    /// Whether this declaration has been found right, or made so, since it entered the graph.
+    pub is_tried: bool,
     /// Since when an action runs; `None` if none does.
     pub running_since: Option<Moment>,
     /// Up to three predecessors that are not clean, if the vertex waits or is blocked.
@@ -154,9 +160,9 @@ pub struct VertexDetails {
     pub waiting_for: Option<String>,
     /// The last failure, while the vertex is failed or will be retried.
     pub fault: Option<String>,
-    /// The difference that a pause keeps from being repaired.
+    /// The difference that a pause keeps from being repaired, or that is left alone with a warning.
     pub deferred_drift: Option<String>,
-    /// Whether a refresh waits for the end of a pause.
+    /// Whether a refresh waits for the end of a pause, a window or a hold.
     pub deferred_refresh: bool,
     /// Number of repairs and refreshes since it entered the graph.
     pub changes: u64,

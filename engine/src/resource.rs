@@ -7,8 +7,10 @@
 //! system calls) may block there and finish in that first poll. Longer work must become `Pending`: await a child, a
 //! timer or `spawn_blocking`. It then continues as a tokio task.
 
+mod fault;
+
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -17,6 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch as latest;
+
+use crate::reason::{Deferral, Reason};
+
+pub use fault::{Fault, FaultEffect, Forecast};
 
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -45,40 +51,9 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
     /// safe point when `context.stop` is raised.
     fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> impl Future<Output = Result<Applied, Fault>> + Send;
 
-    /// What [`refresh`](Self::refresh) would do, for a plan, such as `would be sent again`. `None`: it changes nothing.
-    fn planned_refresh(&self) -> Option<&'static str> {
-        None
-    }
-
-    /// Whether it installs a package. While it does, other resources wait for what they lack instead of failing.
-    fn installs_package(&self) -> bool {
-        false
-    }
-
-    /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
-    /// an installation, when these are incomplete.
-    fn uses_shipped_things(&self) -> bool {
-        false
-    }
-
-    /// Whether only a new graph can end its [`CheckResult::NotReady`]. The engine converges while it waits.
-    fn waits_for_new_graph(&self) -> bool {
-        false
-    }
-
-    /// Whether its repair waits until no other vertex is at work.
-    fn runs_last(&self) -> bool {
-        false
-    }
-
-    /// Whether a refresh reaches its own notify edges, although it changes nothing.
-    fn passes_refresh(&self) -> bool {
-        false
-    }
-
-    /// What a check that no event has asked for would do.
-    fn check_effect(&self) -> CheckEffect {
-        CheckEffect::Compares
+    /// What the engine and the gates have to know about it. The answer never changes.
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::DEFAULT
     }
 
     /// Runs its `check` command, if it has one, on a version of its file that was made by hand.
@@ -92,6 +67,61 @@ pub trait Resource: PartialEq + Debug + Send + Sync + 'static {
         let _unused = context;
         async { Ok(Applied::Unchanged) }
     }
+}
+
+/// The properties of one resource. A resource that wraps another one passes them on as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ResourceTraits {
+    /// What a check that no event has asked for would do.
+    pub check_effect: CheckEffect,
+    /// Whether the check sees all that the repair does, so that "right" is true also after a failed repair.
+    pub check_is_proof: bool,
+    /// Whether the check runs programs, which may cause events for it.
+    pub check_starts_processes: bool,
+    /// What [`Resource::refresh`] would do, for a plan, such as `would be sent again`. `None`: it changes nothing.
+    pub planned_refresh: Option<&'static str>,
+    /// Whether a refresh reaches its own notify edges, although it changes nothing.
+    pub passes_refresh: bool,
+    /// While it installs a package, other resources wait for what they lack instead of failing.
+    pub installs_package: bool,
+    /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
+    /// an installation, when these are incomplete.
+    pub uses_shipped_things: bool,
+    pub disturbed_by: Disturbance,
+    /// Whether its repair waits until no other vertex is at work.
+    pub runs_last: bool,
+    /// Whether it takes the place of a resource that cannot be built. Its answer comes before those of the gates.
+    pub is_stand_in: bool,
+}
+
+impl ResourceTraits {
+    pub const DEFAULT: Self = Self {
+        check_effect: CheckEffect::Compares,
+        check_is_proof: false,
+        check_starts_processes: false,
+        planned_refresh: None,
+        passes_refresh: false,
+        installs_package: false,
+        uses_shipped_things: false,
+        disturbed_by: Disturbance::Nothing,
+        runs_last: false,
+        is_stand_in: false,
+    };
+    /// The defaults, for a check that is proof.
+    pub const PROVABLE: Self = Self { check_is_proof: true, ..Self::DEFAULT };
+}
+
+/// The work of the system that makes a resource look wrong for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disturbance {
+    /// Only the unpacking of its own paths.
+    Nothing,
+    PackageTools,
+    Shutdown,
+    /// Both stop units, and take programs away.
+    Both,
+    /// Both, but only if it was right before.
+    BothAtDrift,
 }
 
 /// What the check of a resource does.
@@ -109,25 +139,56 @@ pub enum CheckEffect {
 
 /// What a check found wrong. Users read its `Display` form.
 pub trait Drift: Display + Debug + Send + 'static {
+    /// The drift that this one wraps. It gives all answers that this one does not give itself.
+    fn inner(&self) -> Option<&dyn Drift> {
+        None
+    }
+
     /// Contents before and after, for a diff; `None` if there are none to show.
     fn content_change(&self) -> Option<ContentChange> {
-        None
+        self.inner()?.content_change()
     }
 
     /// In a plan: why the old version would not be kept. A fixed text, so a sensitive resource shows it too.
     fn undo_refusal(&self) -> Option<&'static str> {
-        None
+        self.inner()?.undo_refusal()
     }
 
     /// How the repair may get in the way of a package, which decides whether it waits for installations.
     fn package_overlap(&self) -> PackageOverlap {
-        PackageOverlap::None
+        self.inner().map_or(PackageOverlap::None, Drift::package_overlap)
     }
 
     /// What the repair would do to paths, so that a plan can judge the resources that come after it.
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        vec![(PathBuf::from("/"), PlannedEffect::Anything)]
+        self.inner().map_or_else(|| vec![(PathBuf::from("/"), PlannedEffect::Anything)], Drift::planned_effects)
     }
+
+    /// The entries that the repair changes; `None`: those that the resource has declared.
+    fn changed_paths(&self) -> Option<Vec<PathBuf>> {
+        self.inner()?.changed_paths()
+    }
+
+    /// The file whose other contents the repair has to keep.
+    fn edited_file(&self) -> Option<&Path> {
+        self.inner()?.edited_file()
+    }
+
+    fn removals(&self) -> Option<&Removals> {
+        self.inner()?.removals()
+    }
+}
+
+/// The files that a repair would remove, although the graph does not name them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Removals {
+    pub items: BTreeSet<String>,
+    /// The number of files that it adds. A file with a new name is no loss.
+    pub added: usize,
+    /// The number of items that could not be brought back.
+    pub unkept: usize,
+    /// Why even a few of them need consent.
+    pub suspicion: Option<String>,
 }
 
 /// Contents before and after a repair.
@@ -302,6 +363,9 @@ pub struct CheckContext {
     pub cause: Cause,
     /// Whether a refresh is pending, because the source of a notify edge has changed.
     pub refresh_pending: bool,
+    /// Whether a failed repair has left work that the check cannot see. A kind whose repair is safe to repeat then
+    /// reports a drift.
+    pub is_unfinished: bool,
     /// What the check is for.
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
@@ -317,6 +381,7 @@ impl CheckContext {
         Self {
             cause,
             refresh_pending: false,
+            is_unfinished: false,
             purpose: Purpose::Converge,
             planned_effects: PlannedEffects::none(),
             event_age: None,
@@ -333,34 +398,47 @@ pub enum CheckResult<D> {
     Drifted(D),
     /// Only in a plan: the result cannot be known, for this reason.
     Unknown(String),
-    /// It cannot be checked or repaired yet. The engine is not converged meanwhile.
-    NotReady(Wait),
+    /// It is not repaired now. A kind answers [`not_ready`](Self::not_ready) or [`left_alone`](Self::left_alone); the
+    /// other reasons come from gates.
+    Deferred(Deferral),
 }
 
-/// What a resource waits for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wait {
-    /// A fragment that follows "waits for".
-    pub what: Cow<'static, str>,
-    /// The time until the next check. `None`: the watch raises the signal when the wait is over.
-    pub retry: Option<Duration>,
+/// How bad a difference is that a kind will not repair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeftAlone {
+    /// Something else is expected to mend it, as a primary does for its replica.
+    Warning,
+    /// A person has to mend it.
+    Error,
 }
 
-impl From<&'static str> for Wait {
-    fn from(what: &'static str) -> Self {
-        Self { what: what.into(), retry: None }
+impl<D> CheckResult<D> {
+    /// The check cannot answer until its watch raises the signal. `what` follows "waits for".
+    pub fn not_ready(what: impl Into<Arc<str>>) -> Self {
+        Self::Deferred(Deferral::new(Reason::NotReady, what))
     }
-}
 
-impl From<String> for Wait {
-    fn from(what: String) -> Self {
-        Self { what: what.into(), retry: None }
+    /// The same, for a wait that no event ends.
+    pub fn not_ready_for(delay: Duration, what: impl Into<Arc<str>>) -> Self {
+        Self::Deferred(Deferral { ask_again: Some(delay), ..Deferral::new(Reason::NotReady, what) })
     }
-}
 
-impl Display for Wait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+    /// It is wrong, and is not repaired. That blocks and notifies no successor.
+    pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>) -> Self {
+        let reason = match severity {
+            LeftAlone::Warning => Reason::LeftAloneWarning,
+            LeftAlone::Error => Reason::LeftAloneError,
+        };
+        Self::Deferred(Deferral::new(reason, text))
+    }
+
+    pub fn map<E>(self, wrap: impl FnOnce(D) -> E) -> CheckResult<E> {
+        match self {
+            Self::Converged => CheckResult::Converged,
+            Self::Drifted(drift) => CheckResult::Drifted(wrap(drift)),
+            Self::Unknown(why) => CheckResult::Unknown(why),
+            Self::Deferred(deferral) => CheckResult::Deferred(deferral),
+        }
     }
 }
 
@@ -376,6 +454,12 @@ pub enum Applied {
         /// Whether the repair also did what a pending refresh would do. The refresh is then done.
         refreshed: bool,
     },
+    /// The rest has to wait, for a reason that no check could know.
+    Deferred {
+        deferral: Deferral,
+        /// The summary of what has changed until then.
+        done: Option<String>,
+    },
 }
 
 impl Applied {
@@ -390,6 +474,8 @@ impl Applied {
 pub struct ApplyContext {
     /// Why the vertex was checked. Only [`Cause::Drift`] means that it was clean before.
     pub cause: Cause,
+    /// See [`CheckContext::is_unfinished`].
+    pub is_unfinished: bool,
     /// Tells the action to end early.
     pub stop: StopSignal,
     /// Fencing token, if the vertex holds cluster semaphores: higher than that of every earlier holder on any host.
@@ -403,7 +489,7 @@ pub struct ApplyContext {
 impl ApplyContext {
     /// A context that is never stopped, for tests and one-off uses.
     pub fn for_cause(cause: Cause) -> Self {
-        Self { cause, stop: StopSignal::never(), fence: None, lease: None, deadline: None }
+        Self { cause, is_unfinished: false, stop: StopSignal::never(), fence: None, lease: None, deadline: None }
     }
 }
 
@@ -518,6 +604,10 @@ pub trait SignalReceiver: Send + Sync {
     fn polled(&self, ticket: VertexTicket) {
         self.raised(&[ticket]);
     }
+    /// A gate has opened. Only a vertex that still waits must be checked.
+    fn reopened(&self, ticket: VertexTicket) {
+        self.raised(&[ticket]);
+    }
     /// Like [`raised`](Self::raised), but may run some checks and repairs on the calling thread, which saves waking
     /// another one. The caller must hold no lock.
     fn raised_by_helper(self: Arc<Self>, tickets: &[VertexTicket]) {
@@ -555,6 +645,15 @@ impl Signal {
         self.receiver.polled(self.ticket);
     }
 
+    /// Reports that a gate has opened.
+    pub fn reopen(&self) {
+        self.receiver.reopened(self.ticket);
+    }
+
+    pub const fn ticket(&self) -> VertexTicket {
+        self.ticket
+    }
+
     /// Reports the tick of a timer.
     pub fn tick(&self) {
         self.receiver.ticked(self.ticket);
@@ -578,93 +677,6 @@ impl Signal {
 impl Debug for Signal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Signal({}.{})", self.ticket.slot, self.ticket.generation)
-    }
-}
-
-/// Why something failed: a lowercase fragment that follows "failed: ", with a remedy if there is one.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct Fault {
-    message: String,
-    missing: bool,
-    held: bool,
-    forecast: Option<Forecast>,
-    directory: Option<Box<Path>>,
-}
-
-/// What a plan expects of a resource that cannot be checked until an earlier change has brought what it lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Forecast {
-    /// It changes something.
-    Change,
-    /// It changes something, unless the thing arrives as wanted.
-    LikelyChange,
-    /// It changes something because of its pending refresh.
-    Refresh,
-}
-
-/// How the standard library ends the message of an error for a path that does not exist.
-const NOT_FOUND_ENDING: &str = "(os error 2)";
-
-impl Fault {
-    /// Creates a fault from its message.
-    pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), missing: false, held: false, forecast: None, directory: None }
-    }
-
-    /// Creates a fault for something that does not exist, and that a package may bring: a file, a directory, a unit, an
-    /// account or a program.
-    pub fn missing(message: impl Into<String>) -> Self {
-        Self { missing: true, ..Self::new(message) }
-    }
-
-    /// Creates a fault for a path that cannot be created because its directory does not exist.
-    pub fn missing_directory(path: &Path, directory: &Path) -> Self {
-        let message = format!("cannot create {}: its directory {} does not exist", path.display(), directory.display());
-        Self { directory: Some(directory.into()), ..Self::missing(message) }
-    }
-
-    /// Creates a fault for a repair that needs the consent of an operator. It is not retried, and blocks no successor.
-    pub fn held(message: impl Into<String>) -> Self {
-        Self { held: true, ..Self::new(message) }
-    }
-
-    /// Only in a plan: ends a check that has nothing to compare yet, but knows the outcome. The plan shows the words as
-    /// a change without effects on paths, so they must name each condition.
-    pub fn with_forecast(forecast: Forecast, words: impl Into<String>) -> Self {
-        Self { forecast: Some(forecast), ..Self::new(words) }
-    }
-
-    /// See [`with_forecast`](Self::with_forecast).
-    pub const fn forecast(&self) -> Option<Forecast> {
-        self.forecast
-    }
-
-    /// Whether the repair needs the consent of an operator.
-    pub const fn is_held(&self) -> bool {
-        self.held
-    }
-
-    /// The directory that does not exist, if that is the reason.
-    pub fn directory(&self) -> Option<&Path> {
-        self.directory.as_deref()
-    }
-
-    /// Whether something does not exist that a package may bring.
-    pub const fn is_missing(&self) -> bool {
-        self.missing
-    }
-
-    /// Replaces the message.
-    #[must_use]
-    pub fn with_message(self, message: impl Into<String>) -> Self {
-        Self { message: message.into(), ..self }
-    }
-
-    /// Creates a fault for an operation on a path: `cannot OPERATION PATH: REASON`.
-    pub fn path(operation: &str, path: &Path, error: impl Display) -> Self {
-        let message = format!("cannot {operation} {}: {error}", path.display());
-        Self { missing: message.ends_with(NOT_FOUND_ENDING), ..Self::new(message) }
     }
 }
 

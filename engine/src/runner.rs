@@ -29,6 +29,7 @@ use tokio::task::AbortHandle;
 use crate::clock::{Clock, Moment};
 use crate::cluster_semaphores::ClusterSemaphores;
 use crate::dyn_resource::AnyResource;
+use crate::failed_repairs::{FailedRepairStore, FailedRepairs};
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, diff_graphs};
 use crate::graph::id::{Id, Kind};
@@ -114,6 +115,11 @@ struct EngineShared {
     tried_refreshes_version: AtomicU64,
     /// Version of the pending refreshes in the schedule.
     pending_refreshes_version: AtomicU64,
+    /// Locked while the failed repairs are read or written.
+    failure_store: Mutex<Option<Box<dyn FailedRepairStore>>>,
+    /// The version of the failed repairs in the schedule, and the last one that was written or could not be.
+    failures_version: AtomicU64,
+    tried_failures_version: AtomicU64,
     clock: Clock,
     runtime: Handle,
     /// Number of workers that may be active before the reserve steps in.
@@ -165,6 +171,9 @@ impl Engine {
             stored_refreshes_version: Mutex::new(0),
             tried_refreshes_version: AtomicU64::new(0),
             pending_refreshes_version: AtomicU64::new(0),
+            failure_store: Mutex::default(),
+            failures_version: AtomicU64::new(0),
+            tried_failures_version: AtomicU64::new(0),
             clock: Clock::start(),
             runtime,
             cores: cores.min(count),
@@ -180,6 +189,24 @@ impl Engine {
     /// semaphores fails.
     pub fn set_cluster_semaphores(&self, source: Box<dyn ClusterSemaphores>) {
         self.shared.cluster_semaphores.get_or_init(|| source);
+    }
+
+    /// Lets failed repairs outlast this engine. Call it before the first graph.
+    pub fn set_failure_store(&self, store: Box<dyn FailedRepairStore>) {
+        *self.shared.failure_store.lock().unwrap_or_else(PoisonError::into_inner) = Some(store);
+        self.reload_failed_repairs();
+    }
+
+    /// Reads what other processes have added or accepted. Blocks.
+    pub fn reload_failed_repairs(&self) {
+        let store = self.shared.failure_store.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(stored) = store.as_ref().and_then(|store| store.load()) {
+            self.change_schedule(|schedule, now| schedule.set_failed_repairs(stored, now));
+        }
+    }
+
+    pub fn failed_repairs(&self) -> FailedRepairs {
+        self.shared.lock().schedule.failed_repairs().clone()
     }
 
     /// See [`Schedule::set_flapping_quiet_time`].
@@ -331,7 +358,7 @@ impl Engine {
     pub fn stop_before_exit(self) {
         let mut core = self.shared.lock();
         core.stopped = true;
-        core.slots.iter().filter_map(|slot| slot.watch.as_ref()?.task.as_ref()).for_each(AbortHandle::abort);
+        core.slots.iter().flat_map(|slot| &slot.watch).flat_map(|watch| &watch.tasks).for_each(AbortHandle::abort);
         drop(core);
         self.end_threads();
         std::mem::forget(self);
@@ -346,6 +373,7 @@ impl Engine {
         for worker in std::iter::from_fn(next_worker) {
             worker.join().expect("a worker catches the panics of what it runs");
         }
+        self.shared.persist_failures();
         // A task may be about to deliver the last reports. The caller must be able to rely on them after this.
         self.flush();
     }
@@ -398,6 +426,7 @@ impl EngineShared {
         let (has_messages, wake_count) = (!core.outbox.is_empty(), core.workers_to_wake(self.cores, pulls));
         // Publish under the lock: otherwise an older state could overwrite a newer one, and stay.
         self.pending_refreshes_version.store(refreshes_version, Ordering::Release);
+        self.failures_version.store(core.schedule.failed_repairs().version(), Ordering::Release);
         if core.published_state != state && !(state == EngineState::Working && core.is_almost_idle()) {
             core.published_state = state;
             self.state.send_replace(state);
@@ -458,8 +487,33 @@ impl EngineShared {
         }
     }
 
-    /// Removes finished refreshes from the stored ones. That is not urgent, so the write need not be durable.
-    fn persist_finished_refreshes(&self) {
+    /// An owed refresh moves between the two stores. It is added to one before it leaves the other.
+    fn persist_failures(&self) {
+        let store = self.failure_store.lock().unwrap_or_else(PoisonError::into_inner);
+        let core = self.lock();
+        let failures = core.schedule.failed_repairs();
+        let version = failures.version();
+        let changes = if store.is_some() { failures.unsaved() } else { Vec::new() };
+        let (owing, settled): (Vec<_>, Vec<_>) =
+            changes.into_iter().partition(|(_, entry)| entry.as_ref().is_some_and(|entry| entry.owes_refreshes));
+        let refreshes = (!settled.is_empty()).then(|| core.schedule.pending_refreshes());
+        drop(core);
+        let save = |changes: &[_]| {
+            if !changes.is_empty() && store.as_ref().is_some_and(|store| store.save(changes)) {
+                self.lock().schedule.failed_repairs_mut().mark_saved(changes);
+            }
+        };
+        save(&owing);
+        refreshes.iter().for_each(|refreshes| self.persist_refreshes(refreshes, true));
+        save(&settled);
+        self.tried_failures_version.store(version, Ordering::Release);
+    }
+
+    /// Stores new failures. Removes finished refreshes, which is not urgent, so that write need not be durable.
+    fn persist_results(&self) {
+        if self.failures_version.load(Ordering::Acquire) > self.tried_failures_version.load(Ordering::Acquire) {
+            self.persist_failures();
+        }
         if self.pending_refreshes_version.load(Ordering::Acquire)
             <= self.tried_refreshes_version.load(Ordering::Acquire)
         {

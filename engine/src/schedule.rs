@@ -17,7 +17,10 @@ pub mod backoff;
 mod cluster_semaphores;
 mod contradictions;
 pub mod convergence;
+mod echoes;
+mod failures;
 mod local_semaphores;
+mod mere_order;
 mod outcomes;
 mod package_waits;
 mod pause;
@@ -32,16 +35,19 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use crate::clock::Moment;
-use crate::graph::Graph;
+use crate::failed_repairs::FailedRepairs;
+use crate::gate::CheckUse;
 use crate::graph::id::{Id, Kind};
 use crate::graph::meta::Semaphore;
+use crate::reason::{Deferral, Reason};
 use crate::report::{KindCounts, Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
 use crate::schedule::convergence::{Activity, ActivityCounts, Convergence};
+use crate::schedule::echoes::EchoDecision;
 use crate::schedule::local_semaphores::LocalSemaphores;
 use crate::schedule::repair_chain::RecentRepairs;
-use crate::schedule::successors::Successors;
-use crate::schedule::vertex::{LastCheck, Phase, ScheduledVertex, SemaphoreRequestId};
+use crate::schedule::successors::{MereOrder, Successors};
+use crate::schedule::vertex::{Phase, ScheduledVertex, SemaphoreRequestId};
 
 pub use vertex::{ActionKind, CheckSummary};
 
@@ -74,6 +80,8 @@ pub enum ScheduleEvent {
     Ticked(VertexTicket),
     /// The interval is over at which a resource polls beside its watch.
     Polled(VertexTicket),
+    /// A gate has opened.
+    Reopened(VertexTicket),
     /// A check has ended.
     Checked(VertexTicket, Result<CheckSummary, Fault>),
     /// A repair has ended.
@@ -120,6 +128,10 @@ pub struct ScheduledAction {
     pub event_age: Option<Duration>,
     /// For a check: a refresh is pending.
     pub refresh_pending: bool,
+    /// See [`CheckContext::is_unfinished`](crate::resource::CheckContext::is_unfinished).
+    pub is_unfinished: bool,
+    /// For a check.
+    pub usage: CheckUse,
     /// For a repair that may cause refreshes: the set that must be on disk before the repair starts.
     pub pending_refreshes: Option<PendingRefreshes>,
     /// Fencing token of the cluster semaphores that the vertex holds.
@@ -146,6 +158,10 @@ enum Alarm {
     Recheck,
     /// It is contested, and may have been quiet for long enough.
     Settle,
+    /// The delay after its failed repair is over.
+    Repair,
+    /// Its check has woken itself a while ago.
+    Echo,
 }
 
 /// The schedule of one engine.
@@ -182,6 +198,9 @@ pub struct Schedule {
     reports: Vec<Report>,
     pending_refreshes: BTreeSet<Id>,
     pending_refreshes_version: u64,
+    failed_repairs: FailedRepairs,
+    /// The slots whose checks were slowed because they wake themselves.
+    echoing: BTreeSet<u32>,
     recent_repairs: RecentRepairs,
     activities: ActivityCounts,
     /// Number of actions that were pulled and have not ended.
@@ -218,6 +237,8 @@ impl Schedule {
             reports: Vec::new(),
             pending_refreshes: BTreeSet::new(),
             pending_refreshes_version: 0,
+            failed_repairs: FailedRepairs::default(),
+            echoing: BTreeSet::new(),
             recent_repairs: RecentRepairs::default(),
             activities: ActivityCounts::default(),
             running: 0,
@@ -235,7 +256,9 @@ impl Schedule {
     /// Handles an event.
     pub fn step(&mut self, event: ScheduleEvent, now: Moment) {
         match event {
+            ScheduleEvent::Raised(ticket) if self.delays_echo(ticket, now) => {}
             ScheduleEvent::Raised(ticket) => self.raise(ticket, Cause::Drift, now),
+            ScheduleEvent::Reopened(ticket) => self.reopen(ticket, now),
             ScheduleEvent::Polled(ticket) if self.is_current(ticket) => {
                 self.vertices[ticket.slot as usize].has_own_poll = true;
                 self.raise(ticket, Cause::Poll, now);
@@ -269,7 +292,9 @@ impl Schedule {
                 self.withdraw_repair(slot, now);
                 continue;
             }
-            if kind != ActionKind::Check || vertex.blockers == 0 {
+            if vertex.after_probe.is_some() {
+                break (slot, kind);
+            } else if kind != ActionKind::Check || vertex.blockers == 0 {
                 if kind == ActionKind::Check && self.awaits_packages(slot) {
                     self.await_packages(slot);
                     continue;
@@ -288,27 +313,41 @@ impl Schedule {
         }
         self.set_phase(slot, Phase::Running(kind, now));
         self.running += 1;
+        Some(self.begin_action(ticket, kind, now))
+    }
+
+    fn begin_action(&mut self, ticket: VertexTicket, kind: ActionKind, now: Moment) -> ScheduledAction {
+        let slot = ticket.slot;
+        let is_trusted = self.trusts_check(slot);
+        let is_unfinished = self.is_unfinished(slot);
         let vertex = &mut self.vertices[slot as usize];
-        let (cause, fence) = (vertex.cause, vertex.semaphore_claim.as_ref().and_then(|claim| claim.fence));
+        let may_change = vertex.after_probe.is_none() && vertex.standstill(self.options.noop).is_none();
+        vertex.is_reopened = false;
         let mut action = ScheduledAction {
             ticket,
             kind,
-            cause,
+            cause: vertex.cause,
             arm_watch: false,
             event_age: None,
             refresh_pending: false,
+            is_unfinished,
+            usage: CheckUse { may_change, is_trusted: is_trusted && vertex.after_probe.is_none() },
             pending_refreshes: None,
-            fence,
+            fence: vertex.semaphore_claim.as_ref().and_then(|claim| claim.fence),
         };
         match kind {
+            // It answers for no event.
+            ActionKind::Check if vertex.after_probe.is_some() => action.refresh_pending = vertex.has_pending_refresh(),
             ActionKind::Check => {
                 action.arm_watch = !vertex.armed && vertex.meta.poll.is_none();
                 action.event_age = vertex.event_age(now);
                 action.refresh_pending = vertex.begin_check();
-                if let (Some(interval), false) = (vertex.meta.poll, vertex.armed) {
-                    self.alarms.push(Reverse((now.after(interval), slot, ticket.generation, Alarm::Poll)));
+                if vertex.traits.check_starts_processes {
+                    vertex.echoes.get_or_insert_default().begin_check();
                 }
-                vertex.armed = true;
+                if let (Some(interval), false) = (vertex.meta.poll, std::mem::replace(&mut vertex.armed, true)) {
+                    self.set_alarm(slot, Alarm::Poll, now.after(interval));
+                }
             }
             ActionKind::Apply => {
                 vertex.begin_apply();
@@ -316,7 +355,7 @@ impl Schedule {
             }
             ActionKind::Refresh => {}
         }
-        Some(action)
+        action
     }
 
     /// Puts back an action that was pulled but not started. It is queued again unless it may not start any more.
@@ -330,12 +369,14 @@ impl Schedule {
         if action.kind == ActionKind::Check && action.arm_watch {
             vertex.armed = false;
         }
+        vertex.echoes.iter_mut().for_each(|echoes| echoes.withdraw_check());
         if vertex.removed {
             self.finish_removal(slot, now);
         } else if self.draining {
             self.set_phase(slot, Phase::Idle);
             self.release_cluster_semaphores(slot);
         } else if vertex.has_lost_semaphores() {
+            vertex.after_probe = None;
             self.set_phase(slot, Phase::Idle);
             self.release_semaphores(slot);
             self.update_vertex(slot, now);
@@ -454,12 +495,47 @@ impl Schedule {
             let revision = self.next_revision();
             let vertex = &mut self.vertices[ticket.slot as usize];
             vertex.raise(revision, cause, now);
-            if matches!(vertex.phase, Phase::AwaitingWatch | Phase::AwaitingRetry(_)) {
-                vertex.waiting_for = None;
+            if vertex.phase.is_deferred() {
                 self.set_phase(ticket.slot, Phase::Idle);
             }
             self.update_vertex(ticket.slot, now);
         }
+    }
+
+    /// A vertex that has got through in the meantime is not checked: that would run a command twice.
+    fn reopen(&mut self, ticket: VertexTicket, now: Moment) {
+        if !self.is_current(ticket) {
+            return;
+        }
+        let vertex = &mut self.vertices[ticket.slot as usize];
+        vertex.is_reopened = true;
+        if vertex.phase.is_deferred() {
+            self.raise(ticket, Cause::Drift, now);
+        }
+    }
+
+    /// Whether an event is left for later, because checks have probably caused it.
+    fn delays_echo(&mut self, ticket: VertexTicket, now: Moment) -> bool {
+        if !self.is_current(ticket) || self.vertices[ticket.slot as usize].echoes.is_none() {
+            return false;
+        }
+        let slowed = |slot: &u32| self.vertices[*slot as usize].echoes.as_ref().filter(|echoes| echoes.is_slowed());
+        self.echoing.retain(|slot| slowed(slot).is_some());
+        let others_echo = self.echoing.iter().filter_map(slowed).any(|echoes| echoes.may_echo(now));
+        let decision = self.vertices[ticket.slot as usize].echoes.get_or_insert_default().decide(others_echo, now);
+        if let EchoDecision::CheckAt(moment) = decision {
+            self.echoing.insert(ticket.slot);
+            self.set_alarm(ticket.slot, Alarm::Echo, moment);
+        }
+        decision != EchoDecision::Check
+    }
+
+    fn ticket_of(&self, slot: u32) -> VertexTicket {
+        VertexTicket { slot, generation: self.vertices[slot as usize].generation }
+    }
+
+    fn set_alarm(&mut self, slot: u32, alarm: Alarm, at: Moment) {
+        self.alarms.push(Reverse((at, slot, self.vertices[slot as usize].generation, alarm)));
     }
 
     fn tick(&mut self, ticket: VertexTicket, now: Moment) {
@@ -472,8 +548,8 @@ impl Schedule {
         }
         for edge in self.successors.edges_of(ticket.slot) {
             let (slot, _) = self.successors.edge(edge);
-            let generation = self.vertices[slot as usize].generation;
-            self.raise(VertexTicket { slot, generation }, Cause::Tick, now);
+            self.vertices[slot as usize].release_brake_on_schedule();
+            self.raise(self.ticket_of(slot), Cause::Tick, now);
         }
     }
 
@@ -484,7 +560,7 @@ impl Schedule {
 
     fn delay(&mut self, slot: u32, until: Moment) {
         self.set_phase(slot, Phase::Delayed(until));
-        self.alarms.push(Reverse((until, slot, self.vertices[slot as usize].generation, Alarm::Delay)));
+        self.set_alarm(slot, Alarm::Delay, until);
     }
 }
 
@@ -604,16 +680,18 @@ impl Schedule {
         match alarm {
             Alarm::Delay => {
                 if matches!(vertex.phase, Phase::Delayed(until) | Phase::AwaitingRetry(until) if until <= now) {
-                    vertex.waiting_for = None;
                     self.set_phase(slot, Phase::Idle);
                     self.update_vertex(slot, now);
                 }
             }
             Alarm::Poll => {
                 let interval = vertex.meta.poll.expect("only polled vertices have this alarm");
-                self.alarms.push(Reverse((now.after(interval), slot, ticket.generation, Alarm::Poll)));
+                vertex.release_brake_on_schedule();
+                self.set_alarm(slot, Alarm::Poll, now.after(interval));
                 self.raise(ticket, Cause::Poll, now);
             }
+            Alarm::Repair if !vertex.brake.as_ref().is_some_and(|brake| brake.is_due(now)) => {}
+            Alarm::Repair | Alarm::Echo => self.raise(ticket, Cause::Poll, now),
             Alarm::Recheck => {
                 if vertex.recheck() {
                     self.raise(ticket, Cause::Poll, now);
@@ -676,10 +754,10 @@ impl Schedule {
     /// Whether a vertex that runs last has to wait after its check. If so, it is noted as waiting.
     fn awaits_all_others(&mut self, ticket: VertexTicket) -> bool {
         let vertex = &mut self.vertices[ticket.slot as usize];
-        let waits =
-            vertex.runs_last && (self.running > 1 || !self.ready.is_empty() || !self.packages.waiters.is_empty());
+        let waits = vertex.traits.runs_last
+            && (self.running > 1 || !self.ready.is_empty() || !self.packages.waiters.is_empty());
         if waits {
-            vertex.waiting_for = Some("all other resources".into());
+            vertex.deferral = Some(Box::new(Deferral::new(Reason::RunsLast, "all other resources")));
             self.last_waiters.retain(|waiter| waiter.slot != ticket.slot);
             self.last_waiters.push(ticket);
         }
@@ -715,100 +793,4 @@ struct PackageProgress {
     busy: usize,
     /// Slots of the vertices that wait until the packages are settled.
     waiters: Vec<u32>,
-}
-
-/// The state of a vertex as its successors have counted it.
-#[derive(Debug, Clone, Copy, Default)]
-struct OrderState {
-    is_stuck: bool,
-    lets_later_run: bool,
-    /// Number of its `blockers` that are stuck.
-    stuck_blockers: u32,
-}
-
-/// The edges that only order, and the state behind them.
-#[derive(Debug, Default)]
-struct MereOrder {
-    later: Successors,
-    /// By slot. Empty in a graph without such edges.
-    states: Vec<OrderState>,
-    /// Slots whose state may have changed.
-    touched: Vec<u32>,
-}
-
-impl MereOrder {
-    /// Call it when the phase or the blockers of a vertex change.
-    fn touch(&mut self, slot: u32) {
-        if (slot as usize) < self.states.len() {
-            self.touched.push(slot);
-        }
-    }
-
-    /// The edges whose later vertex has to wait: from, to.
-    fn blocking_edges(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
-        self.later.all().filter(|(from, _)| !self.states[*from as usize].lets_later_run)
-    }
-}
-
-/// Order without dependency. A vertex that merely stands later waits until the earlier one is clean or stuck.
-///
-/// A vertex is stuck if nothing says that it will become clean, or if it waits only for stuck vertices. Its further
-/// attempts then delay no later vertex. A graph without such edges pays nothing for this.
-impl Schedule {
-    /// Takes the edges of a new graph. All of them block until the next [`update_order`](Self::update_order).
-    fn replace_order(&mut self, graph: &Graph) {
-        let edges = graph.edges().iter().filter(|edge| edge.order_only);
-        let edges: Vec<_> = edges.map(|edge| (self.slots[edge.from], self.slots[edge.to], false)).collect();
-        self.order = MereOrder::default();
-        if edges.is_empty() {
-            return;
-        }
-        edges.iter().for_each(|(_, to, _)| self.vertices[*to as usize].blockers += 1);
-        self.order = MereOrder {
-            later: Successors::build(self.vertices.len(), edges.into_iter()),
-            states: vec![OrderState::default(); self.vertices.len()],
-            touched: self.slots.clone(),
-        };
-    }
-
-    /// Tells the successors of all touched vertices what has changed.
-    fn update_order(&mut self, now: Moment) {
-        let mut released = Vec::new();
-        loop {
-            while let Some(slot) = self.order.touched.pop() {
-                self.publish_order_state(slot, &mut released);
-            }
-            // Only now are all counts right.
-            let Some(slot) = released.pop() else { return };
-            self.start_if_ready(slot, now);
-        }
-    }
-
-    fn publish_order_state(&mut self, slot: u32, released: &mut Vec<u32>) {
-        let MereOrder { later, states, touched } = &mut self.order;
-        let (vertex, before) = (&self.vertices[slot as usize], states[slot as usize]);
-        let is_hopeless = vertex.last_check == LastCheck::Failed
-            || (vertex.meta.retry.is_none() && vertex.fault.is_some())
-            || vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
-        let is_blocked = vertex.phase == Phase::Idle && before.stuck_blockers > 0;
-        let is_stuck =
-            !vertex.successors_may_run && vertex.blockers == before.stuck_blockers && (is_hopeless || is_blocked);
-        let lets_later_run = is_stuck || vertex.successors_may_run;
-        states[slot as usize] = OrderState { is_stuck, lets_later_run, ..before };
-        if is_stuck != before.is_stuck {
-            for to in self.successors.of(slot) {
-                let count = &mut states[to as usize].stuck_blockers;
-                *count = if is_stuck { *count + 1 } else { *count - 1 };
-                touched.push(to);
-            }
-        }
-        if lets_later_run != before.lets_later_run {
-            for to in later.of(slot) {
-                let count = &mut self.vertices[to as usize].blockers;
-                *count = if lets_later_run { *count - 1 } else { *count + 1 };
-                touched.push(to);
-                released.extend(lets_later_run.then_some(to));
-            }
-        }
-    }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_host::HostServices;
 use mgmt_host::safety::removals::RemovalOwner;
+use mgmt_host::system::checksum::short_digest;
 
 use crate::traits::KindTraits;
 
@@ -134,6 +135,20 @@ impl Params {
     /// All given parameters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &ParamValue)> {
         self.0.iter().map(|(field, value)| (*field, value))
+    }
+
+    /// 32 hexadecimal digits. They are stored: with other ones, an upgrade would run commands again.
+    pub fn digest(&self) -> String {
+        let to_json = |(name, value): (&str, &ParamValue)| match value {
+            ParamValue::Text(text) => serde_json::json!([name, text]),
+            ParamValue::Bytes(bytes) => serde_json::json!([name, bytes]),
+            ParamValue::Bool(flag) => serde_json::json!([name, flag]),
+            ParamValue::Count(count) => serde_json::json!([name, count]),
+            ParamValue::Seconds(seconds) => serde_json::json!([name, seconds]),
+            ParamValue::Texts(texts) => serde_json::json!([name, texts]),
+            ParamValue::Map(map) => serde_json::json!([name, map]),
+        };
+        short_digest(self.iter().map(to_json).collect::<serde_json::Value>().to_string())
     }
 
     /// Whether the parameter is given.

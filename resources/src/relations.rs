@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use mgmt_host::gates::MountExemption;
 use mgmt_host::system::lines::pattern::EditedLines;
 
 use crate::traits::KindTraits;
@@ -31,6 +32,10 @@ pub struct ResourceRelations {
     pub edited_file: Option<EditedFile>,
     /// Further files that its repair may write, itself or through a tool. A pause of one of them pauses the resource.
     pub also_writes: Vec<PathBuf>,
+    /// The directories that it writes into, besides those in which its paths are.
+    pub writes_into: Vec<PathBuf>,
+    /// The disks that it mounts, or may mount.
+    pub mount_exemption: Option<Box<MountExemption>>,
     /// Whether a command has to accept each new version of its file.
     pub has_check: bool,
     /// The lines that it edits in a file. Resources that edit the same file must not contradict each other.
@@ -118,6 +123,12 @@ pub(crate) const DIRECTORY: &str = "a directory";
 pub(crate) const NOTHING: &str = "nothing";
 
 impl ResourceRelations {
+    /// All paths that its repair is known to write.
+    pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
+        let edited = self.edited_file.iter().map(|file| &file.path);
+        self.owns.iter().chain(edited).chain(&self.also_writes).map(PathBuf::as_path)
+    }
+
     fn owned_type(&self) -> Option<&str> {
         self.owned_state.as_ref().map(|state| state.entry_type)
     }

@@ -30,7 +30,7 @@ const SYSTEM_KINDS: usize = mgmt_resources::KINDS.len();
 
 /// Whether a further check of this resource may run a command again.
 pub(crate) fn is_command(graph: &Graph, id: &Id) -> bool {
-    let always_runs = |number: usize| graph.vertices()[number].resource.check_effect() == CheckEffect::Runs;
+    let always_runs = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Runs;
     subject_of(id) == Subject::Command || graph.number(id).is_some_and(always_runs)
 }
 

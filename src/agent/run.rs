@@ -37,6 +37,7 @@ use tokio::time::Instant;
 use mgmt_base::control::ControlSocket;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::counted;
+use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::runner::{Engine, EngineSnapshot};
@@ -209,6 +210,8 @@ struct Agent {
     exchange: AgentExchange,
     mesh_wait: MeshConvergenceWait,
     graph_start: GraphStart,
+    /// The number of repairs when the resources without their disk were last tried.
+    changes_at_retry: u64,
     timed_out: bool,
     outdated: bool,
     /// Whether the run ended because everything had converged.
@@ -250,6 +253,7 @@ impl Agent {
         Ok(Self {
             socket: socket.map_err(|error| operation_failure("open the control socket", &error))?,
             graph_start: GraphStart { changes: 0, failures: 0, started_at: Instant::now(), is_reported: false },
+            changes_at_retry: 0,
             has_graph: false,
             operator: OperatorInputs::default(),
             upkeep: control.records.start_upkeep(settings.hostname.clone()),
@@ -417,11 +421,26 @@ impl Agent {
         if self.source_code.as_ref().is_some_and(CodeFollower::is_busy) {
             return false;
         }
-        if self.ask_consent().await && !self.wait_for_checks().await {
+        if (self.retry_unmounted() || self.ask_consent().await) && !self.wait_for_checks().await {
             return false;
         }
         // A resource may just have made the file that a value waits for.
         self.exchange_is_complete(exchange_deadline) && self.is_settled().await && !self.apply_host_changes()
+    }
+
+    /// A repair may have mounted the disk that another resource has lacked. Returns whether one is checked again.
+    fn retry_unmounted(&mut self) -> bool {
+        self.engine.flush();
+        let counters = &self.control.counters;
+        if counters.failures() == 0
+            || std::mem::replace(&mut self.changes_at_retry, counters.changes()) == counters.changes()
+        {
+            return false;
+        }
+        let vertices = self.engine.snapshot().vertices.into_iter();
+        let ids: BTreeSet<_> = vertices.filter(|it| it.reason == Some(Reason::Mount)).map(|it| it.id).collect();
+        self.engine.recheck(|id, _| ids.contains(id));
+        !ids.is_empty()
     }
 
     /// Whether the graph is still converged when the events of the last repairs have arrived. A repair may have undone
@@ -497,9 +516,6 @@ impl Agent {
 
     fn show_progress(&mut self) {
         let snapshot = self.engine.snapshot();
-        if snapshot.vertices.iter().any(|vertex| vertex.waiting_for.is_some()) {
-            self.follow_fstab();
-        }
         if self.settings.progress.is_drawn() {
             self.settings.progress.show(&snapshot);
         } else if let Some(text) = crate::progress::progress_text(&snapshot, crate::progress::PROGRESS_LOG_INTERVAL) {

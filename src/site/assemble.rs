@@ -210,6 +210,7 @@ fn assemble_plain(
             Err(cycle) => edges.report_cycle(&cycle, &mut problems),
         },
     }
+    vertices::gates::add_gates(&mut graph, &mut vertices, builder.host);
     AssembledGraph {
         needs_mesh: needs_mesh(&graph, &vertices),
         declares_name,

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_engine::graph::id::Id;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::kind::Params;
 
 /// Everything that a graph exports and collects.
@@ -23,7 +23,7 @@ pub struct GraphExchange {
     /// Vertices whose purge waits until the exports of other hosts are known.
     pub waiting_purges: Vec<Id>,
     /// Vertices whose value is not there yet, each with what it waits for.
-    pub waiting: BTreeMap<Id, Arc<str>>,
+    pub waiting: BTreeMap<Id, Deferral>,
     /// The maps in which this host announces something, with the values that are known. `None` for the first format,
     /// whose entries are never withdrawn.
     pub announcements: Option<BTreeMap<String, Option<String>>>,
@@ -35,13 +35,10 @@ pub struct GraphExchange {
     pub is_partial: bool,
 }
 
-/// Follows the name of a secret file in the reason why a vertex waits.
-pub(crate) const NOT_FOR_THIS_HOST: &str = ", which this host cannot open: run `mgmt secret rekey`";
-
 impl GraphExchange {
     /// Names a vertex that waits for a secret. Unlike the value of another host, that does not come by itself.
     pub fn lacking_secret(&self) -> Option<String> {
-        let (id, reason) = self.waiting.iter().find(|(_, reason)| reason.contains(NOT_FOR_THIS_HOST))?;
+        let (id, reason) = self.waiting.iter().find(|(_, it)| it.reason == Reason::Secret)?;
         Some(format!("{id} needs {reason}"))
     }
 }

@@ -2,48 +2,57 @@
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, Fault, PlannedEffects, Purpose, StopSignal, Urgency,
+    Applied, ApplyContext, BoxedFuture, CheckContext, Fault, PlannedEffects, Purpose, Signal, StopSignal, Urgency,
 };
 use crate::runner::job::{ActionJob, ActionResult};
-use crate::schedule::ActionKind;
+use crate::schedule::{ActionKind, ScheduledAction};
 
 /// Creates the future that runs a job.
-pub(super) fn action_future(job: ActionJob) -> BoxedFuture<ActionResult> {
+pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<ActionResult> {
     let ActionJob { action, resource, repair, stop, lease, timeout } = job;
-    let (cause, fence) = (action.cause, action.fence);
-    let context =
-        move || ApplyContext { cause, stop: stop.unwrap_or_else(StopSignal::never), fence, lease, deadline: None };
+    let ScheduledAction { cause, fence, is_unfinished, .. } = action;
+    let context = move || ApplyContext {
+        cause,
+        is_unfinished,
+        stop: stop.unwrap_or_else(StopSignal::never),
+        fence,
+        lease,
+        deadline: None,
+    };
     match action.kind {
         ActionKind::Check => {
             let context = CheckContext {
                 cause: action.cause,
                 refresh_pending: action.refresh_pending,
+                is_unfinished,
                 purpose: Purpose::Converge,
                 planned_effects: PlannedEffects::none(),
                 event_age: action.event_age,
             };
-            let check = resource.check(context);
-            Box::pin(async move { ActionResult::Checked(run_or_drop(check, timeout).await) })
+            Box::pin(async move {
+                let check = pin!(resource.check(context, action.usage, Some(&signal)));
+                ActionResult::Checked(run_or_drop(check, timeout).await)
+            })
         }
         ActionKind::Apply => {
             let repair = repair.expect("only a check that found a drift leads to a repair");
             Box::pin(async move {
-                ActionResult::Applied(run_or_stop(|context| repair.apply(context), context(), timeout).await)
+                ActionResult::Applied(run_or_stop(|context| resource.apply(repair, context), context(), timeout).await)
             })
         }
         ActionKind::Refresh => Box::pin(async move {
-            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context), context(), timeout).await)
+            ActionResult::Refreshed(run_or_stop(|context| resource.refresh(context, &signal), context(), timeout).await)
         }),
     }
 }
 
 /// Runs a check with a time limit. It may be dropped at any await.
-async fn run_or_drop<T>(check: BoxedFuture<Result<T, Fault>>, timeout: Option<Duration>) -> Result<T, Fault> {
+async fn run_or_drop<T>(check: impl Future<Output = Result<T, Fault>>, timeout: Option<Duration>) -> Result<T, Fault> {
     match timeout {
         None => check.await,
         Some(timeout) => {
@@ -54,8 +63,8 @@ async fn run_or_drop<T>(check: BoxedFuture<Result<T, Fault>>, timeout: Option<Du
 
 /// Runs an apply or refresh with a time limit. It is never dropped: when its time is up, it is asked to stop and
 /// awaited.
-async fn run_or_stop(
-    apply: impl FnOnce(ApplyContext) -> BoxedFuture<Result<Applied, Fault>>,
+async fn run_or_stop<F: Future<Output = Result<Applied, Fault>>>(
+    apply: impl FnOnce(ApplyContext) -> F,
     mut context: ApplyContext,
     timeout: Option<Duration>,
 ) -> Result<Applied, Fault> {
@@ -63,7 +72,7 @@ async fn run_or_stop(
     let (sender, own_stop) = StopSignal::new();
     let deadline = tokio::time::Instant::now() + timeout;
     let stop = std::mem::replace(&mut context.stop, own_stop);
-    let mut apply = apply(ApplyContext { deadline: Some(deadline), ..context });
+    let mut apply = pin!(apply(ApplyContext { deadline: Some(deadline), ..context }));
     let forward_stop = async {
         for urgency in [Urgency::Cancel, Urgency::Kill] {
             stop.wait_for(urgency).await;

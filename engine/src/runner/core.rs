@@ -8,9 +8,11 @@ use tokio::sync::watch as latest;
 use tokio::task::AbortHandle;
 
 use crate::clock::Moment;
-use crate::dyn_resource::{AnyResource, PendingRepair};
+use crate::dyn_resource::PendingRepair;
+use crate::gate::GatedResource;
 use crate::graph::diff::{GraphDiff, VertexDiff};
 use crate::graph::{Graph, Vertex};
+use crate::reason::Reason;
 use crate::redaction::blank_secrets;
 use crate::report::Report;
 use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal, Urgency, VertexTicket};
@@ -75,7 +77,7 @@ const BRIEF_ACTIONS_MAX: usize = 16;
 /// Runtime data of a slot.
 #[derive(Default)]
 pub(super) struct SlotData {
-    pub(super) resource: Option<AnyResource>,
+    pub(super) resource: Option<GatedResource>,
     /// The repair that follows from the last check.
     pub(super) repair: Option<Box<dyn PendingRepair>>,
     pub(super) watch: Option<ActiveWatch>,
@@ -84,8 +86,7 @@ pub(super) struct SlotData {
     /// The deadlines of the cluster semaphores that the vertex acquired last.
     pub(super) lease: Option<LeaseWatch>,
     pub(super) timeout: Option<Duration>,
-    sensitive: bool,
-    hides_faults: bool,
+    secrecy: Secrecy,
     /// The vertex was removed, but its last action has not ended yet.
     pub(super) removed: bool,
     pub(super) generation: u32,
@@ -94,10 +95,9 @@ pub(super) struct SlotData {
 impl SlotData {
     pub(super) fn of(vertex: &Vertex) -> Self {
         Self {
-            resource: Some(Arc::clone(&vertex.resource)),
+            resource: Some(vertex.gated()),
             timeout: vertex.meta.timeout,
-            sensitive: vertex.meta.sensitive,
-            hides_faults: vertex.meta.hides_faults(),
+            secrecy: Secrecy { sensitive: vertex.meta.sensitive, hides_faults: vertex.meta.hides_faults() },
             ..Self::default()
         }
     }
@@ -105,15 +105,13 @@ impl SlotData {
 
 /// An armed watch. Dropping it ends the watch.
 pub(super) struct ActiveWatch {
-    pub(super) _guard: Option<Box<dyn Send>>,
-    pub(super) task: Option<AbortHandle>,
+    pub(super) _guard: Box<dyn Send>,
+    pub(super) tasks: Box<[AbortHandle]>,
 }
 
 impl Drop for ActiveWatch {
     fn drop(&mut self) {
-        if let Some(task) = &self.task {
-            task.abort();
-        }
+        self.tasks.iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -137,10 +135,12 @@ impl EngineCore {
         let slot_count = slots.iter().max().map_or(0, |slot| *slot as usize + 1).max(self.slots.len());
         self.slots.resize_with(slot_count, SlotData::default);
         for (number, slot) in slots.iter().enumerate() {
-            if matches!(difference.vertices[number], VertexDiff::Kept(_)) {
-                continue;
+            let vertex = &graph.vertices()[number];
+            match (difference.vertices[number], &mut self.slots[*slot as usize]) {
+                // Its gates also depend on the rest of the graph.
+                (VertexDiff::Kept(_), SlotData { resource: Some(kept), .. }) => kept.gates = vertex.gates.clone(),
+                (_, slot) => *slot = SlotData::of(vertex),
             }
-            self.slots[*slot as usize] = SlotData::of(&graph.vertices()[number]);
         }
     }
 
@@ -150,7 +150,7 @@ impl EngineCore {
             let Some(action) = self.schedule.next(now) else { break };
             let slot = &mut self.slots[action.ticket.slot as usize];
             slot.generation = action.ticket.generation;
-            let resource = Arc::clone(slot.resource.as_ref().expect("the slot of a vertex has its resource"));
+            let resource = slot.resource.clone().expect("the slot of a vertex has its resource");
             let repair = if action.kind == ActionKind::Apply { slot.repair.take() } else { None };
             let stop = (action.kind != ActionKind::Check).then(|| {
                 let (sender, stop) = StopSignal::new();
@@ -180,20 +180,13 @@ impl EngineCore {
         if slot.generation != ticket.generation {
             return;
         }
-        let hide_if_sensitive = |fault: Fault| {
-            if slot.hides_faults && !fault.is_held() {
-                fault.with_message("failed; the reason is hidden: sensitive resource")
-            } else {
-                let message = blank_secrets(&fault.to_string()).into_owned();
-                fault.with_message(message)
-            }
-        };
+        let secrecy = slot.secrecy;
         if !matches!(result, ActionResult::WatchFailed(_)) {
             slot.stop = None;
         }
         let event = match result {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
-                let text = if slot.sensitive { "differs (sensitive)".to_owned() } else { repair.to_string() };
+                let text = if secrecy.sensitive { "differs (sensitive)".to_owned() } else { repair.to_string() };
                 let summary = CheckSummary::Drifted(blank_secrets(&text).into_owned(), repair.package_overlap());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
@@ -203,39 +196,50 @@ impl EngineCore {
             }
             // Only the check of a plan may return this. Elsewhere it is a bug of the kind, and fails the vertex.
             ActionResult::Checked(Ok(CheckResult::Unknown(why))) => {
-                ScheduleEvent::Checked(ticket, Err(hide_if_sensitive(Fault::new(why))))
+                ScheduleEvent::Checked(ticket, Err(secrecy.of_fault(Fault::new(why))))
             }
-            ActionResult::Checked(Ok(CheckResult::NotReady(what))) => {
-                ScheduleEvent::Checked(ticket, Ok(CheckSummary::NotReady(what)))
+            ActionResult::Checked(Ok(CheckResult::Deferred(deferral))) => {
+                ScheduleEvent::Checked(ticket, Ok(CheckSummary::Deferred(deferral.redacted(secrecy.hides_faults))))
             }
-            ActionResult::Checked(Err(fault)) => ScheduleEvent::Checked(ticket, Err(hide_if_sensitive(fault))),
-            ActionResult::NotArmed(fault) => ScheduleEvent::NotArmed(ticket, hide_if_sensitive(fault)),
-            ActionResult::WatchFailed(fault) => ScheduleEvent::WatchFailed(ticket, hide_if_sensitive(fault)),
-            ActionResult::Applied(result) => {
-                let sensitive = slot.sensitive;
-                ScheduleEvent::Applied(
-                    ticket,
-                    result.map(|applied| hide_details(applied, sensitive)).map_err(hide_if_sensitive),
-                )
-            }
-            ActionResult::Refreshed(result) => {
-                let sensitive = slot.sensitive;
-                ScheduleEvent::Refreshed(
-                    ticket,
-                    result.map(|applied| hide_details(applied, sensitive)).map_err(hide_if_sensitive),
-                )
-            }
+            ActionResult::Checked(Err(fault)) => ScheduleEvent::Checked(ticket, Err(secrecy.of_fault(fault))),
+            ActionResult::NotArmed(fault) => ScheduleEvent::NotArmed(ticket, secrecy.of_fault(fault)),
+            ActionResult::WatchFailed(fault) => ScheduleEvent::WatchFailed(ticket, secrecy.of_fault(fault)),
+            ActionResult::Applied(result) => ScheduleEvent::Applied(ticket, secrecy.of_change(result)),
+            ActionResult::Refreshed(result) => ScheduleEvent::Refreshed(ticket, secrecy.of_change(result)),
         };
         self.schedule.step(event, now);
     }
 }
 
-fn hide_details(applied: Applied, sensitive: bool) -> Applied {
-    match applied {
-        Applied::Changed { refreshed, .. } if sensitive => {
-            Applied::Changed { summary: "changed (sensitive)".into(), refreshed }
-        }
-        other => other,
+/// What must not be shown of the results of a vertex.
+#[derive(Clone, Copy, Default)]
+struct Secrecy {
+    sensitive: bool,
+    hides_faults: bool,
+}
+
+impl Secrecy {
+    fn of_fault(self, fault: Fault) -> Fault {
+        // The words of a gate say nothing about the resource.
+        let message = match self.hides_faults && fault.reason() != Reason::Mount {
+            true => "failed; the reason is hidden: sensitive resource".to_owned(),
+            false => blank_secrets(&fault.to_string()).into_owned(),
+        };
+        fault.with_message(message)
+    }
+
+    fn of_change(self, result: Result<Applied, Fault>) -> Result<Applied, Fault> {
+        const HIDDEN: &str = "changed (sensitive)";
+        Ok(match result.map_err(|fault| self.of_fault(fault))? {
+            Applied::Changed { refreshed, .. } if self.sensitive => {
+                Applied::Changed { summary: HIDDEN.into(), refreshed }
+            }
+            Applied::Deferred { deferral, done } => Applied::Deferred {
+                deferral: deferral.redacted(self.hides_faults),
+                done: done.map(|summary| if self.sensitive { HIDDEN.to_owned() } else { summary }),
+            },
+            other => other,
+        })
     }
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use crate::dyn_resource::{AnyResource, PendingRepair};
+use crate::dyn_resource::PendingRepair;
+use crate::gate::GatedResource;
 use crate::resource::{Applied, CheckResult, Fault, LeaseWatch, StopSignal};
 use crate::schedule::ScheduledAction;
 use crate::schedule::vertex::ActionKind;
@@ -31,7 +32,7 @@ impl ActionResult {
 /// An action with everything that is needed to run it outside the lock.
 pub(super) struct ActionJob {
     pub(super) action: ScheduledAction,
-    pub(super) resource: AnyResource,
+    pub(super) resource: GatedResource,
     pub(super) repair: Option<Box<dyn PendingRepair>>,
     pub(super) stop: Option<StopSignal>,
     pub(super) lease: Option<LeaseWatch>,

@@ -87,7 +87,7 @@ impl EngineShared {
         }
         core.active -= 1;
         self.publish_results_before_pull(core, true);
-        self.persist_finished_refreshes();
+        self.persist_results();
         next_count_max
     }
 
@@ -168,8 +168,9 @@ impl EngineShared {
     /// Starts an action and polls it once. If it is not done then, it continues as a task, which reports the result.
     fn start_action(self: &Arc<Self>, job: ActionJob) -> Option<ActionResult> {
         let ticket = job.action.ticket;
+        let signal = Signal::new(Arc::<Self>::clone(self), ticket);
         if job.action.arm_watch
-            && let Err(fault) = self.arm_watch(&job)
+            && let Err(fault) = self.arm_watch(&job, &signal)
         {
             return Some(ActionResult::NotArmed(fault));
         }
@@ -177,7 +178,7 @@ impl EngineShared {
             self.persist_refreshes(refreshes, true);
         }
         let kind = job.action.kind;
-        let mut future = match catch_unwind(AssertUnwindSafe(|| action_future(job))) {
+        let mut future = match catch_unwind(AssertUnwindSafe(|| action_future(job, signal))) {
             Ok(future) => PanicCatcher(future),
             Err(panic) => return Some(ActionResult::failed(kind, panic_fault(&*panic))),
         };
@@ -211,7 +212,7 @@ impl EngineShared {
                     core.tasks -= 1;
                     core.handle_result(ticket, result, now);
                     shared.publish_results(core);
-                    shared.persist_finished_refreshes();
+                    shared.persist_results();
                 };
                 match place {
                     Some(place) => place.park(Box::pin(rest)),
@@ -223,19 +224,15 @@ impl EngineShared {
     }
 
     /// Arms the watch of a vertex before its check.
-    fn arm_watch(self: &Arc<Self>, job: &ActionJob) -> Result<(), Fault> {
+    fn arm_watch(self: &Arc<Self>, job: &ActionJob, signal: &Signal) -> Result<(), Fault> {
         let ticket = job.action.ticket;
-        let receiver: Arc<dyn SignalReceiver> = Arc::<Self>::clone(self);
-        let signal = Signal::new(receiver, ticket);
-        let watch = catch_unwind(AssertUnwindSafe(|| job.resource.watch(&signal)))
+        let (watch, gate_tasks) = catch_unwind(AssertUnwindSafe(|| job.resource.watch(signal)))
             .unwrap_or_else(|panic| Err(panic_fault(&*panic)))?;
-        let (guard, task) = match watch {
-            ResourceWatch::Nothing => return Ok(()),
-            ResourceWatch::Guard(guard) => (Some(guard), None),
-            ResourceWatch::Task(task) => (None, Some(task)),
-            ResourceWatch::Both(guard, task) => (Some(guard), Some(task)),
-        };
-        let task = task.map(|task| {
+        if matches!(watch, ResourceWatch::Nothing) && gate_tasks.is_empty() {
+            return Ok(());
+        }
+        let (guard, task) = watch.into_parts();
+        let tasks = task.into_iter().chain(gate_tasks).map(|task| {
             let shared = Arc::clone(self);
             let watch_task = self.runtime.spawn(async move {
                 // `Ok` means that no more events will come, which is not a failure.
@@ -248,7 +245,7 @@ impl EngineShared {
             });
             watch_task.abort_handle()
         });
-        let watch = ActiveWatch { _guard: guard, task };
+        let watch = ActiveWatch { _guard: guard, tasks: tasks.collect() };
         let mut core = self.lock();
         let slot = &mut core.slots[ticket.slot as usize];
         // A new graph may have removed the vertex meanwhile. The watch is dropped outside the lock.
@@ -283,6 +280,10 @@ impl SignalReceiver for EngineShared {
 
     fn polled(&self, ticket: VertexTicket) {
         self.step_schedule(ScheduleEvent::Polled(ticket));
+    }
+
+    fn reopened(&self, ticket: VertexTicket) {
+        self.step_schedule(ScheduleEvent::Reopened(ticket));
     }
 
     fn ticked(&self, ticket: VertexTicket) {

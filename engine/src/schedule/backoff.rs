@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::graph::meta::Limit;
+use crate::resource::{Fault, FaultEffect};
 
 /// A delay that doubles from `first` to `max`.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +40,62 @@ impl ExponentialBackoff {
 pub const RECHECK_DELAY_MIN: Duration = Duration::from_secs(60);
 /// … up to this one.
 pub const RECHECK_DELAY_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Delays the repairs of a vertex after a failed one.
+#[derive(Debug)]
+pub(crate) struct RepairBrake {
+    backoff: ExponentialBackoff,
+    /// The failure, and the end of its delay.
+    engaged: Option<(Fault, Moment)>,
+    is_alarm_set: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RepairWait {
+    SetAlarm(Moment),
+    /// The alarm is set already, or time does not end the wait.
+    Continue,
+}
+
+impl Default for RepairBrake {
+    fn default() -> Self {
+        let backoff = ExponentialBackoff::new(REPAIR_DELAY_MIN, RECHECK_DELAY_MAX);
+        Self { backoff, engaged: None, is_alarm_set: false }
+    }
+}
+
+impl RepairBrake {
+    pub(crate) fn engage(&mut self, fault: Fault, now: Moment) {
+        self.engaged = Some((fault, now.after(self.backoff.next_delay())));
+        self.is_alarm_set = false;
+    }
+
+    pub(crate) fn set_fault(&mut self, fault: Fault) {
+        if let Some((known, _)) = &mut self.engaged {
+            *known = fault;
+        }
+    }
+
+    pub(crate) fn is_futile(&self) -> bool {
+        self.engaged.as_ref().is_some_and(|(fault, _)| fault.effect() == FaultEffect::Futile)
+    }
+
+    /// Whether the delay for which an alarm was set is over.
+    pub(crate) fn is_due(&self, now: Moment) -> bool {
+        self.is_alarm_set && self.engaged.as_ref().is_some_and(|(_, until)| now >= *until)
+    }
+
+    pub(crate) fn release(&mut self) {
+        self.engaged = None;
+    }
+
+    /// The wait, with the failure that stays meanwhile. `None`: the repair may run.
+    pub(crate) fn ask(&mut self, now: Moment) -> Option<(RepairWait, Fault)> {
+        let (fault, until) = self.engaged.clone().filter(|(_, until)| now < *until || self.is_futile())?;
+        let needs_alarm = !self.is_futile() && !std::mem::replace(&mut self.is_alarm_set, true);
+        Some((if needs_alarm { RepairWait::SetAlarm(until) } else { RepairWait::Continue }, fault))
+    }
+}
 
 /// Repairs of one vertex that are normal …
 pub const REPAIRS_MAX: usize = 20;

@@ -1,11 +1,9 @@
 //! Cluster semaphores of a vertex. They are requested before the semaphores of this host, and released with them.
 
-use std::cmp::Reverse;
-
 use crate::clock::Moment;
 use crate::resource::{Fault, VertexTicket};
 use crate::schedule::vertex::{FollowUp, Phase, SemaphoreClaim, SemaphoreRequestId};
-use crate::schedule::{Alarm, Schedule, SemaphoreRequest};
+use crate::schedule::{Schedule, SemaphoreRequest};
 
 impl Schedule {
     /// Requests the cluster semaphores of this vertex.
@@ -13,9 +11,6 @@ impl Schedule {
         self.request_count += 1;
         let request = SemaphoreRequestId(self.request_count);
         let vertex = &mut self.vertices[slot as usize];
-        let names: Vec<_> =
-            vertex.cluster_semaphores.iter().map(|semaphore| format!("{}:{}", semaphore.id, semaphore.count)).collect();
-        vertex.waiting_for = Some(names.join(", ").into());
         vertex.semaphore_claim = Some(Box::new(SemaphoreClaim::new(request)));
         let ticket = VertexTicket { slot, generation: vertex.generation };
         self.semaphore_requests.push(SemaphoreRequest::Acquire(ticket, request, vertex.cluster_semaphores.to_vec()));
@@ -26,7 +21,6 @@ impl Schedule {
     pub(super) fn release_cluster_semaphores(&mut self, slot: u32) {
         let vertex = &mut self.vertices[slot as usize];
         if let Some(claim) = vertex.semaphore_claim.take() {
-            vertex.waiting_for = None;
             self.semaphore_requests.push(SemaphoreRequest::Release(claim.request));
         }
     }
@@ -42,7 +36,6 @@ impl Schedule {
     pub(super) fn semaphores_acquired(&mut self, ticket: VertexTicket, request: SemaphoreRequestId, fence: u64) {
         let Some(slot) = self.requesting_slot(ticket, request) else { return };
         let vertex = &mut self.vertices[slot as usize];
-        vertex.waiting_for = None;
         vertex.semaphore_claim.as_mut().expect("the vertex has a request").fence = Some(fence);
         if vertex.blockers > 0 {
             // A predecessor is dirty now. The vertex is queued again once all predecessors are clean.
@@ -66,9 +59,7 @@ impl Schedule {
         vertex.begin_check();
         let mut reports = Vec::new();
         let (next, recheck) = vertex.action_failed(fault, now, &mut |report| reports.push(report));
-        if let (Some(delay), true) = (recheck, self.options.recheck) {
-            self.alarms.push(Reverse((now.after(delay), slot, ticket.generation, Alarm::Recheck)));
-        }
+        self.plan_recheck(slot, recheck, now);
         self.push_reports(slot, reports, now);
         if let FollowUp::Delay(until) = next {
             return self.delay(slot, until);
@@ -91,6 +82,7 @@ impl Schedule {
         match vertex.phase {
             Phase::Running(..) => return self.semaphore_requests.push(SemaphoreRequest::CancelAction(ticket)),
             Phase::Queued(_) => {
+                vertex.after_probe = None;
                 self.ready.retain(|queued| *queued != slot);
                 self.set_phase(slot, Phase::Idle);
                 self.release_semaphores(slot);

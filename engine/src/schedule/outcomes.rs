@@ -1,12 +1,12 @@
 //! What follows when an action ends: for its vertex, for the successors, and for pending refreshes.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::clock::Moment;
 use crate::graph::Graph;
-use crate::report::{CheckOutcome, ReportKind};
-use crate::resource::{Applied, Cause, Fault, PackageOverlap, VertexTicket};
+use crate::reason::Reason;
+use crate::report::{CheckOutcome, ReportKind, VertexState};
+use crate::resource::{Applied, Cause, CheckEffect, Fault, FaultEffect, PackageOverlap, VertexTicket};
 use crate::schedule::contradictions::DriftDecision;
 use crate::schedule::package_waits::MissingOutcome;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp, LastCheck, Phase, ScheduledVertex};
@@ -14,130 +14,194 @@ use crate::schedule::{Alarm, PendingRefreshes, Schedule};
 
 impl Schedule {
     pub(super) fn check_ended(&mut self, ticket: VertexTicket, result: Result<CheckSummary, Fault>, now: Moment) {
-        let noop = self.options.noop;
+        let slot = ticket.slot;
         let Some(vertex) = self.running_vertex(ticket, ActionKind::Check) else { return };
-        if vertex.removed {
-            // The result does not matter any more.
-            self.running -= 1;
-            return self.finish_removal(ticket.slot, now);
-        }
-        if vertex.has_lost_semaphores() {
+        vertex.echoes.iter_mut().for_each(|echoes| echoes.end_check(now));
+        let planned = vertex.after_probe.take();
+        let next = if vertex.removed || vertex.has_lost_semaphores() {
             // Another host may have caused the result. The vertex checks again when it holds its semaphores again.
-            return self.carry_out_next_step(ticket.slot, FollowUp::Idle, Vec::new(), now);
-        }
-        if result.is_err() && vertex.watch_fault.is_none() && vertex.blockers > 0 {
+            planned.unwrap_or(FollowUp::Idle)
+        } else if let Some(planned) = planned {
+            self.probe_ended(slot, &result, planned, now)
+        } else if result.is_err() && vertex.watch_fault.is_none() && vertex.blockers > 0 {
             // A predecessor became dirty during the check, which may explain the failure. The vertex checks again when
             // that one is clean.
-            return self.carry_out_next_step(ticket.slot, FollowUp::Idle, Vec::new(), now);
-        }
-        let mut reports = Vec::new();
-        let is_noop = noop || vertex.meta.noop || vertex.pause.is_some();
-        // Work by hand may leave a state that no repair could handle. That must not block the successors.
-        let result = result.or_else(|fault| match vertex.pause.is_some() || (is_noop && fault.is_held()) {
-            true => Ok(CheckSummary::Drifted(fault.to_string(), PackageOverlap::None)),
-            false => Err(fault),
-        });
-        let watch_fault = vertex.watch_fault.take();
-        let result = watch_fault.map_or(result, Err);
-        self.count_check(ticket.slot, &result, !is_noop);
-        let summary = match result {
+            FollowUp::Idle
+        } else {
+            self.judge_check(ticket, result, now)
+        };
+        self.carry_out_next_step(slot, next, now);
+    }
+
+    fn judge_check(&mut self, ticket: VertexTicket, result: Result<CheckSummary, Fault>, now: Moment) -> FollowUp {
+        let slot = ticket.slot;
+        self.learn_aftermath(slot, &result);
+        let unfinished = self.unfinished_fault(slot).filter(|_| result == Ok(CheckSummary::Converged));
+        let vertex = &mut self.vertices[slot as usize];
+        let may_change = vertex.standstill(self.options.noop).is_none();
+        let as_drift = |text: String| Ok(CheckSummary::Drifted(text, PackageOverlap::None));
+        let result = match unfinished.map_or(result, Err) {
+            // Work by hand may leave a state that no repair could handle. That must not block the successors.
+            Err(fault) if vertex.pause.is_some() => as_drift(fault.to_string()),
+            Ok(CheckSummary::Deferred(deferral))
+                if (!may_change && deferral.reason.rule().state == VertexState::Held)
+                    || (vertex.pause.is_some() && deferral.reason.is_left_alone()) =>
+            {
+                as_drift(deferral.to_string())
+            }
+            result => result,
+        };
+        let result = vertex.watch_fault.take().map_or(result, Err);
+        let is_refresh_due = vertex.is_refresh_due();
+        self.count_check(slot, &result, may_change);
+        let mut summary = match result {
             Ok(summary) => summary,
-            Err(fault) => return self.action_failed(ticket, &fault, now),
+            Err(fault) if fault.reason() == Reason::Unfinished => return self.give_up(slot, &fault, now),
+            Err(fault) => return self.action_failed(slot, &fault, now),
         };
-        let waits = match &summary {
-            CheckSummary::Drifted(drift, overlap) => self.judge_overlap(ticket.slot, drift, *overlap),
-            _ => None,
-        };
-        let summary = match waits {
-            Some(MissingOutcome::Wait) => {
-                return self.carry_out_next_step(ticket.slot, FollowUp::AwaitPackages, reports, now);
-            }
-            Some(MissingOutcome::WouldWait(drift)) => CheckSummary::Drifted(drift, PackageOverlap::None),
-            Some(MissingOutcome::Fail(_)) | None => summary,
-        };
-        match &summary {
-            CheckSummary::Drifted(..) if !is_noop && self.awaits_all_others(ticket) => {
-                return self.carry_out_next_step(ticket.slot, FollowUp::AwaitWatch, reports, now);
-            }
-            CheckSummary::Drifted(..) if !is_noop => match self.judge_drift(ticket, now) {
-                DriftDecision::Repair => {}
-                DriftDecision::Suspend(until) => {
-                    return self.carry_out_next_step(ticket.slot, FollowUp::Delay(until), reports, now);
+        let obstacle = match &mut summary {
+            CheckSummary::Drifted(drift, overlap) => match self.judge_overlap(slot, drift, *overlap) {
+                Some(MissingOutcome::Wait) => Some(FollowUp::AwaitPackages),
+                Some(MissingOutcome::WouldWait(words)) => {
+                    *drift = words;
+                    None
                 }
-                DriftDecision::Contradiction(rival) => {
-                    let message = format!("contradicts {rival}: each undoes what the other does; remove one of them");
-                    return self.give_up(ticket, &Fault::new(message), now);
-                }
+                _ => may_change.then(|| self.obstacle_to_repair(ticket, now)).flatten(),
             },
-            CheckSummary::Converged => self.record_clean(ticket.slot, now),
-            _ => {}
+            CheckSummary::Converged => {
+                self.record_clean(slot, now);
+                if self.settle_failures(slot) {
+                    self.notify_successors(slot, now);
+                }
+                (may_change && is_refresh_due).then(|| self.apply_brake(slot, now)).flatten()
+            }
+            CheckSummary::Deferred(_) => {
+                self.show_stored_failure(slot);
+                None
+            }
+        };
+        obstacle.unwrap_or_else(|| self.accept_check(ticket, summary, now))
+    }
+
+    /// What keeps the repair of a drift from running, besides the gates.
+    fn obstacle_to_repair(&mut self, ticket: VertexTicket, now: Moment) -> Option<FollowUp> {
+        if let Some(next) = self.apply_brake(ticket.slot, now) {
+            return Some(next);
+        } else if self.awaits_all_others(ticket) {
+            return Some(FollowUp::AwaitWatch);
         }
+        match self.judge_drift(ticket, now) {
+            DriftDecision::Repair => None,
+            DriftDecision::Suspend(until) => Some(FollowUp::Delay(until)),
+            DriftDecision::Contradiction(rival) => {
+                let message = format!("contradicts {rival}: each undoes what the other does; remove one of them");
+                Some(self.end_contest(ticket.slot, Fault::new(message), now))
+            }
+        }
+    }
+
+    fn accept_check(&mut self, ticket: VertexTicket, summary: CheckSummary, now: Moment) -> FollowUp {
+        let mut reports = Vec::new();
         let vertex = &mut self.vertices[ticket.slot as usize];
-        let next = vertex.check_succeeded(summary, noop, now, &mut |report| reports.push(report));
-        if !self.options.recheck && reports.contains(&ReportKind::Contested) {
-            let fault = self.contested_fault(ticket);
-            return self.give_up(ticket, &fault, now);
+        let next = vertex.check_succeeded(summary, self.options.noop, now, &mut |report| reports.push(report));
+        if reports.contains(&ReportKind::Contested) {
+            if !self.options.recheck {
+                return self.end_contest(ticket.slot, self.contested_fault(ticket), now);
+            }
+            self.set_alarm(ticket.slot, Alarm::Settle, now.after(self.flapping_quiet_time));
         }
-        self.carry_out_next_step(ticket.slot, next, reports, now);
+        self.push_reports(ticket.slot, reports, now);
+        next
+    }
+
+    /// A closed window must not hide what has failed before this vertex began.
+    fn show_stored_failure(&mut self, slot: u32) {
+        let stored = self.unfinished_fault(slot).or_else(|| Some(Fault::new(&self.failed_repair(slot)?.fault)));
+        let vertex = &mut self.vertices[slot as usize];
+        if let Some(fault) = stored.filter(|_| vertex.fault.is_none() && vertex.deferral.is_none()) {
+            vertex.set_fault(&fault);
+        }
     }
 
     pub(super) fn apply_ended(&mut self, ticket: VertexTicket, result: Result<Applied, Fault>, now: Moment) {
+        let slot = ticket.slot;
         if self.running_vertex(ticket, ActionKind::Apply).is_none() {
             return;
         }
-        self.mark_possible_refreshes(ticket.slot, false);
-        self.count(
-            ticket.slot,
-            CheckOutcome { may_apply: true, differed: result != Ok(Applied::Unchanged), failed: result.is_err() },
-        );
+        self.mark_possible_refreshes(slot, false);
+        let differed = result != Ok(Applied::Unchanged);
+        self.count(slot, CheckOutcome { may_apply: true, differed, failed: result.is_err() });
         self.recent_repairs.end(ticket, now);
-        self.record_clean(ticket.slot, now);
-        let vertex = &mut self.vertices[ticket.slot as usize];
+        self.record_clean(slot, now);
+        let vertex = &mut self.vertices[slot as usize];
         let Phase::Running(_, start) = vertex.phase else {
             unreachable!("`running_vertex` returns only running vertices")
         };
-        let mut reports = Vec::new();
-        match result {
+        let next = match result {
             Ok(applied) => {
+                let mut reports = Vec::new();
+                let is_right = !matches!(applied, Applied::Deferred { .. });
                 let (next, changed) = vertex.apply_succeeded(applied, start, now, &mut |report| reports.push(report));
-                if changed {
+                self.push_reports(slot, reports, now);
+                if (is_right && self.settle_failures(slot)) || changed {
                     self.convergence.restart();
-                    self.notify_successors(ticket.slot, now);
-                    self.recheck_missing(ticket.slot, now);
+                    self.notify_successors(slot, now);
+                    self.recheck_missing(slot, now);
                 }
-                self.carry_out_next_step(ticket.slot, next, reports, now);
+                next
+            }
+            Err(fault) if fault.effect() == FaultEffect::Outdated => {
+                vertex.may_have_changed = true;
+                self.check_again(slot, now)
             }
             Err(fault) if vertex.blockers > 0 && !vertex.has_lost_semaphores() => {
                 // As with a check. The repair may have changed something, so its failure is reported.
-                reports.push(ReportKind::Failed { fault: fault.to_string(), again: Some(Duration::ZERO) });
-                self.carry_out_next_step(ticket.slot, FollowUp::Idle, reports, now);
+                let report = ReportKind::Failed { fault: fault.to_string(), again: Some(Duration::ZERO) };
+                self.push_reports(slot, vec![report], now);
+                self.record_failed_repair(slot, &fault, FollowUp::Idle, now)
             }
             Err(fault) => {
                 let fault = vertex.cause_of_failure(fault);
-                self.action_failed(ticket, &fault, now);
+                let next = self.action_failed(slot, &fault, now);
+                self.record_failed_repair(slot, &fault, next, now)
             }
-        }
+        };
+        self.carry_out_next_step(slot, next, now);
     }
 
     pub(super) fn refresh_ended(&mut self, ticket: VertexTicket, result: Result<Applied, Fault>, now: Moment) {
+        let slot = ticket.slot;
         self.recent_repairs.end(ticket, now);
         let Some(vertex) = self.running_vertex(ticket, ActionKind::Refresh) else { return };
         let mut reports = Vec::new();
-        match result {
+        let next = match result {
+            Ok(Applied::Deferred { deferral, .. }) => vertex.defer(deferral, now, &mut |report| reports.push(report)),
             Ok(applied) => {
                 let (next, changed) = vertex.refresh_succeeded(applied, &mut |report| reports.push(report));
-                let passes_refresh = vertex.passes_refresh;
-                self.update_pending_refresh(ticket.slot);
+                let passes_refresh = vertex.traits.passes_refresh;
+                self.update_pending_refresh(slot);
                 if changed || passes_refresh {
-                    self.notify_successors(ticket.slot, now);
+                    self.notify_successors(slot, now);
                 }
-                self.carry_out_next_step(ticket.slot, next, reports, now);
+                next
             }
+            // The refresh stays pending, so no check can take it for done.
             Err(fault) => {
                 let fault = vertex.cause_of_failure(fault);
-                self.action_failed(ticket, &fault, now);
+                let next = self.action_failed(slot, &fault, now);
+                self.slow_repairs(slot, &fault, next, now);
+                next
             }
-        }
+        };
+        self.push_reports(slot, reports, now);
+        self.carry_out_next_step(slot, next, now);
+    }
+
+    pub(super) fn check_again(&mut self, slot: u32, now: Moment) -> FollowUp {
+        let revision = self.next_revision();
+        let vertex = &mut self.vertices[slot as usize];
+        vertex.raise(revision, vertex.cause, now);
+        FollowUp::Idle
     }
 
     /// The vertex of this ticket, if it is running an action of this kind.
@@ -152,7 +216,8 @@ impl Schedule {
     pub(super) fn not_armed(&mut self, ticket: VertexTicket, fault: &Fault, now: Moment) {
         if let Some(vertex) = self.running_vertex(ticket, ActionKind::Check) {
             vertex.armed = false;
-            self.action_failed(ticket, fault, now);
+            let next = self.action_failed(ticket.slot, fault, now);
+            self.carry_out_next_step(ticket.slot, next, now);
         }
     }
 
@@ -162,7 +227,7 @@ impl Schedule {
         }
         let vertex = &mut self.vertices[ticket.slot as usize];
         vertex.armed = false;
-        if matches!(vertex.phase, Phase::Running(ActionKind::Check, _)) {
+        if matches!(vertex.phase, Phase::Running(ActionKind::Check, _)) && vertex.after_probe.is_none() {
             // The check still runs. It counts as failed when it ends.
             vertex.watch_fault = Some(fault.clone());
             return;
@@ -177,54 +242,58 @@ impl Schedule {
             let revision = self.next_revision();
             self.vertices[ticket.slot as usize].raise(revision, Cause::Poll, now);
         }
-        match (next, recheck) {
-            (FollowUp::Delay(until), _) if is_idle => self.delay(ticket.slot, until),
-            (_, Some(delay)) if self.options.recheck => {
-                self.alarms.push(Reverse((now.after(delay), ticket.slot, ticket.generation, Alarm::Recheck)));
-            }
-            _ => {}
+        match next {
+            FollowUp::Delay(until) if is_idle => self.delay(ticket.slot, until),
+            _ => self.plan_recheck(ticket.slot, recheck, now),
         }
         self.update_successors(ticket.slot, now);
     }
 
-    fn action_failed(&mut self, ticket: VertexTicket, fault: &Fault, now: Moment) {
-        let slot = ticket.slot;
+    fn action_failed(&mut self, slot: u32, fault: &Fault, now: Moment) -> FollowUp {
         let mut reports = Vec::new();
-        if fault.is_held() {
-            let next = self.vertices[slot as usize].hold(fault, &mut |report| reports.push(report));
-            return self.carry_out_next_step(slot, next, reports, now);
-        }
         let outcome =
             if fault.is_missing() { self.judge_missing(slot, fault) } else { MissingOutcome::Fail(fault.clone()) };
         let vertex = &mut self.vertices[slot as usize];
-        let fault = match outcome {
-            MissingOutcome::Fail(fault) => fault,
-            MissingOutcome::Wait => return self.carry_out_next_step(slot, FollowUp::AwaitPackages, reports, now),
+        let next = match outcome {
+            MissingOutcome::Wait => FollowUp::AwaitPackages,
             MissingOutcome::WouldWait(drift) => {
                 let summary = CheckSummary::Drifted(drift, PackageOverlap::None);
-                let next = vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report));
-                return self.carry_out_next_step(slot, next, reports, now);
+                vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report))
+            }
+            MissingOutcome::Fail(fault) => {
+                if !vertex.has_failed() {
+                    self.convergence.restart();
+                }
+                let (next, recheck) = vertex.action_failed(&fault, now, &mut |report| reports.push(report));
+                self.count_failure(slot, next != FollowUp::Idle);
+                self.plan_recheck(slot, recheck, now);
+                next
             }
         };
-        if vertex.last_check != LastCheck::Failed {
-            self.convergence.restart();
+        self.push_reports(slot, reports, now);
+        next
+    }
+
+    /// Fails a vertex without retries.
+    pub(super) fn give_up(&mut self, slot: u32, fault: &Fault, now: Moment) -> FollowUp {
+        let mut reports = Vec::new();
+        let recheck = self.vertices[slot as usize].give_up(fault, &mut |report| reports.push(report));
+        self.plan_recheck(slot, recheck, now);
+        self.push_reports(slot, reports, now);
+        FollowUp::Idle
+    }
+
+    pub(super) fn plan_recheck(&mut self, slot: u32, delay: Option<Duration>, now: Moment) {
+        if let Some(delay) = delay.filter(|_| self.options.recheck) {
+            self.set_alarm(slot, Alarm::Recheck, now.after(delay));
         }
-        let (next, recheck) = vertex.action_failed(&fault, now, &mut |report| reports.push(report));
-        self.count_failure(slot, next != FollowUp::Idle);
-        if let (Some(delay), true) = (recheck, self.options.recheck) {
-            self.alarms.push(Reverse((now.after(delay), slot, ticket.generation, Alarm::Recheck)));
-        }
-        self.carry_out_next_step(slot, next, reports, now);
     }
 
     /// Ends the attempts of a vertex whose repair something undoes each time. Only a batch run does that: an agent
     /// tries again after growing delays.
-    fn give_up(&mut self, ticket: VertexTicket, fault: &Fault, now: Moment) {
-        let vertex = &mut self.vertices[ticket.slot as usize];
-        let mut reports = Vec::new();
-        vertex.flap_detector = None;
-        vertex.give_up(fault, &mut |report| reports.push(report));
-        self.carry_out_next_step(ticket.slot, FollowUp::Idle, reports, now);
+    fn end_contest(&mut self, slot: u32, fault: Fault, now: Moment) -> FollowUp {
+        self.vertices[slot as usize].flap_detector = None;
+        self.give_up(slot, &fault.with_reason(Reason::Contest), now)
     }
 
     fn record_clean(&mut self, slot: u32, now: Moment) {
@@ -247,7 +316,9 @@ impl Schedule {
                 self.update_pending_refresh(to);
             }
             let vertex = &mut self.vertices[to as usize];
-            if vertex.last_check == LastCheck::Failed || vertex.observes {
+            let is_wrong = vertex.has_failed() || vertex.deferral_reason().is_some_and(Reason::is_left_alone);
+            if is_wrong || vertex.traits.check_effect == CheckEffect::Observes {
+                vertex.release_brake();
                 vertex.raise(revision, Cause::Refresh, now);
             }
             self.update_vertex(to, now);
@@ -289,14 +360,8 @@ impl Schedule {
     }
 
     /// Carries out what a vertex does next after its action has ended.
-    fn carry_out_next_step(&mut self, slot: u32, next: FollowUp, reports: Vec<ReportKind>, now: Moment) {
+    fn carry_out_next_step(&mut self, slot: u32, next: FollowUp, now: Moment) {
         self.running -= 1;
-        if reports.contains(&ReportKind::Contested) {
-            let settle_at = now.after(self.flapping_quiet_time);
-            let generation = self.vertices[slot as usize].generation;
-            self.alarms.push(Reverse((settle_at, slot, generation, Alarm::Settle)));
-        }
-        self.push_reports(slot, reports, now);
         if self.vertices[slot as usize].has_pending_refresh()
             || self.pending_refreshes.contains(&self.vertices[slot as usize].id)
         {
@@ -315,13 +380,15 @@ impl Schedule {
                 self.delay(slot, until);
             }
             FollowUp::AwaitWatch if !self.draining => {
-                self.set_phase(slot, Phase::AwaitingWatch);
+                let reason = self.vertices[slot as usize].deferral_reason();
+                let ends_by_itself = matches!(reason, Some(Reason::PackageTool | Reason::Program | Reason::OpenWriter));
+                self.set_phase(slot, if ends_by_itself { Phase::AwaitingProgram } else { Phase::AwaitingWatch });
                 self.release_semaphores(slot);
             }
             FollowUp::AwaitRetry(at) if !self.draining => {
                 self.set_phase(slot, Phase::AwaitingRetry(at));
                 self.release_semaphores(slot);
-                self.alarms.push(Reverse((at, slot, self.vertices[slot as usize].generation, Alarm::Delay)));
+                self.set_alarm(slot, Alarm::Delay, at);
             }
             FollowUp::AwaitPackages if !self.draining => self.await_packages(slot),
             _ => {

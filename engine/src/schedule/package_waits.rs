@@ -6,6 +6,7 @@
 
 use crate::clock::Moment;
 use crate::graph::Graph;
+use crate::reason::{Deferral, Reason};
 use crate::resource::{Cause, Fault, PackageOverlap};
 use crate::schedule::vertex::{ActionKind, LastCheck, Phase};
 use crate::schedule::{Schedule, slot_number};
@@ -25,13 +26,14 @@ impl Schedule {
     pub(super) fn find_packages(&mut self, graph: &Graph) {
         for slot in std::mem::take(&mut self.packages.waiters) {
             if self.vertices[slot as usize].phase == Phase::AwaitingPackages {
+                self.vertices[slot as usize].deferral = None;
                 self.set_phase(slot, Phase::Idle);
             }
         }
         let had_packages = !self.packages.slots.is_empty();
         self.packages.slots.clear();
         for (vertex, slot) in graph.vertices().iter().zip(&self.slots) {
-            if vertex.resource.installs_package() {
+            if vertex.resource.traits().installs_package {
                 self.packages.slots.push(*slot);
             }
         }
@@ -65,7 +67,7 @@ impl Schedule {
         if self.packages.busy == 0 || vertex.leads_to_package {
             return false;
         }
-        vertex.lacks_something || (vertex.uses_shipped_things && !vertex.was_right() && self.is_installing())
+        vertex.lacks_something || (vertex.traits.uses_shipped_things && !vertex.was_right() && self.is_installing())
     }
 
     /// Whether a package is being installed.
@@ -85,8 +87,8 @@ impl Schedule {
         self.release_semaphores(slot);
         let is_unsettled = |slot: &&u32| !self.vertices[**slot as usize].is_clean();
         let package = self.packages.slots.iter().find(is_unsettled).map(|slot| &self.vertices[*slot as usize].id);
-        let waiting_for = package.map_or_else(|| "packages".into(), |id| id.to_string().into());
-        self.vertices[slot as usize].waiting_for = Some(waiting_for);
+        let awaited = package.map_or_else(|| "packages".to_owned(), ToString::to_string);
+        self.vertices[slot as usize].deferral = Some(Box::new(Deferral::new(Reason::OwnPackages, awaited)));
         self.packages.waiters.push(slot);
     }
 
@@ -97,7 +99,7 @@ impl Schedule {
         }
         for slot in std::mem::take(&mut self.packages.waiters) {
             if self.vertices[slot as usize].phase == Phase::AwaitingPackages {
-                self.vertices[slot as usize].waiting_for = None;
+                self.vertices[slot as usize].deferral = None;
                 self.set_phase(slot, Phase::Idle);
                 self.start_if_ready(slot, now);
             }
@@ -175,6 +177,7 @@ impl Schedule {
             let vertex = &self.vertices[slot as usize];
             if vertex.lacks_something && vertex.last_check == LastCheck::Failed {
                 let revision = self.next_revision();
+                self.vertices[slot as usize].release_brake();
                 self.vertices[slot as usize].raise(revision, Cause::Drift, now);
                 self.update_vertex(slot, now);
             }

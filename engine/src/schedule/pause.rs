@@ -42,13 +42,14 @@ impl Schedule {
     }
 
     fn resume(&mut self, slot: u32, pause: VertexPause, now: Moment) {
+        self.vertices[slot as usize].release_brake();
         let vertex = &self.vertices[slot as usize];
         let ticket = VertexTicket { slot, generation: vertex.generation };
         // A command without a guard runs after each check, so only a vertex that differed is checked, and only once.
         if vertex.last_check == LastCheck::WouldChange && !vertex.wants_work() {
             self.raise(ticket, vertex.cause, now);
         }
-        if pause.refresh_due {
+        if std::mem::take(&mut self.vertices[slot as usize].has_kept_refresh) {
             let revision = self.next_revision();
             self.vertices[slot as usize].request_refresh(revision);
             self.update_vertex(slot, now);
@@ -71,7 +72,8 @@ impl Schedule {
         for slot in self.slots.clone() {
             let vertex = &self.vertices[slot as usize];
             if selects(&vertex.id, self.state_of(slot, false)) {
-                self.raise(VertexTicket { slot, generation: vertex.generation }, Cause::Poll, now);
+                self.vertices[slot as usize].release_brake();
+                self.raise(self.ticket_of(slot), Cause::Poll, now);
             }
         }
         self.update_convergence_of_graph(now);

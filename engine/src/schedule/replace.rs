@@ -6,6 +6,7 @@ use crate::clock::Moment;
 use crate::graph::diff::{GraphDiff, VertexDiff};
 use crate::graph::id::Id;
 use crate::graph::{Graph, Vertex};
+use crate::reason::Reason;
 use crate::resource::Cause;
 use crate::schedule::successors::Successors;
 use crate::schedule::vertex::{ActionKind, LastCheck, Phase, ScheduledVertex};
@@ -37,6 +38,9 @@ impl Schedule {
             .zip(&difference.vertices)
             .map(|(vertex, diff)| match diff {
                 VertexDiff::Kept(number) => {
+                    if self.failed_repair(old_slots[*number]).is_none() {
+                        self.vertices[old_slots[*number] as usize].declaration = vertex.declaration;
+                    }
                     if recheck_failed {
                         self.recheck_if_failed(old_slots[*number], now);
                     }
@@ -71,7 +75,7 @@ impl Schedule {
         let slots: Vec<u32> = numbers.iter().map(|number| self.slots[*number]).collect();
         let is_simple = |(number, slot): (&usize, &u32)| {
             self.vertices[*slot as usize].phase == Phase::Idle
-                && graph.vertices()[*number].resource.installs_package() == self.packages.slots.contains(slot)
+                && graph.vertices()[*number].resource.traits().installs_package == self.packages.slots.contains(slot)
         };
         // Without repairs, a vertex also matters to all that come after it.
         if self.options.noop || !numbers.iter().zip(&slots).all(is_simple) {
@@ -92,7 +96,12 @@ impl Schedule {
     }
 
     fn recheck_if_failed(&mut self, slot: u32, now: Moment) {
-        if matches!(self.vertices[slot as usize].last_check, LastCheck::Failed | LastCheck::Held) {
+        let vertex = &mut self.vertices[slot as usize];
+        // The new graph may have a mount that comes after it.
+        if vertex.phase.is_deferred() && vertex.deferral_reason() == Some(Reason::Mount) {
+            self.set_phase(slot, Phase::Idle);
+        } else if vertex.has_failed() || (vertex.last_check == LastCheck::Deferred && vertex.fault.is_some()) {
+            vertex.release_brake_on_schedule();
             let revision = self.next_revision();
             self.vertices[slot as usize].raise(revision, Cause::Reload, now);
         }
@@ -102,12 +111,7 @@ impl Schedule {
         self.generation_count = self.generation_count.wrapping_add(1);
         let equal = self.vertices.last().map(|last| &last.meta).filter(|meta| ***meta == vertex.meta);
         let meta = equal.cloned().unwrap_or_else(|| vertex.meta.clone().into());
-        let mut new = ScheduledVertex::new(vertex.id.clone(), meta, self.generation_count, cause, now);
-        new.uses_shipped_things = vertex.resource.uses_shipped_things();
-        new.waits_for_new_graph = vertex.resource.waits_for_new_graph();
-        new.runs_last = vertex.resource.runs_last();
-        new.observes = vertex.resource.check_effect() == crate::resource::CheckEffect::Observes;
-        new.passes_refresh = vertex.passes_refresh();
+        let mut new = ScheduledVertex::new(vertex, meta, self.generation_count, cause, now);
         new.pause = self.paused.contains(&vertex.id).then(Default::default);
         if refresh_pending {
             new.inherit_refresh(self.next_revision());
@@ -142,7 +146,7 @@ impl Schedule {
                 Phase::Queued(_) => queued.push(slot),
                 Phase::AwaitingLocalSemaphores => self.local_semaphores.remove_waiter(slot),
                 Phase::Idle | Phase::Delayed(_) | Phase::AwaitingWatch | Phase::AwaitingPackages => {}
-                Phase::AwaitingRetry(_) | Phase::AwaitingClusterSemaphores => {}
+                Phase::AwaitingProgram | Phase::AwaitingRetry(_) | Phase::AwaitingClusterSemaphores => {}
             }
             self.release_cluster_semaphores(slot);
             self.set_phase(slot, Phase::Idle);

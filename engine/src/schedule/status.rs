@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet};
 use super::vertex::{ActionKind, CheckSummary};
 use crate::graph::id::Id;
 use crate::graph::id::Kind;
+use crate::reason::Reason;
 use crate::report::{CheckOutcome, KindCounts};
 use crate::report::{VertexDetails, VertexState};
 use crate::resource::Fault;
@@ -33,7 +34,7 @@ impl Schedule {
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         let is_failing = |slot: &u32| {
             let vertex = &self.vertices[*slot as usize];
-            let has_fault = vertex.fault.is_some() && vertex.last_check != LastCheck::Held;
+            let has_fault = vertex.fault.is_some() && vertex.last_check != LastCheck::Deferred;
             !vertex.successors_may_run && (has_fault || matches!(vertex.phase, Phase::Delayed(_)))
         };
         let mut unvisited: Vec<u32> = self.slots.iter().copied().filter(is_failing).collect();
@@ -121,15 +122,18 @@ impl Schedule {
 
     pub(super) fn state_of(&self, slot: u32, is_blocked: bool) -> VertexState {
         let vertex = &self.vertices[slot as usize];
+        let by_reason = self.reason_of(slot).map(|reason| reason.rule().state).filter(|state| !state.is_right());
         match (vertex.phase, vertex.last_check) {
             (Phase::Idle, _) if vertex.pause.is_some() => VertexState::Paused,
-            (Phase::Idle, LastCheck::Held) => VertexState::Held,
+            (Phase::Idle, LastCheck::Deferred) if let Some(state) = by_reason => state,
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }
             (Phase::Delayed(_), _) => VertexState::Retrying,
-            (Phase::AwaitingWatch | Phase::AwaitingRetry(_), _)
-            | (Phase::AwaitingPackages | Phase::AwaitingClusterSemaphores, _) => VertexState::Waiting,
+            (Phase::AwaitingWatch | Phase::AwaitingProgram | Phase::AwaitingRetry(_), _) => {
+                vertex.deferral_reason().map_or(VertexState::Waiting, |reason| reason.rule().state)
+            }
+            (Phase::AwaitingPackages | Phase::AwaitingClusterSemaphores, _) => VertexState::Waiting,
             (Phase::Running(..) | Phase::Queued(_) | Phase::AwaitingLocalSemaphores, _) => VertexState::Busy,
             (Phase::Idle, LastCheck::Failed) => VertexState::Failed,
             // It failed with retries left, but a drain cancelled them.
@@ -143,8 +147,29 @@ impl Schedule {
             }
             (Phase::Idle, LastCheck::Unchecked) => VertexState::Waiting,
             (Phase::Idle, LastCheck::WouldChange) => VertexState::WouldChange,
-            (Phase::Idle, LastCheck::Clean) if vertex.changes > 0 => VertexState::Changed,
-            (Phase::Idle, LastCheck::Clean) => VertexState::Clean,
+            (Phase::Idle, LastCheck::Clean | LastCheck::Deferred) if vertex.changes > 0 => VertexState::Changed,
+            (Phase::Idle, LastCheck::Clean | LastCheck::Deferred) => VertexState::Clean,
+        }
+    }
+
+    fn reason_of(&self, slot: u32) -> Option<Reason> {
+        let vertex = &self.vertices[slot as usize];
+        let waits = match vertex.phase {
+            Phase::AwaitingClusterSemaphores if vertex.fault.is_none() => Some(Reason::ClusterSemaphore),
+            Phase::AwaitingLocalSemaphores => Some(Reason::Semaphore),
+            _ => None,
+        };
+        let deferred = vertex.deferral_reason().or(waits);
+        let is_contested = vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
+        let is_noop = vertex.standstill(self.options.noop) == Some(Reason::Noop);
+        match deferred {
+            _ if vertex.pause.is_some() && !vertex.phase.is_deferred() => Some(Reason::Pause),
+            _ if vertex.fault.is_some() && self.is_unfinished(slot) => Some(Reason::Unfinished),
+            Some(reason) if !reason.is_routine() => deferred,
+            _ if vertex.fault.is_some() => Some(vertex.fault_reason),
+            _ if is_contested => Some(Reason::Contest),
+            _ if is_noop && vertex.last_check == LastCheck::WouldChange => Some(Reason::Noop),
+            _ => deferred,
         }
     }
 
@@ -152,15 +177,30 @@ impl Schedule {
         let vertex = &self.vertices[slot as usize];
         let state = self.state_of(slot, is_blocked);
         let is_blocked = matches!(state, VertexState::Waiting | VertexState::Blocked);
+        let text_if = |is_wanted: fn(VertexState) -> bool| {
+            vertex.deferral.as_ref().filter(|it| is_wanted(it.reason.rule().state)).map(ToString::to_string)
+        };
+        let waiting_for = if vertex.phase == Phase::AwaitingClusterSemaphores {
+            let names =
+                vertex.cluster_semaphores.iter().map(|semaphore| format!("{}:{}", semaphore.id, semaphore.count));
+            Some(names.collect::<Vec<_>>().join(", "))
+        } else {
+            text_if(|state| matches!(state, VertexState::Waiting | VertexState::Busy | VertexState::Clean))
+        };
         VertexDetails {
             id: vertex.id.clone(),
             state,
+            reason: self.reason_of(slot).filter(|_| state != VertexState::Blocked),
+            is_tried: vertex.is_tried,
             running_since: if let Phase::Running(_, since) = vertex.phase { Some(since) } else { None },
             waits_for: waits_for.get(&slot).filter(|_| is_blocked).cloned().unwrap_or_default(),
-            waiting_for: vertex.waiting_for.as_deref().map(Into::into),
+            waiting_for,
             fault: vertex.fault.clone(),
-            deferred_drift: vertex.deferred_drift().cloned(),
-            deferred_refresh: vertex.pause.is_some_and(|pause| pause.refresh_due),
+            deferred_drift: vertex
+                .deferred_drift()
+                .cloned()
+                .or_else(|| text_if(|state| state == VertexState::WouldChange)),
+            deferred_refresh: vertex.has_kept_refresh,
             changes: vertex.changes,
         }
     }

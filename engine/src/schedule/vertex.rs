@@ -8,14 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Moment;
+use crate::failed_repairs::DeclarationDigest;
+use crate::graph::Vertex;
 use crate::graph::id::Id;
 use crate::graph::meta::{Meta, Semaphore};
-use crate::report::ReportKind;
-use crate::resource::{Applied, Cause, Fault, PackageOverlap, Wait};
+use crate::reason::{Deferral, Reason};
+use crate::report::{ReportKind, VertexState};
+use crate::resource::{Applied, Cause, Fault, FaultEffect, PackageOverlap, ResourceTraits};
 use crate::schedule::backoff::{
-    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, TokenBucket,
+    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairBrake, RepairDecision, TokenBucket,
 };
 use crate::schedule::convergence::Activity;
+use crate::schedule::echoes::EchoDetector;
 use crate::schedule::repair_chain::RepairChain;
 
 /// Identifies one request for cluster semaphores.
@@ -63,16 +67,9 @@ pub(crate) struct ScheduledVertex {
     pub(crate) replacement: Option<u32>,
     /// It installs a package, or a package comes after it.
     pub(crate) leads_to_package: bool,
-    /// See [`Resource::uses_shipped_things`](crate::resource::Resource::uses_shipped_things).
-    pub(crate) uses_shipped_things: bool,
-    /// See [`Resource::waits_for_new_graph`](crate::resource::Resource::waits_for_new_graph).
-    pub(crate) waits_for_new_graph: bool,
-    /// See [`Resource::runs_last`](crate::resource::Resource::runs_last).
-    pub(crate) runs_last: bool,
-    /// See [`CheckEffect::Observes`](crate::resource::CheckEffect::Observes).
-    pub(crate) observes: bool,
-    /// See [`Resource::passes_refresh`](crate::resource::Resource::passes_refresh).
-    pub(crate) passes_refresh: bool,
+    /// With `meta.pass_refresh` taken into account.
+    pub(crate) traits: ResourceTraits,
+    pub(crate) declaration: DeclarationDigest,
     pub(crate) pause: Option<VertexPause>,
     /// Something did not exist at its last action.
     pub(crate) lacks_something: bool,
@@ -91,8 +88,23 @@ pub(crate) struct ScheduledVertex {
     reported_fault: Option<String>,
     /// Its watch failed while a check was running.
     pub(crate) watch_fault: Option<Fault>,
-    /// What it waits for, other than predecessors.
-    pub(crate) waiting_for: Option<Box<str>>,
+    /// The reason that belongs to `fault`.
+    pub(crate) fault_reason: Reason,
+    /// Why its last action has not repaired it. It stays until the next check has a result.
+    pub(crate) deferral: Option<Box<Deferral>>,
+    /// A gate has opened while the present action runs.
+    pub(crate) is_reopened: bool,
+    /// A refresh waits without blocking the successors.
+    pub(crate) has_kept_refresh: bool,
+    /// See [`VertexDetails::is_tried`](crate::report::VertexDetails::is_tried).
+    pub(crate) is_tried: bool,
+    /// A repair has stopped halfway without failing.
+    pub(crate) may_have_changed: bool,
+    /// During the check that follows a failed repair: what comes after that.
+    pub(crate) after_probe: Option<FollowUp>,
+    pub(crate) brake: Option<Box<RepairBrake>>,
+    /// Only for a check that starts processes.
+    pub(crate) echoes: Option<Box<EchoDetector>>,
     /// Number of repairs and refreshes.
     pub(crate) changes: u64,
     /// Boxed, because few vertices are repaired often.
@@ -130,7 +142,7 @@ pub(crate) struct ScheduledVertex {
 }
 
 impl ScheduledVertex {
-    pub(crate) fn new(id: Id, mut meta: Arc<Meta>, generation: u32, cause: Cause, now: Moment) -> Self {
+    pub(crate) fn new(vertex: &Vertex, mut meta: Arc<Meta>, generation: u32, cause: Cause, now: Moment) -> Self {
         let mut cluster_semaphores = Vec::new();
         if meta.sema.iter().any(Semaphore::is_cluster_wide) {
             cluster_semaphores.extend(Arc::make_mut(&mut meta).sema.extract_if(.., |one| one.is_cluster_wide()));
@@ -138,7 +150,7 @@ impl ScheduledVertex {
         cluster_semaphores.sort();
         Self {
             event_limit: meta.limit.map(|limit| Box::new(TokenBucket::new(limit, now))),
-            id,
+            id: vertex.id.clone(),
             meta,
             cluster_semaphores: cluster_semaphores.into(),
             semaphore_claim: None,
@@ -152,11 +164,8 @@ impl ScheduledVertex {
             removed: false,
             replacement: None,
             leads_to_package: false,
-            uses_shipped_things: false,
-            waits_for_new_graph: false,
-            runs_last: false,
-            observes: false,
-            passes_refresh: false,
+            traits: ResourceTraits { passes_refresh: vertex.passes_refresh(), ..vertex.resource.traits() },
+            declaration: vertex.declaration,
             pause: None,
             lacks_something: false,
             unrepaired_predecessor: None,
@@ -166,7 +175,15 @@ impl ScheduledVertex {
             fault: None,
             reported_fault: None,
             watch_fault: None,
-            waiting_for: None,
+            fault_reason: Reason::Failed,
+            deferral: None,
+            is_reopened: false,
+            has_kept_refresh: false,
+            is_tried: false,
+            may_have_changed: false,
+            after_probe: None,
+            brake: None,
+            echoes: None,
             changes: 0,
             flap_detector: None,
             repair_chain: None,
@@ -217,7 +234,12 @@ impl ScheduledVertex {
 
     /// Whether its last check has ended with nothing left that may be repaired.
     pub(crate) fn was_right(&self) -> bool {
-        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Held)
+        matches!(self.last_check, LastCheck::Clean | LastCheck::WouldChange | LastCheck::Deferred)
+    }
+
+    /// Whether it has failed, with no retries left.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.last_check == LastCheck::Failed
     }
 
     /// Whether successors may run.
@@ -233,16 +255,19 @@ impl ScheduledVertex {
         let was_settled = match self.last_check {
             LastCheck::Unchecked => false,
             LastCheck::Clean | LastCheck::WouldChange => self.fault.is_none(),
-            LastCheck::Failed | LastCheck::Held => true,
+            LastCheck::Failed | LastCheck::Deferred => true,
         };
         let is_disputed = self.flap_detector.as_ref().is_some_and(|detector| detector.is_contested())
             || self.repair_chain.as_ref().is_some_and(|chain| chain.is_suspended());
         match self.phase {
             Phase::Idle => Activity::Idle,
-            Phase::AwaitingWatch if self.waits_for_new_graph => Activity::Idle,
+            Phase::AwaitingWatch if self.deferral_reason().is_some_and(|reason| reason.rule().is_idle) => {
+                Activity::Idle
+            }
             // Another attempt at each poll is no news, unless it succeeds.
             _ if self.only_polled && self.last_check == LastCheck::Failed => Activity::Polling,
             Phase::AwaitingWatch
+            | Phase::AwaitingProgram
             | Phase::AwaitingRetry(_)
             | Phase::AwaitingPackages
             | Phase::Queued(ActionKind::Apply | ActionKind::Refresh)
@@ -285,6 +310,7 @@ impl ScheduledVertex {
         self.set_cause(Cause::Refresh);
         self.only_polled = false;
         self.reported_fault = None;
+        self.release_brake();
         self.refresh_requested = revision;
     }
 
@@ -311,11 +337,16 @@ impl ScheduledVertex {
     /// Records that a check begins. Returns whether a refresh is pending.
     pub(crate) fn begin_check(&mut self) -> bool {
         self.checking_revision = self.raised_revision;
+        if self.pause.is_none() && std::mem::take(&mut self.has_kept_refresh) {
+            self.refresh_done = 0;
+        }
         self.refresh_started = self.refresh_requested;
         self.has_pending_refresh()
     }
 
     pub(crate) fn begin_apply(&mut self) {
+        self.echoes = None;
+        self.release_brake();
         self.refresh_started = self.refresh_requested;
     }
 
@@ -330,21 +361,19 @@ impl ScheduledVertex {
         let drift = match summary {
             CheckSummary::Converged => return self.converged(noop, report),
             CheckSummary::Drifted(drift, _) => drift,
-            // An event during the check may mean that the vertex is ready now.
-            CheckSummary::NotReady(_) if self.raised_revision != self.checking_revision => return FollowUp::Idle,
-            CheckSummary::NotReady(Wait { what, retry }) => {
-                self.waiting_for = Some(what.into());
-                return retry.map_or(FollowUp::AwaitWatch, |delay| FollowUp::AwaitRetry(now.after(delay)));
-            }
+            CheckSummary::Deferred(deferral) => return self.defer(deferral, now, report),
         };
-        if noop || self.meta.noop {
-            report(ReportKind::WouldChange { cause: self.cause, drift });
-            self.refresh_done = self.refresh_started;
+        if let Some(reason) = self.standstill(noop) {
+            if reason == Reason::Noop {
+                report(ReportKind::WouldChange { cause: self.cause, drift });
+            } else if self.deferred_drift() != Some(&drift) {
+                report(ReportKind::Deferred { cause: self.cause, drift: drift.clone() });
+                self.drift = drift;
+            }
+            self.set_refresh_aside(reason);
             return self.finish_check(LastCheck::WouldChange);
         }
-        if self.pause.is_some() {
-            return self.defer(drift, report);
-        }
+        self.deferral = None;
         if self.meta.limit.is_none() {
             match self.flap_detector.get_or_insert_default().decide_repair(now) {
                 RepairDecision::Repair => {}
@@ -357,23 +386,24 @@ impl ScheduledVertex {
     }
 
     fn converged(&mut self, noop: bool, report: &mut impl FnMut(ReportKind)) -> FollowUp {
-        if self.refresh_started != self.refresh_done {
-            match &mut self.pause {
-                _ if noop || self.meta.noop => {}
-                Some(pause) => pause.refresh_due = true,
+        if self.is_refresh_due() {
+            match self.standstill(noop) {
+                Some(reason) => self.set_refresh_aside(reason),
                 None => return FollowUp::Run(ActionKind::Refresh),
             }
-            self.refresh_done = self.refresh_started;
         }
-        if matches!(self.last_check, LastCheck::Failed | LastCheck::Held) {
+        if self.has_failed() || (self.last_check == LastCheck::Deferred && self.fault.is_some()) {
             report(ReportKind::Recovered);
         }
+        self.is_tried = true;
+        self.brake = None;
         self.finish_check(LastCheck::Clean)
     }
 
     fn finish_check(&mut self, state: LastCheck) -> FollowUp {
         self.checked_revision = self.checking_revision;
         self.last_check = state;
+        self.deferral = None;
         self.lacks_something = false;
         self.attempts = 0;
         (self.fault, self.reported_fault) = (None, None);
@@ -392,8 +422,11 @@ impl ScheduledVertex {
         now: Moment,
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, bool) {
-        let Applied::Changed { summary, refreshed } = applied else {
-            return (self.converged(false, report), false);
+        let (summary, refreshed, deferral) = match applied {
+            Applied::Unchanged => return (self.converged(false, report), false),
+            Applied::Deferred { deferral, done: None } => return (self.defer(deferral, now, report), false),
+            Applied::Deferred { deferral, done: Some(summary) } => (summary.into(), false, Some(deferral)),
+            Applied::Changed { summary, refreshed } => (summary, refreshed, None),
         };
         self.changes += 1;
         if let Some(detector) = &mut self.flap_detector {
@@ -409,6 +442,9 @@ impl ScheduledVertex {
             since_event: self.raised_at.map(|event_at| now.since(event_at)),
             took: now.since(start),
         });
+        if let Some(deferral) = deferral {
+            return (self.defer(deferral, now, report), true);
+        }
         // The report of the change also tells that an earlier failure is over.
         self.last_check = LastCheck::Clean;
         let next = self.converged(false, report);
@@ -450,8 +486,8 @@ impl ScheduledVertex {
         report: &mut impl FnMut(ReportKind),
     ) -> (FollowUp, Option<Duration>) {
         let text = self.meta.with_origin(fault.to_string());
-        self.fault = Some(text.clone());
-        if self.meta.retry.is_none_or(|retries| self.attempts < retries) {
+        if fault.effect() != FaultEffect::Futile && self.meta.retry.is_none_or(|retries| self.attempts < retries) {
+            self.set_fault(fault);
             self.attempts = self.attempts.saturating_add(1);
             if self.reported_fault != self.fault {
                 report(ReportKind::Failed { fault: text, again: Some(self.meta.delay) });
@@ -461,10 +497,16 @@ impl ScheduledVertex {
         (FollowUp::Idle, self.give_up(fault, report))
     }
 
+    pub(crate) fn set_fault(&mut self, fault: &Fault) {
+        self.fault = Some(self.meta.with_origin(fault.to_string()));
+        self.fault_reason = fault.reason();
+        self.deferral = None;
+    }
+
     /// Handles a failure that no retry can mend. Returns the time until the recheck, unless its alarm is set.
     pub(crate) fn give_up(&mut self, fault: &Fault, report: &mut impl FnMut(ReportKind)) -> Option<Duration> {
         let text = self.meta.with_origin(fault.to_string());
-        self.fault = Some(text.clone());
+        self.set_fault(fault);
         self.attempts = 0;
         self.checked_revision = self.checking_revision;
         self.last_check = LastCheck::Failed;
@@ -500,6 +542,8 @@ pub(crate) enum Phase {
     AwaitingLocalSemaphores,
     /// Cannot be checked yet. Waits for its watch to raise the signal.
     AwaitingWatch,
+    /// Waits for another program, which ends by itself. What waits for this vertex as a package keeps waiting.
+    AwaitingProgram,
     /// Cannot be checked yet, and nothing will tell when it can. Checks again at this moment.
     AwaitingRetry(Moment),
     /// Lacks something that a package may bring. Waits until the packages are settled.
@@ -513,6 +557,11 @@ impl Phase {
     pub(crate) const fn makes_progress(self) -> bool {
         !matches!(self, Self::Idle | Self::Delayed(_) | Self::AwaitingWatch | Self::AwaitingPackages)
     }
+
+    /// Whether it waits for the reason of its deferral to go.
+    pub(crate) const fn is_deferred(self) -> bool {
+        matches!(self, Self::AwaitingWatch | Self::AwaitingProgram | Self::AwaitingRetry(_))
+    }
 }
 
 /// Result of the last check.
@@ -521,7 +570,8 @@ pub(crate) enum LastCheck {
     Unchecked,
     Clean,
     WouldChange,
-    Held,
+    /// It has a deferral that lets its successors run.
+    Deferred,
     Failed,
 }
 
@@ -532,12 +582,12 @@ pub enum CheckSummary {
     Converged,
     /// Not as wanted, with the drift in words.
     Drifted(String, PackageOverlap),
-    /// It cannot be checked yet.
-    NotReady(Wait),
+    /// It is not repaired now.
+    Deferred(Deferral),
 }
 
 /// What a vertex does next.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowUp {
     /// Wait for an event.
     Idle,
@@ -556,43 +606,83 @@ pub(crate) enum FollowUp {
 /// The pause of a vertex, with the work that has become due during it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct VertexPause {
-    pub(crate) refresh_due: bool,
     pub(crate) tick_due: bool,
 }
 
-/// The results of a vertex that differs and may not be repaired now: it is paused, or it needs consent.
+/// The results of a vertex that may not be repaired now. The [rule](Reason::rule) of the reason says what follows.
 impl ScheduledVertex {
-    /// Leaves a repair for the end of the pause. The same difference is reported once.
-    fn defer(&mut self, drift: String, report: &mut impl FnMut(ReportKind)) -> FollowUp {
-        if self.deferred_drift() != Some(&drift) {
-            report(ReportKind::Deferred { cause: self.cause, drift: drift.clone() });
-        }
-        self.drift = drift;
-        if let Some(pause) = &mut self.pause {
-            pause.refresh_due |= self.refresh_started != self.refresh_done;
-        }
+    /// Why it is only checked. `noop` is that of the whole run.
+    pub(crate) fn standstill(&self, noop: bool) -> Option<Reason> {
+        (noop || self.meta.noop).then_some(Reason::Noop).or(self.pause.map(|_| Reason::Pause))
+    }
+
+    /// Whether a refresh was pending when the running action began.
+    pub(crate) const fn is_refresh_due(&self) -> bool {
+        self.refresh_started != self.refresh_done
+    }
+
+    fn set_refresh_aside(&mut self, reason: Reason) {
+        self.has_kept_refresh |= self.is_refresh_due() && reason.rule().keeps_refresh;
         self.refresh_done = self.refresh_started;
-        self.finish_check(LastCheck::WouldChange)
     }
 
     pub(crate) fn deferred_drift(&self) -> Option<&String> {
         (self.pause.is_some() && self.last_check == LastCheck::WouldChange && !self.meta.noop).then_some(&self.drift)
     }
 
-    /// Whether a refresh is due, now or after the pause.
+    /// Whether a refresh is due, now or later.
     pub(crate) fn owes_refresh(&self) -> bool {
-        self.has_pending_refresh() || self.pause.is_some_and(|pause| pause.refresh_due)
+        self.has_pending_refresh() || self.has_kept_refresh
     }
 
-    /// Handles a repair that needs consent. The kinds that ask for it do nothing at a refresh.
-    pub(crate) fn hold(&mut self, fault: &Fault, report: &mut impl FnMut(ReportKind)) -> FollowUp {
-        let reason = fault.to_string();
-        if self.fault.as_ref() != Some(&reason) {
-            report(ReportKind::Held { reason: reason.clone() });
-        }
-        self.refresh_done = self.refresh_started;
-        let next = self.finish_check(LastCheck::Held);
-        self.fault = Some(reason);
+    pub(crate) fn deferral_reason(&self) -> Option<Reason> {
+        self.deferral.as_ref().map(|deferral| deferral.reason)
+    }
+
+    /// Drops the drift. A new check follows when the reason has gone.
+    pub(crate) fn defer(&mut self, deferral: Deferral, now: Moment, report: &mut impl FnMut(ReportKind)) -> FollowUp {
+        let next = if deferral.reason.rule().successors_run {
+            self.step_aside(&deferral, report)
+        } else if self.raised_revision != self.checking_revision || self.is_reopened {
+            // The reason may have gone during the check.
+            FollowUp::Idle
+        } else {
+            deferral.ask_again.map_or(FollowUp::AwaitWatch, |delay| FollowUp::AwaitRetry(now.after(delay)))
+        };
+        self.deferral = Some(Box::new(deferral));
         next
+    }
+
+    /// Lets the successors run. The same deferral is reported once.
+    fn step_aside(&mut self, deferral: &Deferral, report: &mut impl FnMut(ReportKind)) -> FollowUp {
+        let text = deferral.to_string();
+        let (fault, news) = match deferral.reason.rule().state {
+            VertexState::Held => (Some(text.clone()), Some(ReportKind::Held { reason: text })),
+            VertexState::Failed => (Some(text.clone()), Some(ReportKind::Failed { fault: text, again: None })),
+            VertexState::WouldChange => (None, Some(ReportKind::WouldChange { cause: self.cause, drift: text })),
+            // Nothing was checked, so an earlier failure stands.
+            _ => (self.fault.take(), None),
+        };
+        if let Some(news) = news {
+            self.fault_reason = deferral.reason;
+            let is_known = self.deferral.as_deref() == Some(deferral) || (fault.is_some() && fault == self.fault);
+            if !is_known {
+                report(news);
+            }
+        }
+        self.set_refresh_aside(deferral.reason);
+        let next = self.finish_check(LastCheck::Deferred);
+        self.fault = fault;
+        next
+    }
+
+    /// Lets the next repair run at once, because something other than an event asks for it.
+    pub(crate) fn release_brake(&mut self) {
+        self.brake.iter_mut().for_each(|brake| brake.release());
+    }
+
+    /// The same for a timer or `meta.poll`, which set the pace themselves.
+    pub(crate) fn release_brake_on_schedule(&mut self) {
+        self.brake.iter_mut().filter(|brake| !brake.is_futile()).for_each(|brake| brake.release());
     }
 }

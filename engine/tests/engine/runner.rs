@@ -151,7 +151,7 @@ impl TestEngine {
 
     fn add_meta(&mut self, name: &str, behaviour: Behaviour, meta: Meta) -> usize {
         let resource = Arc::new(Scripted(behaviour, 0, Arc::clone(&self.repairs_begun)));
-        self.graph.add(Vertex { id: Id::new("s", name), resource, meta }).expect("a new name")
+        self.graph.add(Vertex::new(Id::new("s", name), resource, meta)).expect("a new name")
     }
 
     fn run(&self) {
@@ -235,11 +235,11 @@ async fn a_hanging_check_delays_neither_its_replacement_nor_an_urgent_drain() {
         tokio::task::yield_now().await;
     }
     test.graph = Graph::new("test");
-    let next = Vertex {
-        id: Id::new("s", "a"),
-        resource: Arc::new(Scripted(Behaviour::Nothing, 1, Arc::clone(&test.repairs_begun))),
-        meta: Meta::default(),
-    };
+    let next = Vertex::new(
+        Id::new("s", "a"),
+        Arc::new(Scripted(Behaviour::Nothing, 1, Arc::clone(&test.repairs_begun))),
+        Meta::default(),
+    );
     test.graph.add(next).expect("a new name");
     test.run();
     test.wait_for_state(EngineState::Converged).await;

@@ -8,14 +8,16 @@
 //!   earlier `meta` lines. `a'` is another version of `a`. `update` replaces the graph because of other hosts.
 //!   A vertex whose name starts with `pkg` installs a package, and one that starts with `svc` uses what packages ship.
 //! - `meta a retry=2 delay=10 poll=5 limit=1/3 sema=x:1 noop`
-//! - `checked a clean`, `checked a TEXT` (drifted), `checked a not-ready`, `checked a ! TEXT` (failed),
+//! - `checked a clean`, `checked a TEXT` (drifted), `checked a REASON` (deferred), `checked a ! TEXT` (failed),
 //!   `checked a !? TEXT` (failed, because something does not exist), `checked a + TEXT` (would create a shipped file),
 //!   `checked a ~ TEXT` (would change a file that has to exist), `checked a - TEXT` (one that need not)
 //! - `applied a`, `applied a refreshed`, `applied a unchanged`, `applied a ! TEXT`; `refreshed a`
 //! - `acquired a`, `refused a ! TEXT`, `lost a ! TEXT`: the last request of `a` for cluster semaphores
 //! - `raised a`, `ticked a`, `not-armed a ! TEXT`, `watch a ! TEXT`; `wait MILLIS`, `wake` (to the next deadline);
 //!   `drain`
-//! - `pause a b`: exactly these are paused; `checked a !! TEXT` (held). A vertex called `last` runs last
+//! - `pause a b`: exactly these are paused. A vertex called `last` runs last
+//! - `applied a !untouched TEXT`, also with `!futile` and `!outdated`; `reopened a`; `recheck`; `accept a`; `restart`
+//! - `status`: shows the states and reasons. The check of `file…` is proof, and that of `script…` starts processes
 //! - `hold`: no action is pulled until `pull`; `put-back a`: puts back the last action that was pulled for `a`
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +26,12 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mgmt_engine::failed_repairs::{Aftermath, DeclarationDigest};
 use mgmt_engine::graph::diff::diff_graphs;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, Resource, VertexTicket,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, PackageOverlap, Resource,
+    ResourceTraits, VertexTicket,
 };
 use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
@@ -49,19 +54,19 @@ impl Drift for Nothing {}
 
 impl Resource for Version {
     type Drift = Nothing;
-    fn installs_package(&self) -> bool {
-        self.1.starts_with("pkg")
-    }
-    fn passes_refresh(&self) -> bool {
-        self.1.starts_with("pass")
-    }
-    fn runs_last(&self) -> bool {
-        self.1 == "last"
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits {
+            installs_package: self.1.starts_with("pkg"),
+            passes_refresh: self.1.starts_with("pass"),
+            runs_last: self.1 == "last",
+            uses_shipped_things: self.1.starts_with("svc"),
+            check_is_proof: self.1.starts_with("file"),
+            check_starts_processes: self.1.starts_with("script"),
+            ..ResourceTraits::DEFAULT
+        }
     }
 
-    fn uses_shipped_things(&self) -> bool {
-        self.1.starts_with("svc")
-    }
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<Nothing>, Fault> {
         Ok(CheckResult::Converged)
     }
@@ -79,6 +84,8 @@ struct ScriptRun {
     requests: BTreeMap<String, (VertexTicket, SemaphoreRequestId)>,
     now: Moment,
     holding: bool,
+    shows_status: bool,
+    options: ScheduleOptions,
     /// Whether `update` replaces vertices in place where that is possible. The result must be the same.
     in_place: bool,
 }
@@ -94,6 +101,8 @@ impl ScriptRun {
             requests: BTreeMap::new(),
             now: Moment::START,
             holding: false,
+            shows_status: false,
+            options,
             in_place,
         }
     }
@@ -102,12 +111,13 @@ impl ScriptRun {
         let mut graph = Graph::new("script");
         let add = |graph: &mut Graph, word: &str| {
             let name = word.trim_end_matches('\'');
-            let vertex = Vertex {
-                id: Id::new("v", name),
-                resource: Arc::new(Version(word.len() - name.len(), name.to_owned())),
-                meta: self.metas.get(name).cloned().unwrap_or_default(),
-            };
-            graph.add(vertex).unwrap_or_else(|known| known)
+            let vertex = Vertex::new(
+                Id::new("v", name),
+                Arc::new(Version(word.len() - name.len(), name.to_owned())),
+                self.metas.get(name).cloned().unwrap_or_default(),
+            );
+            let declaration = DeclarationDigest((word.len() - name.len()) as u64);
+            graph.add(Vertex { declaration, ..vertex }).unwrap_or_else(|known| known)
         };
         for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
             if let Some((from, to)) = part.split_once("~>") {
@@ -169,14 +179,25 @@ impl ScriptRun {
         self.schedule.set_paused(PausedVertices { everything: false, ids }, self.now);
     }
 
+    /// Accepts the failures of a vertex. Without one, hands them to a new schedule.
+    fn reload_failures(&mut self, accepted: &str) {
+        let failures = self.schedule.failed_repairs_mut();
+        failures.mark_saved(&failures.unsaved());
+        let entries = self.graph.vertices().iter().flat_map(|vertex| failures.of(&vertex.id));
+        let mut entries: Vec<_> = entries.map(|(key, entry)| (key.clone(), entry.clone())).collect();
+        for (_, entry) in entries.iter_mut().filter(|((id, _), _)| &*id.name == accepted) {
+            entry.aftermath = Aftermath::Visible;
+        }
+        if accepted.is_empty() {
+            *self = Self::new(self.options, self.in_place);
+        }
+        self.schedule.set_failed_repairs(entries.into_iter().collect(), self.now);
+    }
+
     fn apply_line(&mut self, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let (name, what) = rest.split_once(' ').unwrap_or((rest, ""));
-        let fault = what
-            .strip_prefix("! ")
-            .map(Fault::new)
-            .or(what.strip_prefix("!? ").map(Fault::missing))
-            .or(what.strip_prefix("!! ").map(Fault::held));
+        let fault = parse_fault(what);
         let ticket = || *self.tickets.get(name).unwrap_or_else(|| panic!("there was no action for {name} yet: {line}"));
         let applied = || match (&fault, what) {
             (Some(fault), _) => Err(fault.clone()),
@@ -188,6 +209,9 @@ impl ScriptRun {
             "update" => return self.graph(rest, false),
             "meta" => return self.meta(rest),
             "pause" => return self.pause(rest),
+            "status" => return self.shows_status = true,
+            "recheck" => return self.schedule.recheck(|_, _| true, self.now),
+            "accept" | "restart" => return self.reload_failures(name),
             "hold" => return self.holding = true,
             "pull" => return self.holding = false,
             "drain" => return self.schedule.drain(self.now),
@@ -200,19 +224,8 @@ impl ScriptRun {
                 self.now = self.schedule.wake_at().expect("a deadline").max(self.now);
                 ScheduleEvent::Wake
             }
-            "checked" => ScheduleEvent::Checked(
-                ticket(),
-                match (fault, what) {
-                    (Some(fault), _) => Err(fault),
-                    (None, "clean") => Ok(CheckSummary::Converged),
-                    (None, "not-ready") => Ok(CheckSummary::NotReady("a file".into())),
-                    (None, "not-ready-for-a-second") => Ok(CheckSummary::NotReady(mgmt_engine::resource::Wait {
-                        what: "apt".into(),
-                        retry: Some(Duration::from_secs(1)),
-                    })),
-                    (None, drift) => Ok(parse_drift(drift)),
-                },
-            ),
+            "checked" => ScheduleEvent::Checked(ticket(), fault.map_or_else(|| Ok(parse_summary(what)), Err)),
+            "reopened" => ScheduleEvent::Reopened(ticket()),
             "applied" => ScheduleEvent::Applied(ticket(), applied()),
             "refreshed" => ScheduleEvent::Refreshed(ticket(), applied()),
             "acquired" | "refused" | "lost" => {
@@ -279,6 +292,9 @@ impl ScriptRun {
             if action.refresh_pending {
                 out.push_str(", refresh pending");
             }
+            if action.is_unfinished {
+                out.push_str(", unfinished");
+            }
             if let Some(refreshes) = &action.pending_refreshes {
                 write!(out, ", refreshes {:?}", refreshes.ids).expect("memory");
             }
@@ -291,12 +307,39 @@ impl ScriptRun {
         for converged in self.schedule.take_converged() {
             out.push_str(if converged { "converged\n" } else { "not converged\n" });
         }
+        if std::mem::take(&mut self.shows_status) {
+            for vertex in self.schedule.vertex_details() {
+                let reason = vertex.reason.map_or("-", Reason::word);
+                writeln!(out, "{} is {}, reason {reason}", vertex.id.name, vertex.state.word()).expect("memory");
+            }
+            writeln!(out, "owed: {:?}", self.schedule.pending_refreshes().ids).expect("memory");
+        }
         out
     }
 }
 
-fn parse_drift(text: &str) -> CheckSummary {
+fn parse_fault(text: &str) -> Option<Fault> {
+    let (mark, message) = text.split_once(' ')?;
+    Some(match mark {
+        "!" => Fault::new(message),
+        "!?" => Fault::missing(message),
+        "!untouched" => Fault::new(message).untouched(),
+        "!futile" => Fault::new(message).with_effect(FaultEffect::Futile),
+        "!outdated" => Fault::new(message).with_effect(FaultEffect::Outdated),
+        _ => return None,
+    })
+}
+
+fn parse_summary(text: &str) -> CheckSummary {
     let (drift, overlap) = match text.split_once(' ') {
+        None if text == "clean" => return CheckSummary::Converged,
+        None if text == "not-ready-for-a-second" => {
+            let ask_again = Some(Duration::from_secs(1));
+            return CheckSummary::Deferred(Deferral { ask_again, ..Deferral::new(Reason::NotReady, "apt") });
+        }
+        None if let Some(reason) = Reason::from_word(text) => {
+            return CheckSummary::Deferred(Deferral::new(reason, text));
+        }
         Some(("+", drift)) => (drift, PackageOverlap::Creates),
         Some(("~", drift)) => (drift, PackageOverlap::ChangesRequired),
         Some(("-", drift)) => (drift, PackageOverlap::ChangesOptional),

@@ -2,6 +2,7 @@
 //!
 //! It lies between the engine and the kinds, and knows no kind.
 
+pub mod gates;
 mod machine;
 pub mod safety;
 mod services;

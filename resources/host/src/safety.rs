@@ -4,9 +4,11 @@
 
 pub mod change;
 pub mod mounts;
+pub mod open_writers;
 pub mod removals;
 pub mod restore_point;
 pub mod undo;
+pub mod waiters;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,8 +27,10 @@ pub struct Safeguards {
     pub restore_point: restore_point::RestorePoint,
     /// The mount points that should have a file system.
     pub mounts: mounts::ExpectedMounts,
+    pub open_writers: open_writers::OpenWriters,
+    pub(crate) waiters: waiters::GateWaiters,
     paused_paths: Mutex<Vec<PathBuf>>,
-    withholds_commands: AtomicBool,
+    is_restart_due: AtomicBool,
     repeats_no_commands: AtomicBool,
 }
 
@@ -38,8 +42,10 @@ impl Safeguards {
             undo: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
+            open_writers: open_writers::OpenWriters::default(),
+            waiters: waiters::GateWaiters::default(),
             paused_paths: Mutex::default(),
-            withholds_commands: AtomicBool::default(),
+            is_restart_due: AtomicBool::default(),
             repeats_no_commands: AtomicBool::default(),
         }
     }
@@ -64,9 +70,9 @@ impl Safeguards {
         self.paused_paths.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Lets this process start no further commands or package tools, so that another program can take its place.
-    pub fn withhold_commands(&self) {
-        self.withholds_commands.store(true, Ordering::Relaxed);
+    /// Closes the gate of all resources that run commands.
+    pub fn announce_restart(&self) {
+        self.is_restart_due.store(true, Ordering::Relaxed);
     }
 
     /// Sets whether commands without a guard count as done when they enter the graph, as they do in a graph that returns.
@@ -79,8 +85,7 @@ impl Safeguards {
         self.repeats_no_commands.load(Ordering::Relaxed)
     }
 
-    /// The event that commands wait for, if they are withheld.
-    pub fn commands_wait_for(&self) -> Option<&'static str> {
-        self.withholds_commands.load(Ordering::Relaxed).then_some("the restart of the agent")
+    pub(crate) fn is_restart_due(&self) -> bool {
+        self.is_restart_due.load(Ordering::Relaxed)
     }
 }

@@ -9,9 +9,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
-
-use mgmt_engine::resource::Wait;
 
 use crate::machine::Machine;
 use crate::safety::Safeguards;
@@ -106,21 +103,6 @@ impl HostServices {
     #[must_use]
     pub fn for_tests() -> Self {
         Self::new(Machine::empty(), FileWatches::shared())
-    }
-
-    /// What units, and whatever else a package or the shutdown stops, have to wait for before they are repaired.
-    pub async fn busy_with(&self) -> Option<Wait> {
-        match self.packages.work().await {
-            None => self.shutdown().await,
-            wait => wait,
-        }
-    }
-
-    /// The wait during a shutdown. A single run may itself be a step of the shutdown, so it never waits.
-    pub async fn shutdown(&self) -> Option<Wait> {
-        let is_stopping = !self.single_run && self.systemd.system().is_stopping().await;
-        // A shutdown can be cancelled.
-        is_stopping.then(|| Wait { what: "the shutdown of this host".into(), retry: Some(Duration::from_secs(5)) })
     }
 }
 

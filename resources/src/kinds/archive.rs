@@ -23,8 +23,8 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Resource, ResourceWatch,
-    Signal, StopSignal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Resource, ResourceTraits,
+    ResourceWatch, Signal, StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::{Keep, PathChange};
@@ -391,6 +391,10 @@ pub fn examine(archive: impl Read + Seek, bytes_max: u64) -> Result<Vec<PathBuf>
 impl Resource for Archive {
     type Drift = Drift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let mut paths = vec![self.path.clone(), self.path.join(MARKER_FILE)];
         paths.extend(self.creates.as_ref().map(|creates| self.path.join(creates)));
@@ -419,7 +423,7 @@ impl Resource for Archive {
         {
             return Err(Fault::path("write into", directory, std::io::Error::from(error)));
         }
-        self.host.safety.mounts.guard(&self.path, result)
+        result
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

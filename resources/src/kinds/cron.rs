@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Purpose, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Fault, PlannedEffect, Purpose, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::EarlierState;
@@ -237,6 +238,10 @@ impl Cron {
 impl Resource for Cron {
     type Drift = Drift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { disturbed_by: Disturbance::Both, ..ResourceTraits::PROVABLE }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let link = Path::new(UNIT_DIR).join(TIMERS_WANTS_DIR).join(self.unit_name("timer"));
         let files =
@@ -256,7 +261,7 @@ impl Resource for Cron {
             return Err(Fault::new(missing));
         }
         if manager.is_disconnected() {
-            return Ok(CheckResult::NotReady("systemd, which is not running".into()));
+            return Ok(CheckResult::not_ready("systemd, which is not running"));
         }
         if let Err(fault) = self.check_user().await {
             return editing::fail_or_unknown(context, fault);
@@ -267,7 +272,7 @@ impl Resource for Cron {
                 CheckResult::Converged => None,
                 CheckResult::Drifted(drift) => Some(drift),
                 CheckResult::Unknown(why) => return Ok(CheckResult::Unknown(why)),
-                CheckResult::NotReady(awaited) => return Ok(CheckResult::NotReady(awaited)),
+                CheckResult::Deferred(awaited) => return Ok(CheckResult::Deferred(awaited)),
             };
         }
         let [timer, service] = files;
@@ -289,11 +294,7 @@ impl Resource for Cron {
         if !changed && changes == UnitChanges::default() {
             return Ok(CheckResult::Converged);
         }
-        if context.purpose == Purpose::Converge {
-            if let Some(wait) = self.host.busy_with().await {
-                return Ok(CheckResult::NotReady(wait));
-            }
-        } else if !rustix::process::geteuid().is_root() {
+        if context.purpose != Purpose::Converge && !rustix::process::geteuid().is_root() {
             return Ok(CheckResult::Unknown(
                 "its timer differs, and changing it needs root or a rule of polkit".into(),
             ));

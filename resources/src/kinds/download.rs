@@ -18,7 +18,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal, StopSignal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceTraits, ResourceWatch, Signal,
+    StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::{Checksum, ChecksumCache};
@@ -209,6 +210,10 @@ impl ContentProducer for DownloadSource {
 
 impl Resource for Download {
     type Drift = file::FileDrift;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.file.watch(signal)

@@ -29,8 +29,8 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PlannedEffects,
-    Purpose, Resource, ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault,
+    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
 };
 
 use command::CommandLine;
@@ -232,6 +232,22 @@ impl Exec {
 impl Resource for Exec {
     type Drift = RunReason;
 
+    fn traits(&self) -> ResourceTraits {
+        let check_effect = match self.has_guards() || self.creates.is_some() {
+            _ if self.refreshonly => CheckEffect::Compares,
+            true => CheckEffect::AsksGuard,
+            false => CheckEffect::Runs,
+        };
+        let may_lose_path = self.watches_creates && self.creates.is_some();
+        let disturbed_by = if may_lose_path { Disturbance::BothAtDrift } else { Disturbance::Nothing };
+        ResourceTraits {
+            check_effect,
+            disturbed_by,
+            check_starts_processes: self.has_guards(),
+            ..ResourceTraits::DEFAULT
+        }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let watches = &self.settings.host.watches;
         let watchfiles = self.watchfiles.iter().map(|path| watches.watch_parts(path, signal));
@@ -256,14 +272,6 @@ impl Resource for Exec {
         })
     }
 
-    fn check_effect(&self) -> CheckEffect {
-        match self.has_guards() || self.creates.is_some() {
-            _ if self.refreshonly => CheckEffect::Compares,
-            true => CheckEffect::AsksGuard,
-            false => CheckEffect::Runs,
-        }
-    }
-
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<RunReason>, Fault> {
         if self.refreshonly && !context.refresh_pending {
             return Ok(CheckResult::Converged);
@@ -276,9 +284,6 @@ impl Resource for Exec {
             return Ok(self.nothing_to_do("creates", context));
         }
         let reason = self.run_reason(&decision, context);
-        if let Some(event) = self.settings.host.safety.commands_wait_for() {
-            return Ok(CheckResult::NotReady(event.into()));
-        }
         // A missing user, directory or program is reported by the check, and so also by a plan.
         let checked_settings = self.settings.check_settings().await?;
         checked_settings.locate(self.only_refreshcmd(&reason).unwrap_or(&self.command))?;

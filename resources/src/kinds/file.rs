@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects,
-    Purpose, Resource, ResourceWatch, Signal, StopSignal,
+    Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::change::UndoChange;
@@ -60,7 +60,7 @@ use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
-use crate::kinds::file::tree::purge_limit::{PlannedPurge, visit_files};
+use crate::kinds::file::tree::removals::{PlannedPurge, visit_files};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
@@ -287,6 +287,10 @@ impl WholeContents for FileSpec {
 impl Resource for FileResource {
     type Drift = FileDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let desired = &*self.desired;
         // Leftover temporary files are removed here and not in `check`, which writes nothing.
@@ -326,7 +330,7 @@ impl Resource for FileResource {
             Ok(forecast) => forecast,
             Err(why) => return Ok(CheckResult::Unknown(why)),
         };
-        let result = self.guard(self.check_until_steady(context, forecast).await, context).await?;
+        let result = self.with_losses(self.check_until_steady(context, forecast).await?, context).await?;
         if matches!(result, CheckResult::Converged)
             && context.purpose == Purpose::Converge
             && self.flags.0.sync_pending.load(Ordering::Relaxed)
@@ -340,10 +344,11 @@ impl Resource for FileResource {
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
         self.flags.0.sync_pending.store(self.desired.durable, Ordering::Relaxed);
+        let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.suspicion.is_some());
         let applied = self.repair(drift, context).await?;
         self.flags.0.sync_pending.store(false, Ordering::Relaxed);
-        if let (Some(guard), Some(owner)) = (&self.host.safety.removals, &self.removal_owner) {
-            guard.release(&owner.resource);
+        if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
+            guard.set_had_files(&self.desired.path, false);
         }
         Ok(applied)
     }
@@ -508,7 +513,7 @@ impl FileResource {
 const STEADY_TIME: Duration = Duration::from_millis(50);
 const STEADY_ROUNDS_MAX: usize = 20;
 
-/// Applies the safeguards of the host to the result of a check.
+/// Finds what a repair would lose.
 impl FileResource {
     /// Checks again while the removals grow. Otherwise a purge would follow an `rm` of its source in steps below the limit.
     async fn check_until_steady(
@@ -535,40 +540,37 @@ impl FileResource {
         }
     }
 
-    async fn guard(
+    /// Adds to a drift what its repair would remove, and what could not be undone.
+    async fn with_losses(
         &self,
-        result: Result<CheckResult<FileDrift>, Fault>,
+        mut result: CheckResult<FileDrift>,
         context: &CheckContext,
     ) -> Result<CheckResult<FileDrift>, Fault> {
-        let desired = &*self.desired;
-        // A directory that the graph mounts something on has to come before that mount.
-        let writes_members = desired.is_tree() && !desired.graph_paths.used.contains(&desired.path);
-        let mut result =
-            self.host.safety.mounts.guard(if writes_members { &desired.path } else { desired.parent() }, result)?;
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
-        if let CheckResult::Drifted(drift) = &mut result {
-            if is_plan {
-                drift.undo_refusal = self.undo_refusal(drift);
-                let loss = drift.undo_refusal.map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
-                drift.remark =
-                    loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
-            } else if let Some(wait) = self.host.packages.work_on(drift.paths()).await {
-                return Ok(CheckResult::NotReady(wait));
-            }
+        if let CheckResult::Drifted(drift) = &mut result
+            && is_plan
+        {
+            drift.undo_refusal = self.undo_refusal(drift);
+            let loss = drift.undo_refusal.map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
+            drift.remark = loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
         }
-        let Some(owner) = self.removal_owner.clone() else { return Ok(result) };
+        if !self.desired.purge {
+            return Ok(result);
+        }
         let Self { desired, host, .. } = self.clone();
         run_blocking(move || {
             let steps = match &result {
                 CheckResult::Drifted(drift) => &drift.steps[..],
                 CheckResult::Converged => &[],
-                CheckResult::Unknown(_) | CheckResult::NotReady(_) => return Ok(result),
+                CheckResult::Unknown(_) | CheckResult::Deferred(_) => return Ok(result),
             };
             let source = desired.entry_type.sources().next();
-            let purge =
-                PlannedPurge { owner: &owner, root: &desired.path, source, steps, sensitive: desired.sensitive };
-            if let (Some(remark), CheckResult::Drifted(drift)) = (purge.judge(&host.safety, is_plan)?, &mut result) {
-                drift.remark += &format!("; {remark}");
+            let purge = PlannedPurge { root: &desired.path, source, steps, sensitive: desired.sensitive };
+            if let (Some(removals), CheckResult::Drifted(drift)) = (purge.removals(&host.safety, is_plan)?, &mut result)
+            {
+                let remark = format!("; {} of the removals {}", removals.unkept, mgmt_host::safety::undo::NO_UNDO);
+                drift.remark.extend((removals.unkept > 0).then_some(remark));
+                drift.removals = Some(Box::new(removals));
             }
             Ok(result)
         })

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
-    ResourceWatch, Signal, StopSignal, Wait,
+    ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::accounts::editing::PlannedAccount;
@@ -132,8 +132,8 @@ impl Checkout {
         context: &CheckContext,
     ) -> Result<CheckResult<CheckoutDrift>, Fault> {
         if work_tree::is_in_use(&self.path) {
-            let what = format!("another git in {}", self.path.display()).into();
-            return Ok(CheckResult::NotReady(Wait { what, retry: Some(directory::LOCK_POLL) }));
+            let what = format!("another git in {}", self.path.display());
+            return Ok(CheckResult::not_ready_for(directory::LOCK_POLL, what));
         }
         let tree = WorkTree::open(git).await?;
         let origin = self.origin_difference(&tree).await?;
@@ -230,6 +230,10 @@ impl Checkout {
 impl Resource for Checkout {
     type Drift = CheckoutDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { uses_shipped_things: true, check_starts_processes: true, ..ResourceTraits::DEFAULT }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let (watches, inside) = (&self.host.watches, |name| self.path.join(".git").join(name));
         let guards = Box::new([
@@ -243,16 +247,8 @@ impl Resource for Checkout {
         })
     }
 
-    fn uses_shipped_things(&self) -> bool {
-        true
-    }
-
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
-        let result = Box::pin(self.compare(context)).await;
-        match (&result, self.host.safety.commands_wait_for()) {
-            (Ok(CheckResult::Drifted(_)), Some(event)) => Ok(CheckResult::NotReady(event.into())),
-            _ => self.host.safety.mounts.guard(&self.path, result),
-        }
+        Box::pin(self.compare(context)).await
     }
 
     async fn apply(&self, drift: CheckoutDrift, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PackageOverlap, PlannedEffect, Resource,
-    ResourceWatch, Signal,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::accounts::editing::{self, AccountCommand};
@@ -130,6 +130,10 @@ impl resource::Drift for Drift {
 
 impl Resource for Group {
     type Drift = Drift;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         self.host.accounts.watch(&self.host.watches, signal)

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::bus::{Bus, error_text};
@@ -97,6 +98,10 @@ impl resource::Drift for Drift {
 impl Resource for Hostname {
     type Drift = Drift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let files = self.wanted.iter().filter_map(|(kind, _)| kind.file());
         let guards =
@@ -168,10 +173,7 @@ impl Hostname {
             HostnameFile { kind, wanted: wanted.to_owned() },
             &BuildContext::new(&self.host.0, wanted),
         );
-        match file.check(&CheckContext::for_cause(context.cause)).await? {
-            CheckResult::Drifted(drift) => file.apply(drift, context).await.map(drop),
-            _ => Ok(()),
-        }
+        file.edit_now(context).await
     }
 }
 

@@ -12,10 +12,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mgmt_engine::resource::Purpose;
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
-    ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Fault, PlannedEffect, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::safety::change::EarlierState;
 use mgmt_host::system::blocking::run_blocking;
@@ -88,6 +87,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn edited_file(&self) -> Option<&Path> {
+        self.file.as_ref()?.edited_file()
+    }
+
     fn content_change(&self) -> Option<ContentChange> {
         self.file.as_ref().and_then(PartDrift::content_change)
     }
@@ -101,6 +104,14 @@ impl resource::Drift for Drift {
 
 impl Resource for Mount {
     type Drift = Drift;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits {
+            planned_refresh: self.refreshed_spec().map(|_| "would be remounted"),
+            disturbed_by: Disturbance::Shutdown,
+            ..ResourceTraits::PROVABLE
+        }
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let task = procfs::watch_file(MOUNT_TABLE, signal.clone())?;
@@ -118,12 +129,6 @@ impl Resource for Mount {
             },
             other => other,
         };
-        if mount.is_some()
-            && context.purpose == Purpose::Converge
-            && let Some(wait) = self.host.shutdown().await
-        {
-            return Ok(CheckResult::NotReady(wait));
-        }
         if mount.is_some() && !rustix::process::geteuid().is_root() {
             return Err(Fault::new("only root may mount and unmount"));
         }
@@ -133,7 +138,7 @@ impl Resource for Mount {
                 CheckResult::Converged => None,
                 CheckResult::Drifted(drift) => Some(drift),
                 CheckResult::Unknown(why) => return Ok(CheckResult::Unknown(why)),
-                CheckResult::NotReady(why) => return Ok(CheckResult::NotReady(why)),
+                CheckResult::Deferred(why) => return Ok(CheckResult::Deferred(why)),
             },
         };
         if mount.is_none() && file.is_none() {
@@ -175,10 +180,6 @@ impl Resource for Mount {
         } else {
             Applied::Changed { summary: summaries.join(", ").into(), refreshed }
         })
-    }
-
-    fn planned_refresh(&self) -> Option<&'static str> {
-        self.refreshed_spec().map(|_| "would be remounted")
     }
 
     async fn refresh(&self, _: &ApplyContext) -> Result<Applied, Fault> {

@@ -16,7 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, Purpose, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
 use mgmt_host::system::packages::SOURCE_DIRECTORIES;
@@ -202,12 +203,16 @@ impl Drift for PkgDrift {}
 impl Resource for Pkg {
     type Drift = PkgDrift;
 
-    fn installs_package(&self) -> bool {
-        self.package.wanted != DesiredPackageState::Uninstalled
-    }
-
-    fn runs_last(&self) -> bool {
-        is_own_package(&self.package.name)
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits {
+            installs_package: self.package.wanted != DesiredPackageState::Uninstalled,
+            runs_last: is_own_package(&self.package.name),
+            // debconf has the answers even if the package has not taken them.
+            check_is_proof: !self.settings.reconfigures(),
+            check_starts_processes: self.settings.reconfigures(),
+            disturbed_by: Disturbance::PackageTools,
+            ..ResourceTraits::DEFAULT
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -238,13 +243,6 @@ impl Resource for Pkg {
             return self.check_settings(&change, context).await;
         };
         if context.purpose == Purpose::Converge {
-            if let Some(event) = self.host.safety.commands_wait_for() {
-                return Ok(CheckResult::NotReady(event.into()));
-            }
-            // The difference may be a step of that work, or gone after it.
-            if let Some(wait) = self.host.packages.work().await {
-                return Ok(CheckResult::NotReady(wait));
-            }
             return Ok(CheckResult::Drifted(PkgDrift(vec![difference.to_string()])));
         }
         Box::pin(self.forecast(&change, difference, context)).await
@@ -252,12 +250,17 @@ impl Resource for Pkg {
 
     async fn apply(&self, _: PkgDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let repair = async {
-            let mut done = Vec::from_iter(match &self.file {
+            let applied = match &self.file {
                 Some(file) => self.install_file(file, context).await?,
                 None => self.change(self.package.clone()).await?,
-            });
+            };
+            let mut done = match applied {
+                Applied::Unchanged => Vec::new(),
+                Applied::Changed { summary, .. } => vec![summary.into_owned()],
+                Applied::Deferred { .. } => return Ok(applied),
+            };
             let tool = self.host.packages.maintenance(self.provider);
-            done.extend(self.settings.repair(&self.package, &tool).await?);
+            done.extend(self.settings.repair(&self.package, &tool, context.is_unfinished).await?);
             Ok(if done.is_empty() { Applied::Unchanged } else { Applied::changed(done.join("; ")) })
         };
         until_stopped(context, Box::pin(repair)).await
@@ -281,7 +284,8 @@ impl Pkg {
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         let (packages, is_plan) = (&self.host.packages, context.purpose != Purpose::Converge);
-        let mut differences = self.settings.describe(change, &packages.maintenance(self.provider)).await?;
+        let mut differences =
+            self.settings.describe(change, &packages.maintenance(self.provider), context.is_unfinished).await?;
         if lacks_version(change) {
             let words = "the version in its file is not known yet".to_owned();
             if is_plan && differences.is_empty() {
@@ -290,7 +294,7 @@ impl Pkg {
             differences.push(words);
         }
         if !differences.is_empty() {
-            return drifted(PkgDrift(differences), &self.host, context).await;
+            return drifted(PkgDrift(differences));
         }
         if is_plan
             && change.wanted == DesiredPackageState::Newest
@@ -301,12 +305,12 @@ impl Pkg {
         Ok(CheckResult::Converged)
     }
 
-    async fn install_file(&self, file: &PackageFile, context: &ApplyContext) -> Result<Option<String>, Fault> {
+    async fn install_file(&self, file: &PackageFile, context: &ApplyContext) -> Result<Applied, Fault> {
         let known = file.known_change(&self.package, &self.host, &Default::default()).await?;
         if !lacks_version(&known)
             && self.host.packages.difference(self.provider, &known.name, &known.wanted).await?.is_none()
         {
-            return Ok(None);
+            return Ok(Applied::Unchanged);
         }
         let (change, mut directory) = file.fetch(&self.package, &self.host, &context.stop).await?;
         // If this future is dropped, the transaction continues and still needs the file.
@@ -316,8 +320,9 @@ impl Pkg {
         result
     }
 
-    /// Changes the package, unless that would remove too many others. Returns the summary.
-    async fn change(&self, change: PackageChange) -> Result<Option<String>, Fault> {
+    /// Changes the package, unless that would remove too many others. Only the solved transaction tells, which it may
+    /// share with other packages.
+    async fn change(&self, change: PackageChange) -> Result<Applied, Fault> {
         let (guard, owner) = (self.host.safety.removals.as_ref(), &self.removal_owner);
         let mut allowance = RemovalAllowance::default();
         if let Some(guard) = guard {
@@ -327,16 +332,17 @@ impl Pkg {
         let result = self.host.packages.change(self.provider, change, !self.grouped, Arc::clone(&allowance)).await;
         match (guard, &result, allowance.held.get()) {
             (Some(guard), Err(fault), Some(items)) => {
-                return Err(guard.hold(&HeldRemoval {
+                let deferral = guard.hold(&HeldRemoval {
                     resource: owner.resource.clone(),
                     reason: fault.to_string(),
                     items: items.clone(),
-                }));
+                });
+                return Ok(Applied::Deferred { deferral, done: None });
             }
             (Some(guard), Ok(_), _) => guard.release(&owner.resource),
             _ => {}
         }
-        Ok(result?.map(|summary| summary.to_string()))
+        Ok(result?.map_or(Applied::Unchanged, |summary| Applied::changed(summary.to_string())))
     }
 
     /// Whether the change would succeed, for a plan.
@@ -390,7 +396,7 @@ impl Pkg {
             provides: vec![DependencyKey::PackageStep(step)],
             ..ResourceRelations::default()
         };
-        if self.installs_package() {
+        if self.traits().installs_package {
             let paths = self.host.packages.files(self.provider, name).into();
             relations.package = Some(PackageFiles { name: name.clone(), paths });
             relations.wants = step.earlier();

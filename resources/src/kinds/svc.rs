@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Disturbance, Fault, Purpose, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::systemd::{ActiveState, EventMute, LoadState, ServiceManager, SystemdUnit};
@@ -171,8 +172,19 @@ struct Svc {
 impl Resource for Svc {
     type Drift = UnitDrift;
 
-    fn uses_shipped_things(&self) -> bool {
-        true
+    fn traits(&self) -> ResourceTraits {
+        let planned_refresh = (self.desired.state != Some(RunState::Stopped)).then_some(match self.on_refresh {
+            Some(RefreshAction::Reload) => "would be reloaded",
+            Some(RefreshAction::Restart) => "would be restarted",
+            None if self.refreshcmd.is_some() => "would run its refreshcmd",
+            None => "would be reloaded or restarted",
+        });
+        ResourceTraits {
+            planned_refresh,
+            uses_shipped_things: true,
+            disturbed_by: Disturbance::Both,
+            ..ResourceTraits::PROVABLE
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -206,24 +218,13 @@ impl Resource for Svc {
             };
             result = unit.forecast(result, context);
         }
-        let has_work = match &result {
-            Ok(CheckResult::Converged) => context.refresh_pending,
-            Err(_) if self.manager().is_disconnected() => {
-                return Ok(CheckResult::NotReady("systemd to be back on its bus".into()));
-            }
+        match result {
+            Err(_) if self.manager().is_disconnected() => Ok(CheckResult::not_ready("systemd to be back on its bus")),
             Ok(CheckResult::Drifted(drift)) if is_plan && !self.may_change() => {
-                return Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a rule of polkit")));
+                Ok(CheckResult::Unknown(format!("it {drift}, and changing it needs root or a rule of polkit")))
             }
-            Ok(CheckResult::Drifted(_)) | Err(_) => true,
-            Ok(CheckResult::Unknown(_) | CheckResult::NotReady(_)) => false,
-        };
-        if has_work
-            && !is_plan
-            && let Some(wait) = self.host.busy_with().await
-        {
-            return Ok(CheckResult::NotReady(wait));
+            result => result,
         }
-        result
     }
 
     async fn apply(&self, drift: UnitDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -232,15 +233,6 @@ impl Resource for Svc {
         let applied = self.repair(drift, context).await;
         self.unmute_events(mute, applied.is_ok()).await;
         applied
-    }
-
-    fn planned_refresh(&self) -> Option<&'static str> {
-        (self.desired.state != Some(RunState::Stopped)).then_some(match self.on_refresh {
-            Some(RefreshAction::Reload) => "would be reloaded",
-            Some(RefreshAction::Restart) => "would be restarted",
-            None if self.refreshcmd.is_some() => "would run its refreshcmd",
-            None => "would be reloaded or restarted",
-        })
     }
 
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -291,7 +283,7 @@ impl Svc {
                 self.warn_of_triggers(&unit).await?;
                 Ok(CheckResult::Converged)
             }
-            UnitDecision::Wait(awaited) => Ok(CheckResult::NotReady(awaited.into())),
+            UnitDecision::Wait(awaited) => Ok(CheckResult::not_ready(awaited)),
             UnitDecision::Drifted(drift) => Ok(CheckResult::Drifted(drift)),
         }
     }

@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use mgmt_engine::resource::{
     self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
-    ResourceWatch, Signal,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::EarlierState;
@@ -144,6 +144,10 @@ impl fmt::Display for Drift {
 }
 
 impl resource::Drift for Drift {
+    fn edited_file(&self) -> Option<&Path> {
+        self.file.as_ref()?.edited_file()
+    }
+
     fn content_change(&self) -> Option<ContentChange> {
         self.file.as_ref().and_then(PartDrift::content_change)
     }
@@ -155,6 +159,10 @@ impl resource::Drift for Drift {
 
 impl Resource for Sysctl {
     type Drift = Drift;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let task = raise_periodically(signal.clone());
@@ -178,7 +186,7 @@ impl Resource for Sysctl {
                 CheckResult::Converged => None,
                 CheckResult::Drifted(drift) => Some(drift),
                 CheckResult::Unknown(why) => return Ok(CheckResult::Unknown(why)),
-                CheckResult::NotReady(why) => return Ok(CheckResult::NotReady(why)),
+                CheckResult::Deferred(why) => return Ok(CheckResult::Deferred(why)),
             },
         };
         let conflict = self.find_boot_conflict().await?;

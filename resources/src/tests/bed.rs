@@ -99,7 +99,7 @@ pub(crate) async fn check_resource(resource: &AnyResource, cause: Cause) -> Resu
         CheckResult::Converged => TestCheckResult::Converged,
         CheckResult::Drifted(fix) => TestCheckResult::Drifted(fix),
         CheckResult::Unknown(why) => TestCheckResult::Unknown(why),
-        CheckResult::NotReady(what) => TestCheckResult::Unknown(what.to_string()),
+        CheckResult::Deferred(what) => TestCheckResult::Unknown(what.to_string()),
     })
 }
 

@@ -193,7 +193,7 @@ impl TrialHost {
     /// Their own interval may be longer than the soak. The next sample finds them busy, or has their results.
     fn repeat_health_checks(&self) {
         let graph = self.control.engine.graph();
-        let observes = |number: usize| graph.vertices()[number].resource.check_effect() == CheckEffect::Observes;
+        let observes = |number: usize| graph.vertices()[number].resource.traits().check_effect == CheckEffect::Observes;
         self.control.engine.recheck(|id, _| graph.number(id).is_some_and(observes));
     }
 

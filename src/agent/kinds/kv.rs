@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceTraits, ResourceWatch,
+    Signal, Urgency,
 };
 use mgmt_mesh::control::api::errors::{self, RequestCaller};
 use mgmt_mesh::control::handle::{MeshHandle, NoMesh};
@@ -126,6 +127,10 @@ impl PartialEq for StoreAccess {
 impl Resource for KvResource {
     type Drift = KvDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let StoreAccess { mesh_handle, write_obstacle, .. } = self.store.clone();
         Ok(ResourceWatch::Task(Box::pin(follow::watch_key(
@@ -141,7 +146,7 @@ impl Resource for KvResource {
         let node = match self.store.mesh_handle.current_member() {
             Ok(Some(node)) => node,
             _ if is_plan => return Ok(CheckResult::Unknown("the contents of the mesh are unknown here".to_owned())),
-            Ok(None) => return Ok(CheckResult::NotReady("this host to join the mesh".into())),
+            Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => return Err(no_mesh(&error)),
         };
         if self.while_healthy && matches!(&self.target, KvTarget::MapEntry(map) if self.store.withheld.contains(map)) {

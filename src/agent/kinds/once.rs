@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceWatch, Signal, StopSignal,
-    Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
+    StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::hex::hex;
@@ -78,6 +78,10 @@ fn has_succeeded(keyspace: &Keyspace, prefix: &str) -> bool {
 impl Resource for OnceExec {
     type Drift = Box<dyn PendingRepair>;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
+
     /// Raises the signal when this host joins, and when any host succeeds.
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let (mesh, prefix, signal) =
@@ -123,7 +127,7 @@ impl Resource for OnceExec {
             _ if context.purpose != Purpose::Converge => {
                 return Ok(CheckResult::Unknown("another host may run it first".to_owned()));
             }
-            Ok(None) => return Ok(CheckResult::NotReady("this host to join the mesh".into())),
+            Ok(None) => return Ok(CheckResult::not_ready("this host to join the mesh")),
             Err(error) => {
                 let remedy = "use the service, or `mgmt run` without --no-network. On a single host, use `creates`";
                 return Err(Fault::new(format!("{error}, but `once` needs one: {remedy}")));

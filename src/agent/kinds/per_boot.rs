@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Fault, Purpose, Resource, ResourceWatch,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Fault, Purpose, Resource, ResourceTraits, ResourceWatch,
     Signal,
 };
 use mgmt_host::HostRef;
@@ -75,24 +75,10 @@ pub(super) fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<B
         return (INFO.build)(params, context);
     }
     let record = context.host.extensions.get::<BootRecords>().map(|records| records.0.join(short_digest(context.name)));
-    let parameters = record.as_ref().map(|_| parameter_hash(params).into()).unwrap_or_default();
+    let parameters = record.as_ref().map(|_| params.digest().into()).unwrap_or_default();
     let host = HostRef(Arc::clone(context.host));
     let built = (INFO.build)(params, context)?;
     Ok(BuiltResource { resource: Arc::new(PerBootExec { exec: built.resource, record, parameters, host }), ..built })
-}
-
-/// Later versions must compute the same hash, or an upgrade would run the commands again.
-fn parameter_hash(params: &Params) -> String {
-    let to_json = |(name, value): (&str, &ParamValue)| match value {
-        ParamValue::Text(text) => serde_json::json!([name, text]),
-        ParamValue::Bytes(bytes) => serde_json::json!([name, bytes]),
-        ParamValue::Bool(flag) => serde_json::json!([name, flag]),
-        ParamValue::Count(count) => serde_json::json!([name, count]),
-        ParamValue::Seconds(seconds) => serde_json::json!([name, seconds]),
-        ParamValue::Texts(texts) => serde_json::json!([name, texts]),
-        ParamValue::Map(map) => serde_json::json!([name, map]),
-    };
-    short_digest(params.iter().map(to_json).collect::<serde_json::Value>().to_string())
 }
 
 impl PerBootExec {
@@ -106,12 +92,12 @@ impl PerBootExec {
 impl Resource for PerBootExec {
     type Drift = Box<dyn PendingRepair>;
 
-    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        self.exec.watch(signal)
+    fn traits(&self) -> ResourceTraits {
+        self.exec.traits()
     }
 
-    fn check_effect(&self) -> CheckEffect {
-        CheckEffect::Runs
+    fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
+        self.exec.watch(signal)
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {

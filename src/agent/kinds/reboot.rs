@@ -15,8 +15,8 @@ use tokio::sync::watch as latest;
 use mgmt_base::diagnostic::Printable;
 use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource, ResourceWatch,
-    Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::safety::restore_point::PathChange;
 use mgmt_host::system::files::ignore_missing;
@@ -174,6 +174,10 @@ impl RebootResource {
 
 impl Resource for RebootResource {
     type Drift = RequestDrift;
+
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits::PROVABLE
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let request = self.host.machine.path(REQUEST_FILE);

@@ -24,9 +24,6 @@ impl Agent {
         if !self.settings.exit_when_converged {
             self.host.safety.mounts.allow_waiting();
         }
-        if self.host.is_service {
-            self.follow_fstab();
-        }
         // Each watched directory causes wake-ups, so an idle `run` learns of pauses through its socket alone.
         if self.host.is_service || !self.settings.serve_control {
             self.operator.pauses = FileSetWatch::of_paths(&self.host, [self.control.pauses.file.0.clone()]);
@@ -51,16 +48,6 @@ impl Agent {
         }
     }
 
-    /// Lets an edit of the table end the wait for a mount. `run` calls it only when a resource waits.
-    pub(super) fn follow_fstab(&mut self) {
-        if !self.settings.exit_when_converged && !std::mem::replace(&mut self.operator.follows_fstab, true) {
-            self.operator.fstab = FileSetWatch::of_paths(&self.host, [self.host.machine.fstab()]);
-            if self.has_graph {
-                self.operator.fstab.changes.raise();
-            }
-        }
-    }
-
     /// Breaks if the service has to start again.
     pub(super) async fn handle_operator_input(&mut self, input: OperatorInput) -> ControlFlow<()> {
         match input {
@@ -74,14 +61,6 @@ impl Agent {
             OperatorInput::Settings => {
                 self.operator.settings.changes.settled().await;
                 self.reload_settings().await;
-            }
-            OperatorInput::Fstab => {
-                // An editor may empty the file for a moment.
-                self.operator.fstab.changes.settled().await;
-                let index = self.control.records.index();
-                self.engine.recheck(|id, state| {
-                    state == VertexState::Waiting && index.get(id).is_some_and(|resource| !resource.paths.is_empty())
-                });
             }
             OperatorInput::Tick => {
                 self.operator.settings_gate.notice_writes();

@@ -17,7 +17,6 @@ pub(in crate::run) enum OperatorInput {
     /// The file of pauses has changed, or a pause nears its end.
     Pauses,
     Settings,
-    Fstab,
     /// The timer of the service.
     Tick,
 }
@@ -37,8 +36,6 @@ pub(in crate::run) struct OperatorInputs {
     pub(in crate::run) pauses: FileSetWatch,
     pub(in crate::run) settings: FileSetWatch,
     pub(in crate::run) settings_gate: InputGate,
-    pub(in crate::run) fstab: FileSetWatch,
-    pub(in crate::run) follows_fstab: bool,
     /// With the address as it is set.
     pub(in crate::run) metrics: Option<(SocketAddr, HttpServer)>,
     /// With the address as it is set.
@@ -70,7 +67,6 @@ impl OperatorInputs {
                 () = self.pauses.changed() => return OperatorInput::Pauses,
                 () = self.settings.changed() => return OperatorInput::Settings,
                 () = self.settings_gate.due() => return OperatorInput::Settings,
-                () = self.fstab.changed() => return OperatorInput::Fstab,
                 // A flood of connections must leave time for the other inputs of the loop.
                 Some(()) = scrape => tokio::task::yield_now().await,
             }

@@ -39,7 +39,7 @@ impl Resource for Blank {
 }
 
 fn add(graph: &mut Graph, kind: &str, name: &str) -> usize {
-    let vertex = Vertex { id: Id::new(kind, name), resource: Arc::new(Blank), meta: Meta::default() };
+    let vertex = Vertex::new(Id::new(kind, name), Arc::new(Blank), Meta::default());
     graph.add(vertex).expect("names differ")
 }
 

@@ -79,7 +79,7 @@ fn value_text(ShownValue { name, value, absent, from }: &ShownValue) -> String {
 /// The host is unknown, or output cannot be written.
 pub fn expand(args: &ShowSiteArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let AssembledGraph { graph: Some(_), expansion, exchange, .. } = assemble(args)? else { return Ok(Exit::Graph) };
-    let waiting: BTreeMap<_, _> = exchange.waiting.iter().map(|(id, reason)| (id.to_string(), &**reason)).collect();
+    let waiting: BTreeMap<_, _> = exchange.waiting.iter().map(|(id, reason)| (id.to_string(), &*reason.text)).collect();
     if args.output.is_json() {
         args.output
             .print(&print::versioned(ExpansionRecord { documents: expansion.plain_documents(false), waiting }), out)?;

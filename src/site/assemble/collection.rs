@@ -101,5 +101,6 @@ fn differ_only_in_contents(before: &BuiltExport, now: &BuiltExport) -> bool {
     // Such a resource is built with the paths of the whole graph.
     !now.built.relations.manages_members
         && (&before.declared.meta, &before.dropped_parameters) == (&now.declared.meta, &now.dropped_parameters)
+        && before.declared.digest == now.declared.digest
         && without_contents(before) == without_contents(now)
 }

@@ -5,8 +5,11 @@ use std::path::PathBuf;
 
 use mgmt_base::diagnostic::SourceLocation;
 use mgmt_base::diagnostic::{GraphProblem, Severity};
+use mgmt_engine::failed_repairs::DeclarationDigest;
+use mgmt_engine::gate::Gate;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::{Meta, Semaphore};
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, GraphPaths, Params, ResourceRelations};
 
@@ -37,10 +40,8 @@ pub(super) struct ResourceNote {
     pub(super) is_from_outside: bool,
     /// It is sensitive only because of secrets, whose texts can be blanked.
     pub(super) has_only_known_secrets: bool,
-    /// It waits because an upgrade has changed its result, and not for a value.
-    pub(super) is_held: bool,
-    /// The value that is not there yet. Unless it is incomplete, its parameters are those of its last version.
-    pub(super) waits_for: Option<std::sync::Arc<str>>,
+    /// A value, or consent to an upgrade. Unless it is incomplete, its parameters are those of its last version.
+    pub(super) waits_for: Option<Deferral>,
 }
 
 /// What an expanded graph may lack.
@@ -110,6 +111,8 @@ pub(super) struct DeclaredResource<'d> {
     pub(super) meta: Meta,
     pub(super) times: super::meta::AllowedTimes,
     pub(super) params: Params,
+    /// That of its parameters, once it is built.
+    pub(super) digest: DeclarationDigest,
     /// Its name on the exporting host, if it was collected.
     pub(super) exported_name: Option<String>,
     /// The directory that a collected file must not leave.
@@ -140,7 +143,7 @@ impl<'d> DeclaredResource<'d> {
             return problem;
         }
         let reason = if self.meta.sensitive { "the reason is hidden: sensitive resource" } else { &problem.message };
-        self.note.waits_for = Some(format!("a value that fits: {reason}").into());
+        self.note.waits_for = Some(Deferral::new(Reason::Value, format!("a value that fits: {reason}")));
         self.note.is_incomplete = true;
         GraphProblem { severity: Severity::Warning, ..problem }
     }
@@ -165,6 +168,7 @@ impl<'d> DeclaredResource<'d> {
             meta,
             times: super::meta::AllowedTimes::default(),
             params: Params::default(),
+            digest: DeclarationDigest::default(),
             exported_name: None,
             confined_to: None,
             edges: Vec::new(),
@@ -194,6 +198,8 @@ pub(super) struct VertexTable {
     pub(super) locations: Vec<SourceLocation>,
     /// What each vertex provides, needs and owns, by vertex number.
     pub(super) relations: Vec<ResourceRelations>,
+    /// The gates of windows and periods, by vertex number.
+    pub(super) timetables: HashMap<usize, std::sync::Arc<dyn Gate>>,
     /// Resources without a vertex.
     pub(super) missing: HashMap<Id, MissingVertex>,
     /// Further names of vertices: equal resources that the second format merges.

@@ -1,10 +1,11 @@
 //! Builds vertices from declared resources, merges duplicates, and adds the collected resources of other hosts.
 
 mod announcements;
+pub(super) mod gates;
 mod rejected;
 mod sensitive_files;
+mod timetable;
 mod waiting;
-mod windowed;
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -13,9 +14,11 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashMapExt as _};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
+use mgmt_engine::failed_repairs::DeclarationDigest;
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Graph, Vertex};
+use mgmt_engine::reason::Reason;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
@@ -27,7 +30,7 @@ use crate::assemble::claims::Claims;
 use crate::assemble::collect::{CollectItem, not_shared};
 use crate::assemble::collect_exports::ExportCollector;
 use crate::assemble::convert;
-use crate::assemble::meta::SemaphoreCounts;
+use crate::assemble::meta::{AllowedTimes, SemaphoreCounts};
 use crate::assemble::model::{
     BuiltDeclaration, BuiltDeclarations, DeclaredResource, GraphFormat, MissingVertex, ParameterOrigin, VertexTable,
 };
@@ -83,16 +86,16 @@ impl VertexBuilder<'_> {
         vertices.rejected = declarations.iter().filter(|(declared, _)| !declared.rejections.is_empty()).count();
         graph.reserve(declarations.built.len());
         let add_vertex = |(built, declared): (BuiltResource, DeclaredResource<'_>)| {
-            let DeclaredResource { id, info, location, mut meta, note, times, .. } = declared;
+            let DeclaredResource { id, info, location, mut meta, note, times, digest, .. } = declared;
             meta.origin = problems.origin(location).map(Into::into);
-            let resource = windowed::within(times, built.resource, (&id, &mut meta), self.host);
+            let timetable = timetable::gate(times, &id, &mut meta, self.host);
+            vertices.timetables.extend(timetable.map(|gate| (vertices.locations.len(), gate)));
             vertices.placeholders.extend(note.is_placeholder.then_some(vertices.locations.len()));
-            vertices
-                .exchange
-                .waiting
-                .extend(note.waits_for.filter(|_| !note.is_held).map(|reason| (id.clone(), reason)));
+            vertices.exchange.waiting.extend(
+                note.waits_for.filter(|it| it.reason != Reason::UpgradeHold).map(|reason| (id.clone(), reason)),
+            );
             vertices.exchange.health_entries.extend(built.relations.health_map.clone().map(|map| (id.clone(), map)));
-            let result = graph.add(Vertex { id, resource, meta });
+            let result = graph.add(Vertex { declaration: digest, ..Vertex::new(id, built.resource, meta) });
             result.expect("duplicate ids were merged before");
             vertices.locations.push(location);
             ResourceRelations { traits: &info.traits, ..built.relations }
@@ -132,7 +135,7 @@ impl VertexBuilder<'_> {
                 vertices.missing.insert(declared.id.clone(), MissingVertex::Invalid);
                 continue;
             };
-            windowed::check_meta_applies(declared, &built, problems);
+            timetable::check_meta_applies(declared, &built, problems);
             if !declared.applies_here {
                 vertices.for_other_hosts += 1;
                 vertices.edges_elsewhere.append(&mut declared.edges);
@@ -354,6 +357,11 @@ impl VertexBuilder<'_> {
         declared: &mut DeclaredResource<'_>,
         graph_paths: &Arc<GraphPaths>,
     ) -> (Option<BuiltResource>, Vec<ParamProblem>) {
+        // Contents may be large, and a file is never unfinished. Only behind a window does its failure outlast a check.
+        if !declared.info.traits.writes_contents() || declared.times != AllowedTimes::default() {
+            let digits = u64::from_str_radix(&declared.params.digest()[..16], 16);
+            declared.digest = DeclarationDigest(digits.expect("a digest is hexadecimal"));
+        }
         let is_first_format = declared.format == GraphFormat::First;
         let DeclaredResource { id, info, first_dialect, params, meta, confined_to, exported_name, rejections, .. } =
             declared;

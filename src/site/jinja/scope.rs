@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::SourceLocation;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
@@ -72,7 +73,7 @@ impl Object for LazyFacts {
         let name = key.as_str()?;
         with_trace(|trace| trace.add_input(TemplateInput::Fact(key.clone())));
         if self.get(name).is_some_and(Datum::is_nothing) && name == "address" {
-            set_unavailable(Unavailable::Waiting("an address of this host".into()));
+            set_unavailable(Unavailable::Waiting(Deferral::new(Reason::Value, "an address of this host")));
         }
         self.facts.value.get_attr(name).ok().filter(|fact| !fact.is_undefined())
     }
@@ -227,7 +228,7 @@ fn wait_for_file(path: &Path, path_marks: Marks, why: &str) {
         true => "a file with a secret name".to_owned(),
         false => format!("the file {}", path.display()),
     };
-    set_unavailable(Unavailable::Waiting(format!("{file}: {why}").into()));
+    set_unavailable(Unavailable::Waiting(Deferral::new(Reason::HostFile, format!("{file}: {why}"))));
 }
 
 /// `file(PATH)`.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use minijinja::{Error, ErrorKind, Value};
 
 use mgmt_base::diagnostic::SourceLocation;
+use mgmt_engine::reason::Deferral;
 
 use super::limits::{EXPANSION_TIME_MAX, is_out_of_cpu_time, is_stack_deep};
 
@@ -54,8 +55,8 @@ impl BitOr for Marks {
 /// Why there is no value.
 #[derive(Debug, Clone)]
 pub(crate) enum Unavailable {
-    /// It is not there yet. The text follows "waits for".
-    Waiting(Arc<str>),
+    /// It is not there yet.
+    Waiting(Deferral),
     /// A value has no default and was not given.
     NotGiven(MissingValue),
     /// It has an error, which has been reported.

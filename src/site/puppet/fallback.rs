@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use mgmt_engine::Id;
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, ContentChange, Drift, Fault,
-    PackageOverlap, PlannedEffect, Resource, ResourceWatch, Signal, Urgency,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Drift, Fault, FaultEffect, Resource,
+    ResourceTraits, ResourceWatch, Signal, Urgency,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::{HostRef, HostServices};
@@ -71,32 +71,11 @@ impl fmt::Display for TranslatedDrift {
 }
 
 impl Drift for TranslatedDrift {
-    fn content_change(&self) -> Option<ContentChange> {
-        if let Self::Own(repair) = self { Drift::content_change(repair) } else { None }
-    }
-
-    fn undo_refusal(&self) -> Option<&'static str> {
-        if let Self::Own(repair) = self { Drift::undo_refusal(repair) } else { None }
-    }
-
-    fn package_overlap(&self) -> PackageOverlap {
-        if let Self::Own(repair) = self { Drift::package_overlap(repair) } else { PackageOverlap::None }
-    }
-
-    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        match self {
-            Self::Own(repair) => Drift::planned_effects(repair),
-            Self::Puppet(drift, _) => drift.planned_effects(),
-        }
-    }
-}
-
-fn map_drift<D>(result: CheckResult<D>, wrap: impl FnOnce(D) -> TranslatedDrift) -> CheckResult<TranslatedDrift> {
-    match result {
-        CheckResult::Converged => CheckResult::Converged,
-        CheckResult::Drifted(drift) => CheckResult::Drifted(wrap(drift)),
-        CheckResult::Unknown(why) => CheckResult::Unknown(why),
-        CheckResult::NotReady(wait) => CheckResult::NotReady(wait),
+    fn inner(&self) -> Option<&dyn Drift> {
+        Some(match self {
+            Self::Own(repair) => repair,
+            Self::Puppet(drift, _) => drift,
+        })
     }
 }
 
@@ -144,7 +123,7 @@ impl TranslatedResource {
         let is_passed_on = |fault: &&Fault| match self.fallback.equivalence.refusals {
             Refusals::Stand => false,
             Refusals::AskIfMissing => fault.is_missing(),
-            Refusals::Ask | Refusals::AskAlsoAfterRepair => !fault.is_held(),
+            Refusals::Ask | Refusals::AskAlsoAfterRepair => true,
         };
         let refusal = is_converged.as_ref().err().filter(is_passed_on);
         Ok(found.or_else(|| refusal.map(|_| Difference::Harmless("mgmt's own kind cannot apply it here".to_owned()))))
@@ -153,6 +132,10 @@ impl TranslatedResource {
 
 impl Resource for TranslatedResource {
     type Drift = TranslatedDrift;
+
+    fn traits(&self) -> ResourceTraits {
+        self.own.traits()
+    }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let (own, paths) = (self.own.watch(signal)?, &self.fallback.equivalence.sources);
@@ -167,8 +150,8 @@ impl Resource for TranslatedResource {
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<TranslatedDrift>, Fault> {
         let own = Arc::clone(&self.own).check(context.clone()).await;
-        if matches!(own, Ok(CheckResult::Unknown(_) | CheckResult::NotReady(_))) {
-            return own.map(|result| map_drift(result, TranslatedDrift::Own));
+        if matches!(own, Ok(CheckResult::Unknown(_) | CheckResult::Deferred(_))) {
+            return own.map(|result| result.map(TranslatedDrift::Own));
         }
         let is_converged = own.as_ref().map(|result| matches!(result, CheckResult::Converged)).map_err(Clone::clone);
         let difference = if is_converged == Ok(false) && self.is_oneshot().await? && find_puppet().is_some() {
@@ -194,7 +177,7 @@ impl Resource for TranslatedResource {
         self.is_with_puppet.store(reason.is_some(), Ordering::Relaxed);
         let rounds = self.rounds.swap(0, Ordering::Relaxed);
         match (reason, own) {
-            (None, own) => own.map(|result| map_drift(result, TranslatedDrift::Own)),
+            (None, own) => own.map(|result| result.map(TranslatedDrift::Own)),
             (Some(reason), own) => match self.puppet().check(context).await {
                 Ok(CheckResult::Drifted(drift)) if context.cause == Cause::Drift && rounds >= ROUNDS_MAX => {
                     let remedy = "give all of its properties, or look for a program that changes it back";
@@ -204,7 +187,7 @@ impl Resource for TranslatedResource {
                     self.rounds.store(if context.cause == Cause::Drift { rounds + 1 } else { 1 }, Ordering::Relaxed);
                     Ok(CheckResult::Drifted(TranslatedDrift::Puppet(drift, reason)))
                 }
-                Ok(result) => Ok(map_drift(result, |drift| TranslatedDrift::Puppet(drift, reason))),
+                Ok(result) => Ok(result.map(|drift| TranslatedDrift::Puppet(drift, reason))),
                 // Our own fault tells the engine whether a package may bring what is missing.
                 Err(fault) => Err(own.err().filter(Fault::is_missing).unwrap_or(fault)),
             },
@@ -220,7 +203,7 @@ impl Resource for TranslatedResource {
             },
         };
         let is_final = self.fallback.equivalence.refusals != Refusals::AskAlsoAfterRepair
-            || fault.is_held()
+            || fault.effect() == FaultEffect::Outdated
             || context.stop.urgency() != Urgency::None;
         if is_final { Err(fault) } else { self.puppet().change(PuppetAction::Apply, context).await.map_err(|_| fault) }
     }
@@ -230,26 +213,6 @@ impl Resource for TranslatedResource {
             true => self.puppet().refresh(context).await,
             false => Arc::clone(&self.own).refresh(context.clone()).await,
         }
-    }
-
-    fn planned_refresh(&self) -> Option<&'static str> {
-        self.own.planned_refresh()
-    }
-
-    fn installs_package(&self) -> bool {
-        self.own.installs_package()
-    }
-
-    fn uses_shipped_things(&self) -> bool {
-        self.own.uses_shipped_things()
-    }
-
-    fn runs_last(&self) -> bool {
-        self.own.runs_last()
-    }
-
-    fn check_effect(&self) -> CheckEffect {
-        self.own.check_effect()
     }
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {

@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mgmt_engine::Id;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, Purpose, Resource, Urgency,
+    Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault, Purpose, Resource,
+    ResourceTraits, Urgency,
 };
+use mgmt_host::gates::{MountExemption, mentions_mounting};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
@@ -169,10 +171,14 @@ impl PuppetResource {
 impl Resource for PuppetResource {
     type Drift = PuppetDrift;
 
-    fn check_effect(&self) -> CheckEffect {
-        match self.declaration.data["type"].as_str() {
-            Some("Exec" | "Notify") => CheckEffect::Runs,
-            _ => CheckEffect::Compares,
+    fn traits(&self) -> ResourceTraits {
+        let is_command = matches!(self.declaration.data["type"].as_str(), Some("Exec" | "Notify"));
+        ResourceTraits {
+            check_effect: if is_command { CheckEffect::Runs } else { CheckEffect::Compares },
+            planned_refresh: Some("would be refreshed"),
+            installs_package: self.declaration.data["type"] == "Package",
+            disturbed_by: if is_command { Disturbance::Nothing } else { Disturbance::Both },
+            ..ResourceTraits::DEFAULT
         }
     }
 
@@ -195,14 +201,6 @@ impl Resource for PuppetResource {
 
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {
         self.change(PuppetAction::Refresh, context).await
-    }
-
-    fn planned_refresh(&self) -> Option<&'static str> {
-        Some("would be refreshed")
-    }
-
-    fn installs_package(&self) -> bool {
-        self.declaration.data["type"] == "Package"
     }
 }
 
@@ -237,6 +235,9 @@ fn relations(type_name: &str, title: &str, parameters: &Map<String, Value>) -> R
             let path = normalize_path(Path::new(text("path").unwrap_or(title)));
             if path.is_absolute() {
                 relations.wants.push(DependencyKey::NearestParent(path.clone()));
+                relations
+                    .writes_into
+                    .extend(if type_name == "Vcsrepo" { Some(&*path) } else { path.parent() }.map(Into::into));
                 // A purge would remove the copy at once.
                 let suffix = match parameters.get("backup") {
                     Some(Value::Bool(true)) => Some(".puppet-bak"),
@@ -248,7 +249,24 @@ fn relations(type_name: &str, title: &str, parameters: &Map<String, Value>) -> R
         }
         "User" => relations.provides.push(DependencyKey::User(text("name").unwrap_or(title).to_owned())),
         "Group" => relations.provides.push(DependencyKey::Group(text("name").unwrap_or(title).to_owned())),
+        "Mount" => {
+            let later_mounts = vec![normalize_path(Path::new(text("name").unwrap_or(title)))];
+            relations.mount_exemption = Some(Box::new(MountExemption { later_mounts, ..Default::default() }));
+        }
+        "Exec" => {
+            let may_mount = mentions_mounting(text("command").unwrap_or(title));
+            relations.mount_exemption = Some(Box::new(MountExemption { may_mount, ..Default::default() }));
+        }
         _ => {}
     }
+    // The `path` of a command or a service is where programs are searched, and the `target` of a link is not written.
+    let written: &[&str] = match type_name {
+        "Exec" => &["creates"],
+        "File" | "Service" | "Mount" => &[],
+        _ => &["path", "target"],
+    };
+    let directories =
+        written.iter().filter_map(|key| Path::new(text(key)?).parent()).chain(text("home").map(Path::new));
+    relations.writes_into.extend(directories.filter(|path| path.is_absolute()).map(normalize_path));
     relations
 }

@@ -38,6 +38,7 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
             (&["system"], ImportAbove),
             (&["safety"], ImportAbove),
             (&["services"], ImportAbove),
+            (&["gates"], ImportAbove),
         ],
     ),
     (

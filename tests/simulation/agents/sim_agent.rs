@@ -279,7 +279,7 @@ impl SimAgent {
                             (Ok(CheckSummary::Drifted(fix.to_string(), fix.package_overlap())), Some((ticket, fix)))
                         }
                         Ok(CheckResult::Unknown(what)) => (Err(Fault::new(what)), None),
-                        Ok(CheckResult::NotReady(what)) => (Ok(CheckSummary::NotReady(what)), None),
+                        Ok(CheckResult::Deferred(what)) => (Ok(CheckSummary::Deferred(what)), None),
                         Err(fault) => (Err(fault), None),
                     };
                     (ScheduleEvent::Checked(ticket, found), fix)

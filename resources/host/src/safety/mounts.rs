@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use mgmt_engine::resource::{CheckResult, Fault};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
+use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::system::paths::mount_table::MountTable;
@@ -25,12 +26,19 @@ type TableVersion = (u64, u64, i64, i64);
 pub struct ExpectedMounts {
     fstab: PathBuf,
     cache: Mutex<(TableVersion, Arc<[PathBuf]>)>,
+    /// When the kernel was last asked, and the points that had no file system.
+    last_look: Mutex<Option<(Instant, Vec<PathBuf>)>>,
     may_wait: AtomicBool,
 }
 
 impl ExpectedMounts {
     pub(super) fn new(machine: &Machine) -> Self {
-        Self { fstab: machine.fstab(), cache: Mutex::default(), may_wait: AtomicBool::default() }
+        Self {
+            fstab: machine.fstab(),
+            cache: Mutex::default(),
+            last_look: Mutex::default(),
+            may_wait: AtomicBool::default(),
+        }
     }
 
     /// Lets resources wait for a mount. Otherwise they fail, so that a run that ends by itself does end.
@@ -38,30 +46,34 @@ impl ExpectedMounts {
         self.may_wait.store(true, Ordering::Relaxed);
     }
 
-    /// The result for a resource that writes into `directory`, given that of its own check.
-    pub fn guard<D>(&self, directory: &Path, result: Result<CheckResult<D>, Fault>) -> Result<CheckResult<D>, Fault> {
-        if !matches!(result, Ok(CheckResult::Drifted(_)) | Err(_)) {
-            return result;
-        }
-        let Some(point) = self.missing_at(directory) else { return result };
-        let point = point.display();
-        let fstab = self.fstab.display();
-        if self.may_wait.load(Ordering::Relaxed) {
-            return Ok(CheckResult::NotReady(format!("the mount of {point}, which {fstab} lists").into()));
-        }
-        Err(Fault::new(format!("{point} is not mounted: mount it, or give it the option noauto in {fstab}")))
+    pub(crate) fn may_wait(&self) -> bool {
+        self.may_wait.load(Ordering::Relaxed)
     }
 
-    /// The mount point at or above a directory that should have a file system, and has none.
-    pub fn missing_at(&self, directory: &Path) -> Option<PathBuf> {
+    /// The mount points that should have a file system, and had none at most `age_max` ago.
+    pub(crate) fn missing(&self, age_max: Duration) -> Vec<PathBuf> {
+        let last_look = || self.last_look.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if let Some((_, missing)) = last_look().as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < age_max)
+        {
+            return missing.clone();
+        }
         // A user who cannot read the table has no expectations.
-        let points = self.points().ok()?;
-        // A dead server must not block this thread.
-        let is_remote = |path: &Path| remote_mounts::any_remote(std::iter::once(path));
+        let points = self.points().unwrap_or_default();
+        let missing: Vec<_> = points.iter().filter(|point| !is_remote(point) && is_unmounted(point)).cloned().collect();
+        *last_look() = Some((now, missing.clone()));
+        missing
+    }
+
+    /// Those of them at or above one of these directories. None of them has been mounted since.
+    pub(crate) fn missing_above(&self, directories: &[PathBuf], age_max: Duration) -> Vec<PathBuf> {
         let mut real = RealPaths::default();
-        let mut missing =
-            points.iter().filter(|point| !is_remote(point) && !is_remote(directory) && is_unmounted(point));
-        missing.find(|point| real.of_target(directory).starts_with(real.of_target(point))).cloned()
+        let mut missing = self.missing(age_max);
+        missing.retain(|point| {
+            let mut local = directories.iter().filter(|directory| !is_remote(directory));
+            local.any(|directory| real.of_target(directory).starts_with(real.of_target(point))) && is_unmounted(point)
+        });
+        missing
     }
 
     fn points(&self) -> std::io::Result<Arc<[PathBuf]>> {
@@ -76,6 +88,11 @@ impl ExpectedMounts {
         }
         Ok(Arc::clone(&cache.1))
     }
+}
+
+/// A dead server must not block this thread.
+fn is_remote(path: &Path) -> bool {
+    remote_mounts::any_remote(std::iter::once(path))
 }
 
 fn is_unmounted(point: &Path) -> bool {

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::reason::{Deferral, Reason};
 
 use crate::system::checksum::short_digest;
 use crate::system::files::state::{Damage, StateError, StateFile};
@@ -88,14 +88,17 @@ impl RemovalGuard {
             .unwrap_or_default()
     }
 
-    /// Stores a held removal, and returns the fault of its resource.
-    pub fn hold(&self, removal: &HeldRemoval) -> Fault {
+    /// Stores a held removal, and returns what its resource shows.
+    pub fn hold(&self, removal: &HeldRemoval) -> Deferral {
         let HeldRemoval { resource, reason, .. } = removal;
         let quoted = resource.replace('\'', r"'\''");
-        Fault::held(match self.write(removal, "held") {
-            Ok(()) => format!("{reason}. To continue: mgmt resume '{quoted}' --accept"),
-            Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
-        })
+        Deferral::new(
+            Reason::Removals,
+            match self.write(removal, "held") {
+                Ok(()) => format!("{reason}. To continue: mgmt resume '{quoted}' --accept"),
+                Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
+            },
+        )
     }
 
     /// Forgets the held or accepted removal of a resource.

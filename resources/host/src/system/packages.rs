@@ -31,7 +31,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use mgmt_engine::resource::Wait;
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{Fault, PlannedEffects, Signal};
 
 use crate::machine::Machine;
@@ -214,13 +214,13 @@ impl Packages {
             || SOURCE_DIRECTORIES.iter().any(|path| planned.effect_below(Path::new(path)).is_some())
     }
 
-    /// The wait for a program that is changing packages, if there is one. Cancel safe.
-    pub async fn work(&self) -> Option<Wait> {
-        self.work.any().await
+    /// Whether any program holds a lock of dpkg or rpm. Costs a few system calls.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.work.is_locked()
     }
 
-    /// Like [`work`](Self::work), if that program touches one of these paths.
-    pub async fn work_on(&self, paths: impl Iterator<Item = std::path::PathBuf>) -> Option<Wait> {
+    /// The wait for a program that is changing packages. With `paths`, only if it touches one of them. Cancel safe.
+    pub(crate) async fn work(&self, paths: Option<&[std::path::PathBuf]>) -> Option<Deferral> {
         self.work.on(paths).await
     }
 

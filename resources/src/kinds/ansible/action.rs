@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Drift, Fault, PackageOverlap, Purpose,
-    Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, Cause, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault, PackageOverlap,
+    Purpose, Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::system::watches::polls;
 
@@ -57,7 +57,7 @@ impl AnsibleAction {
             Trigger::MissingPath(path) => match context.planned_effects.effect_on(path) {
                 Some((_, _, resource)) => Ok(CheckResult::Unknown(format!("{resource} would change first"))),
                 None if path_exists(path)? => Ok(CheckResult::Converged),
-                None => host.safety.mounts.guard(path, due(&format!("{} is missing", path.display()))),
+                None => due(&format!("{} is missing", path.display())),
             },
             Trigger::EachCheck if context.purpose != Purpose::Converge => {
                 Ok(CheckResult::Unknown(format!("{module} would run, and only then tells whether that is a change")))
@@ -73,15 +73,17 @@ impl AnsibleAction {
 impl Resource for AnsibleAction {
     type Drift = DueCall;
 
-    fn uses_shipped_things(&self) -> bool {
-        true
-    }
-
-    fn check_effect(&self) -> CheckEffect {
-        match self.trigger {
+    fn traits(&self) -> ResourceTraits {
+        let check_effect = match self.trigger {
             Trigger::Refresh => CheckEffect::Compares,
             Trigger::MissingPath(_) => CheckEffect::AsksGuard,
             Trigger::EachCheck => CheckEffect::Runs,
+        };
+        ResourceTraits {
+            check_effect,
+            uses_shipped_things: true,
+            disturbed_by: Disturbance::Both,
+            ..ResourceTraits::DEFAULT
         }
     }
 
@@ -101,9 +103,6 @@ impl Resource for AnsibleAction {
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<DueCall>, Fault> {
         let result = self.decide(context)?;
         if matches!(result, CheckResult::Drifted(_)) {
-            if let Some(wait) = self.invocation.delay(context).await {
-                return Ok(CheckResult::NotReady(wait));
-            }
             self.invocation.installation().await?;
         }
         Ok(result)

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::{CheckContext, Fault, Purpose, StopSignal, Urgency, Wait};
+use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::HostRef;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::checksum::short_digest;
@@ -58,15 +58,6 @@ impl Invocation {
     pub(super) async fn installation(&self) -> Result<Installation, Fault> {
         let (python, host) = (self.python.clone(), self.host.clone());
         run_blocking(move || Installation::find(python.as_deref(), &host.accounts)).await?
-    }
-
-    /// The event that a change has to wait for.
-    pub(super) async fn delay(&self, context: &CheckContext) -> Option<Wait> {
-        match self.host.safety.commands_wait_for() {
-            _ if context.purpose != Purpose::Converge || self.host.noop => None,
-            Some(event) => Some(event.into()),
-            None => self.host.busy_with().await,
-        }
     }
 
     /// Excludes other changes by this module, and other edits of its files, however long the change takes.

@@ -4,15 +4,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::{Fault, PlannedEffect, PlannedEffects, Signal};
-use mgmt_host::system::files::paths_in;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::watches::{FileWatchGuard, FileWatches};
 use serde_json::{Map, Value};
 
 use super::modules::{PathCoverage, paths_of};
-
-/// The inode, size and change time of each watched entry, and of its target.
-pub(super) type PathVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 #[derive(Debug, PartialEq)]
 pub(super) struct CallPaths {
@@ -52,15 +48,6 @@ impl CallPaths {
     /// Watches only `watchfiles`, so that a call does not cause the next one.
     pub(super) fn watch_inputs(&self, watches: &FileWatches, signal: &Signal) -> Result<Vec<FileWatchGuard>, Fault> {
         watch_all(&self.watched[self.written.len()..], watches, signal)
-    }
-
-    /// May block.
-    pub(super) fn versions(&self) -> PathVersions {
-        let directories = self.watched.iter().filter(|path| path.ends_with('/'));
-        let members = directories.flat_map(|path| paths_in(Path::new(path)).unwrap_or_default());
-        let paths = self.watched.iter().map(PathBuf::from).chain(members);
-        let entries = paths.flat_map(|path| [path.symlink_metadata().ok(), path.metadata().ok()]);
-        entries.map(|entry| entry.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
     }
 
     /// The resource of a plan after which the module may answer differently.

@@ -7,20 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Drift, Fault, PackageOverlap,
-    PlannedEffect, Purpose, Resource, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
+    PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
-use tokio::time::Instant;
 
 use super::invocation::{ACTION_REMEDY, CallMode, Invocation, differences_text};
-use super::paths::{PathVersions, planned_change};
+use super::paths::planned_change;
 use super::resident::{CallTurn, ModuleResult};
 
-/// For this long, a check stays valid if no watched file differs. Some modules open a file for writing even in check
-/// mode, and each check would cause the next.
-const CHECK_REUSE_TIME: Duration = Duration::from_secs(1);
 /// The calls in one repair of a module that is known to settle. Another program may write between a call and its check.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -39,10 +35,8 @@ pub(super) struct AnsibleTask {
 
 #[derive(Debug, Default)]
 struct CallHistory {
-    /// The end of the last check that found nothing, and the files before it.
-    last_right: Option<(Instant, PathVersions)>,
-    /// When a repair has left a difference, unless a later check has found none.
-    unsettled_at: Option<Instant>,
+    /// Whether any check has found nothing.
+    has_settled: bool,
     /// The failure of a plan. That plan asks once more, without guards, whether another resource could prevent it.
     planned_fault: Option<Fault>,
 }
@@ -88,8 +82,13 @@ impl Drift for ModuleDrift {
 impl Resource for AnsibleTask {
     type Drift = ModuleDrift;
 
-    fn uses_shipped_things(&self) -> bool {
-        true
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits {
+            uses_shipped_things: true,
+            disturbed_by: Disturbance::Both,
+            check_starts_processes: true,
+            ..ResourceTraits::DEFAULT
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -99,9 +98,6 @@ impl Resource for AnsibleTask {
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<ModuleDrift>, Fault> {
         let unknown = |resource: &str| Ok(CheckResult::Unknown(format!("{resource} would change first")));
-        if self.is_still_right(context).await? {
-            return Ok(CheckResult::Converged);
-        }
         if context.purpose == Purpose::Converge {
             trusted_calls().insert(self.invocation.digest());
         }
@@ -122,12 +118,9 @@ impl Resource for AnsibleTask {
         if let Some(resource) = self.invocation.paths.changed_by(&context.planned_effects) {
             return unknown(resource);
         }
-        if !result.changed {
+        // Check mode does not try all that a call does, and a module that describes a state can be called again.
+        if !result.changed && !context.is_unfinished {
             return Ok(CheckResult::Converged);
-        }
-        self.check_may_repeat()?;
-        if let Some(wait) = self.invocation.delay(context).await {
-            return Ok(CheckResult::NotReady(wait));
         }
         self.drift_of(result).await.map(CheckResult::Drifted)
     }
@@ -136,7 +129,7 @@ impl Resource for AnsibleTask {
         let _locks = self.invocation.lock(&context.stop).await?;
         // The check follows at once: a write in between would look like a module that never settles.
         let mut turn = CallTurn::default();
-        let attempts = if self.history().last_right.is_some() { ATTEMPTS_MAX } else { 1 };
+        let attempts = if self.history().has_settled { ATTEMPTS_MAX } else { 1 };
         let mut applied = Applied::Unchanged;
         for _ in 0..attempts {
             let result = self.invocation.call(&mut turn, CallMode::Change, &context.stop).await?;
@@ -147,8 +140,7 @@ impl Resource for AnsibleTask {
                 return Ok(applied);
             }
         }
-        self.history().unsettled_at = Some(Instant::now());
-        self.check_may_repeat().map(|()| applied)
+        Err(self.unsettled_fault())
     }
 }
 
@@ -157,50 +149,32 @@ impl AnsibleTask {
         self.history.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn path_versions(&self) -> Result<PathVersions, Fault> {
-        let paths = Arc::clone(&self.invocation.paths);
-        run_blocking(move || paths.versions()).await
-    }
-
-    async fn is_still_right(&self, context: &CheckContext) -> Result<bool, Fault> {
-        let may_be_own_event = matches!(context.cause, Cause::First | Cause::Reload | Cause::Drift)
-            && context.purpose == Purpose::Converge
-            && self.invocation.paths.has_watches();
-        let last = self.history().last_right.clone();
-        match last.filter(|(at, _)| may_be_own_event && at.elapsed() < CHECK_REUSE_TIME) {
-            Some((_, versions)) => Ok(versions == self.path_versions().await?),
-            None => Ok(false),
+    /// The failure of a repair that has left a difference.
+    fn unsettled_fault(&self) -> Fault {
+        let module = &self.invocation.module;
+        if self.history().has_settled {
+            return Fault::new(format!(
+                "{module} still reports a change after {ATTEMPTS_MAX} runs: look for a program that undoes its work"
+            ));
         }
-    }
-
-    /// Fails if the last repair has left a difference. Each further call could add the same line again.
-    fn check_may_repeat(&self) -> Result<(), Fault> {
-        let (history, module) = (self.history(), &self.invocation.module);
-        match (history.unsettled_at, &history.last_right) {
-            (Some(_), None) => Err(Fault::new(format!(
-                "{module} reports a change every time. It has run once, and may have changed the host; so would each \
-                 further start of mgmt. Look for a resource that undoes its work, give it arguments that describe a \
-                 state, or {ACTION_REMEDY}"
-            ))),
-            (Some(at), Some(_)) if at.elapsed() < self.poll => Err(Fault::new(format!(
-                "{module} still reports a change after {ATTEMPTS_MAX} runs, and runs again after the next poll: look \
-                 for a program that undoes its work"
-            ))),
-            _ => Ok(()),
-        }
+        // Each further call could add the same line again.
+        let message = format!(
+            "{module} reports a change every time. It has run once, and may have changed the host; so would each \
+             further start of mgmt. Look for a resource that undoes its work, give it arguments that describe a \
+             state, or {ACTION_REMEDY}"
+        );
+        Fault::new(message).with_effect(FaultEffect::Futile)
     }
 
     async fn check_module(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<ModuleResult, Fault> {
-        let versions = self.path_versions().await?;
         let result = self.invocation.call(turn, CallMode::Check, stop).await?;
-        if !result.changed {
-            *self.history() = CallHistory { last_right: Some((Instant::now(), versions)), ..CallHistory::default() };
-        }
+        self.history().has_settled |= !result.changed;
         Ok(result)
     }
 
     async fn drift_of(&self, result: ModuleResult) -> Result<ModuleDrift, Fault> {
-        let text = format!("{} finds a difference{}", self.invocation.module, differences_text(&result));
+        let finding = if result.changed { "finds a difference" } else { "has not finished its last run" };
+        let text = format!("{} {finding}{}", self.invocation.module, differences_text(&result));
         let paths = Arc::clone(&self.invocation.paths);
         run_blocking(move || {
             let change = result.contents.map(|(before, after)| ContentChange {

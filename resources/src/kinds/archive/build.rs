@@ -188,6 +188,7 @@ fn relations(archive: &Archive) -> ResourceRelations {
     wants.extend(archive.group.iter().filter(is_name).cloned().map(DependencyKey::Group));
     ResourceRelations {
         owns: Some(path.clone()),
+        writes_into: vec![path.clone()],
         owned_state: Some(kind::OwnedState {
             entry_type: kind::DIRECTORY,
             details: std::sync::Arc::new(BTreeMap::from([("archive", source.display().to_string())])),

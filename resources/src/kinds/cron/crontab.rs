@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::change::{Keep, PathChange};
@@ -60,8 +61,8 @@ impl Drift for CrontabDrift {
 impl Resource for Crontab {
     type Drift = CrontabDrift;
 
-    fn uses_shipped_things(&self) -> bool {
-        true
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { uses_shipped_things: true, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_host::HostRef;
+use mgmt_host::gates::{MountExemption, mentions_mounting};
 use mgmt_host::system::paths::{normalize_path, paths_in_text};
 
 use crate::kind::{
@@ -533,5 +534,19 @@ fn relations(exec: &Exec) -> ResourceRelations {
         let cwd = line.cwd.as_ref().or(settings.cwd.as_ref());
         uses.extend(line.args.iter().flat_map(|word| paths_in_text(word, cwd.map(PathBuf::as_path))));
     }
-    ResourceRelations { uses, wants, ..ResourceRelations::default() }
+    let writes_into = exec.creates.iter().filter_map(|path| Some(normalize_path(path.parent()?))).collect();
+    let mount_exemption = exec.creates.is_some().then(|| Box::new(mount_exemption(exec)));
+    ResourceRelations { uses, wants, writes_into, mount_exemption, ..ResourceRelations::default() }
+}
+
+/// What tells whether the command may itself mount the disk of its `creates`.
+fn mount_exemption(exec: &Exec) -> MountExemption {
+    let line = &exec.command;
+    let cwd = line.cwd.as_deref().or(exec.settings.cwd.as_deref());
+    let mut programs: Vec<_> =
+        line.candidates(exec.settings.path(), cwd.unwrap_or(Path::new("/"))).into_iter().collect();
+    programs.extend(line.script.clone());
+    programs.extend(line.args.iter().flat_map(|word| paths_in_text(word, cwd)));
+    let may_mount = std::iter::once(&line.program).chain(&line.args).any(|word| mentions_mounting(word));
+    MountExemption { later_mounts: Vec::new(), may_mount, programs }
 }

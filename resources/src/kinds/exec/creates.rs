@@ -1,7 +1,7 @@
 //! Watches `creates`, and raises the signal when it was there and is really gone.
 //!
 //! The command may be expensive, or start from scratch where there were data. So a path that only seems to be gone causes
-//! no event: one that is being replaced, is in the hands of a package tool, or is on a file system that is not mounted.
+//! no event: one that is being replaced, or whose file system has gone.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ pub(super) fn watch(
                 settings.tuning.creates_grace * (1 << repeats.saturating_sub(REPEATS_AT_ONCE).min(DOUBLINGS_MAX));
             if device.is_none() || (due_at.is_some() && !is_due) {
                 continue;
-            } else if !is_due || is_only_away(&settings, &path, device).await {
+            } else if !is_due || device_above(&path) != device {
                 due_at = Some(Instant::now() + grace);
             } else {
                 signal.raise();
@@ -92,9 +92,4 @@ fn is_present(path: &Path) -> bool {
 /// The device of the nearest directory above the path that exists.
 fn device_above(path: &Path) -> Option<u64> {
     path.ancestors().skip(1).find_map(|directory| directory.metadata().ok()).map(|directory| directory.dev())
-}
-
-async fn is_only_away(settings: &CommandSettings, path: &Path, device: Option<u64>) -> bool {
-    let host = &settings.host;
-    device_above(path) != device || host.safety.mounts.missing_at(path).is_some() || host.busy_with().await.is_some()
 }

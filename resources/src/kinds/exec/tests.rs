@@ -135,7 +135,7 @@ impl Bed {
             CheckResult::Converged => "converged".to_owned(),
             CheckResult::Drifted(reason) => reason.to_string(),
             CheckResult::Unknown(why) => format!("unknown {why}"),
-            CheckResult::NotReady(what) => unreachable!("a command waits for nothing: {what}"),
+            CheckResult::Deferred(what) => unreachable!("a command waits for nothing: {what}"),
         })
     }
 

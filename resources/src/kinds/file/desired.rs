@@ -479,6 +479,10 @@ impl FileSpec {
                 DesiredType::Directory(source) if self.is_tree() => source.clone(),
                 _ => None,
             },
+            // A command that names the directory may mount something on it, and needs it first.
+            writes_into: Vec::from_iter(
+                (self.is_tree() && !self.graph_paths.used.contains(&self.path)).then(|| self.path.clone()),
+            ),
             manages_members: self.is_tree(),
             decides_member_attributes: self.is_tree() && self.has_attributes(),
             // A link that is not replaced may lead elsewhere.

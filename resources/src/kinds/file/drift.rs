@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
-use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect};
+use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect, Removals};
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::security::SecurityAttribute;
 
@@ -91,6 +91,7 @@ pub(crate) struct FileDrift {
     pub(super) steps: Vec<TreeStep>,
     /// In a plan: an addition to the text, if the repair cannot be undone or lays something open.
     pub(super) remark: String,
+    pub(super) removals: Option<Box<Removals>>,
     pub(super) undo_refusal: Option<&'static str>,
 }
 
@@ -195,6 +196,7 @@ impl FileDrift {
             present,
             steps: Vec::new(),
             remark: String::new(),
+            removals: None,
             undo_refusal: None,
         }
     }
@@ -302,6 +304,14 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
+    fn changed_paths(&self) -> Option<Vec<PathBuf>> {
+        Some(self.paths().collect())
+    }
+
+    fn removals(&self) -> Option<&Removals> {
+        self.removals.as_deref()
+    }
+
     fn undo_refusal(&self) -> Option<&'static str> {
         self.undo_refusal
     }

@@ -5,7 +5,6 @@
 //! parts of one file are never changed at the same time by this process. This module must not know what the part is.
 
 mod crowded;
-mod other_writers;
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -26,8 +25,8 @@ use rustix::io::Errno;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PackageOverlap, PlannedEffect,
-    Purpose, Resource as _, ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, PackageOverlap, Purpose, Resource as _,
+    ResourceWatch, Signal,
 };
 
 use crate::kind::BuildContext;
@@ -135,20 +134,16 @@ impl fmt::Display for PartDrift {
 }
 
 impl resource::Drift for PartDrift {
-    fn content_change(&self) -> Option<ContentChange> {
-        self.file_drift.content_change()
-    }
-
-    fn undo_refusal(&self) -> Option<&'static str> {
-        self.file_drift.undo_refusal
+    fn inner(&self) -> Option<&dyn resource::Drift> {
+        Some(&self.file_drift)
     }
 
     fn package_overlap(&self) -> PackageOverlap {
         self.overlap
     }
 
-    fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
-        self.file_drift.planned_effects()
+    fn edited_file(&self) -> Option<&Path> {
+        Some(&self.file_drift.desired.path)
     }
 }
 
@@ -237,20 +232,15 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             };
             return Ok(if unsynced { CheckResult::Drifted(sync_drift()) } else { CheckResult::Converged });
         };
-        Ok(match self.with_contents(version.after).check(context).await? {
-            CheckResult::Converged => CheckResult::Converged,
-            CheckResult::Drifted(file_drift) => CheckResult::Drifted(PartDrift {
-                file_drift,
-                difference: Some(version.difference),
-                overlap: match file_exists {
-                    false => PackageOverlap::Creates,
-                    true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
-                    true => PackageOverlap::ChangesRequired,
-                },
-            }),
-            CheckResult::Unknown(why) => CheckResult::Unknown(why),
-            CheckResult::NotReady(why) => CheckResult::NotReady(why),
-        })
+        Ok(self.with_contents(version.after).check(context).await?.map(|file_drift| PartDrift {
+            file_drift,
+            difference: Some(version.difference),
+            overlap: match file_exists {
+                false => PackageOverlap::Creates,
+                true if self.edit.new_version(None) == Ok(None) => PackageOverlap::ChangesOptional,
+                true => PackageOverlap::ChangesRequired,
+            },
+        }))
     }
 
     pub(crate) async fn apply(&self, drift: PartDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -274,6 +264,14 @@ impl<E: FileEdit> PartlyManagedFile<E> {
             }
         }
         self.edit_file(context, new_version).await
+    }
+
+    /// Checks and repairs, as a step of another repair. No gate has seen this file, so a writer is a failure.
+    pub(crate) async fn edit_now(&self, context: &ApplyContext) -> Result<(), Fault> {
+        if let CheckResult::Drifted(drift) = self.check(&CheckContext::for_cause(context.cause)).await? {
+            self.apply(drift, context).await.map_err(|fault| fault.with_effect(FaultEffect::Partial))?;
+        }
+        Ok(())
     }
 
     /// Makes all queued edits in one write. One that fails by itself gets no result, and reports its own fault later.
@@ -317,7 +315,10 @@ impl<E: FileEdit> PartlyManagedFile<E> {
         for _ in 0..EDIT_ATTEMPTS_MAX {
             let before = self.read_file().await?;
             let Some((after, change)) = new_version(before.as_deref())? else { return Ok(Applied::Unchanged) };
-            other_writers::wait_for_writer(&self.file.desired.path, &context.stop).await?;
+            // A program may have opened the file since the gate has let the repair pass.
+            if let Some(writer) = self.file.host.safety.open_writers.find(&self.file.desired.path).await? {
+                return Err(writer.fault().with_effect(FaultEffect::Outdated));
+            }
             let file = self.with_contents(after);
             // The repair notices changes since this check, but not those before it.
             if let CheckResult::Drifted(drift) = file.check(&check_context).await?

@@ -149,7 +149,7 @@ impl Bench {
             Ok(CheckResult::Drifted(repair)) => repair,
             Ok(CheckResult::Converged) => return ("converged".to_owned(), String::new()),
             Ok(CheckResult::Unknown(why)) => return (format!("unknown {why}"), String::new()),
-            Ok(CheckResult::NotReady(what)) => return (format!("waits for {what}"), String::new()),
+            Ok(CheckResult::Deferred(what)) => return (format!("waits for {what}"), String::new()),
             Err(fault) => return (format!("fault: {}", self.relative(&fault)), String::new()),
         };
         let drift = self.relative(&repair.to_string());
@@ -244,7 +244,7 @@ fn outcome_text(result: Checked) -> String {
         Ok(CheckResult::Drifted(repair)) => repair.to_string(),
         Ok(CheckResult::Converged) => "converged".to_owned(),
         Ok(CheckResult::Unknown(why)) => format!("unknown {why}"),
-        Ok(CheckResult::NotReady(what)) => format!("waits for {what}"),
+        Ok(CheckResult::Deferred(what)) => format!("waits for {what}"),
         Err(fault) => format!("fault: {fault}"),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceTraits,
 };
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
@@ -124,6 +124,10 @@ impl Drift for UnsentDrift {
 impl Resource for Msg {
     type Drift = UnsentDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { planned_refresh: Some("would be sent again"), ..ResourceTraits::DEFAULT }
+    }
+
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<UnsentDrift>, Fault> {
         let is_first = matches!(context.cause, Cause::First | Cause::Reload);
         Ok(if is_first && !self.sent.0.load(Ordering::Relaxed) {
@@ -135,10 +139,6 @@ impl Resource for Msg {
 
     async fn apply(&self, _: UnsentDrift, _: &ApplyContext) -> Result<Applied, Fault> {
         self.send().await
-    }
-
-    fn planned_refresh(&self) -> Option<&'static str> {
-        Some("would be sent again")
     }
 
     async fn refresh(&self, _: &ApplyContext) -> Result<Applied, Fault> {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource};
+use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, ResourceTraits};
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field};
 use crate::traits::{Identity, KindTraits, MadePaths, Sharing, Subject};
@@ -59,8 +59,8 @@ impl Drift for NoopDrift {}
 impl Resource for Noop {
     type Drift = NoopDrift;
 
-    fn passes_refresh(&self) -> bool {
-        self.passes_refresh
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { passes_refresh: true, ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoopDrift>, Fault> {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckEffect, CheckResult, Drift, Fault, PlannedEffect, Purpose, Resource,
-    ResourceWatch, Signal, Wait,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 
@@ -139,6 +139,15 @@ impl WaitResource {
 impl Resource for WaitResource {
     type Drift = WouldWait;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits {
+            check_effect: CheckEffect::Observes,
+            passes_refresh: true,
+            uses_shipped_things: true,
+            ..ResourceTraits::DEFAULT
+        }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let Some(interval) = self.interval.filter(|_| !self.host.single_run) else { return Ok(ResourceWatch::Nothing) };
         Ok(match &self.condition {
@@ -149,18 +158,6 @@ impl Resource for WaitResource {
             ),
             _ => ResourceWatch::Task(Box::pin(self.clone().raise_at_news(interval, signal.clone()))),
         })
-    }
-
-    fn check_effect(&self) -> CheckEffect {
-        CheckEffect::Observes
-    }
-
-    fn passes_refresh(&self) -> bool {
-        true
-    }
-
-    fn uses_shipped_things(&self) -> bool {
-        true
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<WouldWait>, Fault> {
@@ -183,7 +180,7 @@ impl Resource for WaitResource {
             return Err(Fault::new(format!("not ready after {} s: {unmet}", self.timeout.as_secs_f64())));
         };
         let delay = (waited / RETRY_DIVISOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        Ok(CheckResult::NotReady(Wait { what: unmet.into(), retry: Some(delay) }))
+        Ok(CheckResult::not_ready_for(delay, unmet))
     }
 
     /// The engine does not call it, because only `--noop` has a drift.

@@ -162,6 +162,7 @@ fn relations(Checkout { path, source, owner, reference, local_work, .. }: &Check
     let details = Arc::new(BTreeMap::from([("checkout", format!("{reference} of {}", source.url))]));
     ResourceRelations {
         owns: Some(path.clone()),
+        writes_into: vec![path.clone()],
         owned_state: Some(OwnedState { entry_type: DIRECTORY, details }),
         reverts_members: *local_work == LocalWork::Discard,
         decides_member_attributes: true,

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Forecast, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Fault, Forecast, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::system::lines::TextLines;
 use mgmt_host::system::paths::normalize_path;
@@ -33,8 +34,8 @@ struct TextPartResource<E>(PartlyManagedFile<E>);
 impl<E: FileEdit> Resource for TextPartResource<E> {
     type Drift = PartDrift;
 
-    fn uses_shipped_things(&self) -> bool {
-        true
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { uses_shipped_things: true, ..ResourceTraits::PROVABLE }
     }
 
     fn validate_draft(&self, draft: &Path) -> Option<BoxedFuture<Result<(), Fault>>> {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_host::HostRef;
+use mgmt_host::gates::MountExemption;
 use mgmt_host::system::paths::{normalize_path, paths_in_text};
 
 use crate::kind::{
@@ -199,8 +200,9 @@ fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> Resou
     let mut wants = vec![DependencyKey::Path(path.to_path_buf()), DependencyKey::NearestParent(path.to_path_buf())];
     wants.push(DependencyKey::PackageOf(path.to_path_buf()));
     wants.extend(fstab.map(DependencyKey::Path));
+    let mount_exemption = Some(Box::new(MountExemption { later_mounts: vec![path.into()], ..Default::default() }));
     let WantedMount::Mounted(spec) = wanted else {
-        return ResourceRelations { wants, exclusive_name, ..ResourceRelations::default() };
+        return ResourceRelations { wants, mount_exemption, exclusive_name, ..ResourceRelations::default() };
     };
     if spec.device.starts_with('/') {
         let device = normalize_path(Path::new(&spec.device));
@@ -210,6 +212,8 @@ fn relations(path: &Path, wanted: &WantedMount, fstab: Option<PathBuf>) -> Resou
     let uses = spec.options.iter().flat_map(|option| paths_in_text(option, None)).collect();
     ResourceRelations {
         uses,
+        mount_exemption,
+        writes_into: Vec::from_iter(path.parent().map(Into::into)),
         provides: vec![DependencyKey::Path(path.to_path_buf())],
         wants,
         exclusive_name,
@@ -248,10 +252,10 @@ mod tests {
     async fn a_refresh_remounts_only_on_request_and_only_a_mount() {
         let bed = TestBed::new();
         let resource = |pairs: &[_]| built(&bed, pairs).unwrap().resource;
-        assert_eq!(resource(&[]).planned_refresh(), None);
-        assert_eq!(resource(&[("refresh", "remount"), ("state", "only_in_fstab")]).planned_refresh(), None);
+        assert_eq!(resource(&[]).traits().planned_refresh, None);
+        assert_eq!(resource(&[("refresh", "remount"), ("state", "only_in_fstab")]).traits().planned_refresh, None);
         let unmounted = resource(&[("refresh", "remount"), ("state", "in_fstab")]);
-        assert_eq!(unmounted.planned_refresh(), Some("would be remounted"));
+        assert_eq!(unmounted.traits().planned_refresh, Some("would be remounted"));
         assert_eq!(unmounted.refresh(ApplyContext::for_cause(Cause::Refresh)).await, Ok(Applied::Unchanged));
     }
 }

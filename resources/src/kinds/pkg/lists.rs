@@ -7,7 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PlannedEffect, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, PlannedEffect, Resource,
+    ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::system::packages::model::Provider;
 use mgmt_host::{HostRef, HostServices};
@@ -114,6 +115,10 @@ fn since_epoch() -> Duration {
 impl Resource for PkgLists {
     type Drift = OldLists;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::PROVABLE }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let (host, provider, age_max, signal) = (self.host.clone(), self.provider, self.age_max, signal.clone());
         Ok(ResourceWatch::Task(Box::pin(async move {
@@ -132,7 +137,7 @@ impl Resource for PkgLists {
         let age = age.filter(|_| !context.refresh_pending && !packages.maintenance(self.provider).lacks_lists());
         let is_due = age.is_none_or(|age| age >= self.age_max);
         *self.announcement.lock().unwrap_or_else(PoisonError::into_inner) = is_due.then(|| packages.announce_refresh());
-        if is_due { drifted(OldLists(age), &self.host, context).await } else { Ok(CheckResult::Converged) }
+        if is_due { drifted(OldLists(age)) } else { Ok(CheckResult::Converged) }
     }
 
     async fn apply(&self, _: OldLists, context: &ApplyContext) -> Result<Applied, Fault> {

@@ -1,9 +1,8 @@
 //! What dpkg keeps about a package besides its version: the hold, the answers, and the files that a removal has left.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, FaultEffect};
 use mgmt_host::system::packages::change::PackageChange;
 use mgmt_host::system::packages::dpkg::debconf::{self, DebconfAnswer};
 use mgmt_host::system::packages::maintenance::PackageMaintenance;
@@ -11,24 +10,20 @@ use mgmt_host::system::packages::model::DesiredPackageState;
 
 use crate::kind::{ParamProblem, Params};
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(super) struct PackageSettings {
     purge: bool,
     reconfigure: bool,
-    /// The answers that the package has set back. Each further try would restart its service, and cause the next event.
-    rejected: Mutex<Vec<String>>,
-}
-
-impl PartialEq for PackageSettings {
-    fn eq(&self, other: &Self) -> bool {
-        (self.purge, self.reconfigure) == (other.purge, other.reconfigure)
-    }
 }
 
 enum SettingDifference {
     Leftovers,
-    Hold { wanted: bool },
+    Hold {
+        wanted: bool,
+    },
     Answers(Vec<String>),
+    /// It has the answers, but has failed to take them.
+    Unconfigured,
 }
 
 impl fmt::Display for SettingDifference {
@@ -37,6 +32,7 @@ impl fmt::Display for SettingDifference {
             Self::Leftovers => f.write_str("has left configuration files, wanted purged"),
             Self::Hold { wanted: true } => f.write_str("is not on hold"),
             Self::Hold { wanted: false } => f.write_str("is on hold"),
+            Self::Unconfigured => f.write_str("has not been configured with its answers"),
             Self::Answers(questions) => write!(f, "has another answer to {}", questions.join(", ")),
         }
     }
@@ -72,7 +68,7 @@ impl PackageSettings {
                 Err(why) => problems.push(ParamProblem::new("debconf", why)),
             }
         }
-        Self { purge: state == "purged", reconfigure, rejected: Mutex::default() }
+        Self { purge: state == "purged", reconfigure }
     }
 
     pub(super) fn purges(&self) -> bool {
@@ -83,14 +79,11 @@ impl PackageSettings {
         self.reconfigure
     }
 
-    fn rejected(&self) -> MutexGuard<'_, Vec<String>> {
-        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn differences(
         &self,
         package: &PackageChange,
         tool: &PackageMaintenance<'_>,
+        is_unfinished: bool,
     ) -> Result<Vec<SettingDifference>, Fault> {
         let mut found = Vec::new();
         if self.purge || package.hold.is_some() {
@@ -105,16 +98,10 @@ impl PackageSettings {
         }
         if self.reconfigure {
             let questions = debconf::differing(&package.name, &package.answers).await?;
-            if questions.is_empty() {
-                self.rejected().clear();
-            } else if *self.rejected() == questions {
-                return Err(Fault::new(format!(
-                    "the package sets its answer to {} back: correct the answer, or manage the configuration file from \
-                     which the package takes it",
-                    questions.join(", ")
-                )));
-            } else {
+            if !questions.is_empty() {
                 found.push(SettingDifference::Answers(questions));
+            } else if is_unfinished {
+                found.push(SettingDifference::Unconfigured);
             }
         }
         Ok(found)
@@ -125,8 +112,9 @@ impl PackageSettings {
         &self,
         package: &PackageChange,
         tool: &PackageMaintenance<'_>,
+        is_unfinished: bool,
     ) -> Result<Vec<String>, Fault> {
-        Ok(self.differences(package, tool).await?.iter().map(ToString::to_string).collect())
+        Ok(self.differences(package, tool, is_unfinished).await?.iter().map(ToString::to_string).collect())
     }
 
     /// Repairs the differences, and returns what was done.
@@ -134,25 +122,30 @@ impl PackageSettings {
         &self,
         package: &PackageChange,
         tool: &PackageMaintenance<'_>,
+        is_unfinished: bool,
     ) -> Result<Vec<String>, Fault> {
         let mut done = Vec::new();
-        for difference in self.differences(package, tool).await? {
+        for difference in self.differences(package, tool, is_unfinished).await? {
             let (result, summary) = match difference {
                 SettingDifference::Leftovers => (tool.purge(&package.name).await, "purged"),
                 SettingDifference::Hold { wanted } => {
                     (tool.set_hold(&package.name, wanted).await, if wanted { "put on hold" } else { "hold released" })
                 }
-                SettingDifference::Answers(_) => {
-                    let result = tool.reconfigure(package).await;
-                    let remaining = debconf::differing(&package.name, &package.answers).await?;
-                    *self.rejected() = remaining;
-                    (result, "reconfigured")
+                SettingDifference::Answers(_) | SettingDifference::Unconfigured => {
+                    (tool.reconfigure(package).await, "reconfigured")
                 }
             };
             result?;
             done.push(summary.to_owned());
         }
-        match self.differences(package, tool).await?.first() {
+        match self.differences(package, tool, false).await?.first() {
+            // Each further try would restart its service.
+            Some(SettingDifference::Answers(questions)) => Err(Fault::new(format!(
+                "the package sets its answer to {} back: correct the answer, or manage the configuration file from \
+                 which the package takes it",
+                questions.join(", ")
+            ))
+            .with_effect(FaultEffect::Futile)),
             Some(difference) => Err(Fault::new(format!("it {difference}, although the package tool succeeded"))),
             None => Ok(done),
         }

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Drift, Fault, PlannedEffect, Resource,
-    ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
+    Resource, ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
@@ -201,6 +201,10 @@ struct OtherSources {
 impl Resource for PkgSource {
     type Drift = SourceDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::DEFAULT }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let mut paths = Vec::from_iter(self.source.source_places().map(PathBuf::from));
         paths.extend([self.source.key_path()].into_iter().chain(self.source.pin_path()));
@@ -236,7 +240,7 @@ impl Resource for PkgSource {
             return Ok(key_writer.map_or(CheckResult::Converged, unknown));
         }
         drift.change = self.text_change()?;
-        drifted(drift, &self.host, context).await
+        drifted(drift)
     }
 
     async fn apply(&self, drift: SourceDrift, context: &ApplyContext) -> Result<Applied, Fault> {
@@ -351,9 +355,7 @@ impl PkgSource {
             done.push(format!("disabled in {}", file.path.display()));
             let path = file.path.canonicalize().map_err(|error| Fault::path("read", &file.path, error))?;
             let file = PartlyManagedFile::new(&path, file, &BuildContext::new(&self.host.0, &source.name));
-            if let Some(drift) = ready(file.check(&CheckContext::for_cause(context.cause)).await?, &path)? {
-                file.apply(drift, context).await?;
-            }
+            file.edit_now(context).await?;
         }
         done.extend(self.write("source", &source.path(), text.map(String::into_bytes), context).await?);
         for (part, path, _) in removed {
@@ -408,7 +410,7 @@ fn ready<D>(result: CheckResult<D>, path: &Path) -> Result<Option<D>, Fault> {
     match result {
         CheckResult::Converged => Ok(None),
         CheckResult::Drifted(drift) => Ok(Some(drift)),
-        CheckResult::NotReady(wait) => Err(Fault::path("write", path, format!("it waits for {wait}"))),
+        CheckResult::Deferred(wait) => Err(Fault::path("write", path, format!("it waits for {wait}"))),
         CheckResult::Unknown(why) => Err(Fault::path("write", path, why)),
     }
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use mgmt_engine::reason::Deferral;
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Purpose, Resource, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, Purpose, Resource, ResourceTraits,
+    ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
@@ -68,20 +70,12 @@ resources:
     build,
 };
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct PkgUpgrade {
     provider: Provider,
     steps: Vec<UpgradeStep>,
     removal_owner: RemovalOwner,
     host: HostRef,
-    /// That of the watch.
-    signal: Mutex<Option<Signal>>,
-}
-
-impl PartialEq for PkgUpgrade {
-    fn eq(&self, other: &Self) -> bool {
-        self.provider == other.provider && self.steps == other.steps
-    }
 }
 
 /// It keeps the default planned effects: an upgrade may change any path.
@@ -105,8 +99,11 @@ fn describe(preview: &UpgradePreview, verbs: [&str; 2]) -> Vec<String> {
 impl Resource for PkgUpgrade {
     type Drift = UpgradeDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::PROVABLE }
+    }
+
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        *self.signal.lock().unwrap_or_else(PoisonError::into_inner) = Some(signal.clone());
         let guards = self.host.packages.maintenance(self.provider).watch_lists(&self.host.watches, signal)?;
         Ok(ResourceWatch::Guard(Box::new(guards)))
     }
@@ -115,11 +112,8 @@ impl Resource for PkgUpgrade {
         self.provider.require_native()?;
         let (packages, planned) = (&self.host.packages, &context.planned_effects);
         let (tool, is_plan) = (packages.maintenance(self.provider), context.purpose != Purpose::Converge);
-        if let Some(wait) = packages.work().await {
-            return Ok(CheckResult::NotReady(wait));
-        }
         if !is_plan && tool.lacks_lists() {
-            return drifted(UpgradeDrift("the package lists are outdated".to_owned()), &self.host, context).await;
+            return drifted(UpgradeDrift("the package lists are outdated".to_owned()));
         }
         if let Some((_, _, resource)) = planned.effect_on(Path::new("/")) {
             return Ok(CheckResult::Unknown(format!("{resource} would change first")));
@@ -135,7 +129,7 @@ impl Resource for PkgUpgrade {
             parts.push("refreshed lists may have other versions".to_owned());
         }
         if !parts.is_empty() {
-            return drifted(UpgradeDrift(parts.join("; ")), &self.host, context).await;
+            return drifted(UpgradeDrift(parts.join("; ")));
         }
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| !is_plan && !self.host.noop) {
             guard.release(&self.removal_owner.resource);
@@ -150,17 +144,18 @@ impl Resource for PkgUpgrade {
         }
         let mut parts = Vec::new();
         for step in &self.steps {
-            match until_stopped(context, Box::pin(tool.upgrade(*step, |items| self.allow_removal(items)))).await {
-                Ok(done) => parts.extend(describe(&done, ["upgraded", "removed"])),
-                Err(fault) if parts.is_empty() => return Err(fault),
-                // The upgrade has to reach its notify edges. The next check finds the removal again, which then fails alone.
-                Err(fault) => match self.signal.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
-                    Some(signal) => {
-                        tracing::warn!("the removal of packages after an upgrade has failed: {fault}");
-                        signal.raise();
-                    }
-                    None => return Err(fault.clone().with_message(format!("{}, but: {fault}", parts.join("; ")))),
-                },
+            let mut held = None;
+            let allow = |items| {
+                held = self.hold_removal(items);
+                held.as_ref().map_or(Ok(()), |deferral| Err(Fault::new(deferral.to_string())))
+            };
+            let result = until_stopped(context, Box::pin(tool.upgrade(*step, allow))).await;
+            let done = (!parts.is_empty()).then(|| parts.join("; "));
+            match (result, held, done) {
+                (Ok(preview), ..) => parts.extend(describe(&preview, ["upgraded", "removed"])),
+                (Err(_), Some(deferral), done) => return Ok(Applied::Deferred { deferral, done }),
+                (Err(fault), None, Some(done)) => return Err(Fault::new(format!("{done}, but: {fault}"))),
+                (Err(fault), None, None) => return Err(fault),
             }
         }
         Ok(if parts.is_empty() { Applied::Unchanged } else { Applied::changed(parts.join("; ")) })
@@ -168,14 +163,14 @@ impl Resource for PkgUpgrade {
 }
 
 impl PkgUpgrade {
-    fn allow_removal(&self, items: BTreeSet<String>) -> Result<(), Fault> {
-        let (Some(guard), owner) = (&self.host.safety.removals, &self.removal_owner) else { return Ok(()) };
+    fn hold_removal(&self, items: BTreeSet<String>) -> Option<Deferral> {
+        let (Some(guard), owner) = (&self.host.safety.removals, &self.removal_owner) else { return None };
         let (limit, accepted) = (guard.limit_for(owner), guard.accepted(&owner.resource));
         if (RemovalAllowance { limit, accepted, ..RemovalAllowance::default() }).covers(&items) {
-            return Ok(());
+            return None;
         }
         let reason = format!("would remove {} packages that no resource names, which cannot be undone", items.len());
-        Err(guard.hold(&HeldRemoval { resource: owner.resource.clone(), reason, items }))
+        Some(guard.hold(&HeldRemoval { resource: owner.resource.clone(), reason, items }))
     }
 }
 
@@ -198,7 +193,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let exclusive_name = Some(format!("the upgrades of {provider}"));
     let (removal_owner, host) = (context.removal_owner(INFO.name), HostRef(Arc::clone(context.host)));
     Ok(BuiltResource {
-        resource: Arc::new(PkgUpgrade { provider, steps, removal_owner, host, signal: Mutex::default() }),
+        resource: Arc::new(PkgUpgrade { provider, steps, removal_owner, host }),
         relations: ResourceRelations { wants, exclusive_name, ..ResourceRelations::default() },
         warnings: Vec::new(),
     })

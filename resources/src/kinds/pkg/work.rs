@@ -1,7 +1,6 @@
 //! What the kinds share that run apt or dnf.
 
-use mgmt_engine::resource::{ApplyContext, CheckContext, CheckResult, Fault, Purpose, Urgency};
-use mgmt_host::HostServices;
+use mgmt_engine::resource::{ApplyContext, CheckResult, Fault, Urgency};
 
 use crate::kind::{ParamInfo, ParamType, field};
 
@@ -12,22 +11,10 @@ pub(super) const NATIVE_PROVIDER: ParamInfo = field(
     "The package tool. `auto` is that of the distribution.",
 );
 
-/// Reports a drift, unless its repair cannot run or has to wait for another package tool.
-pub(super) async fn drifted<D: std::fmt::Display>(
-    drift: D,
-    host: &HostServices,
-    context: &CheckContext,
-) -> Result<CheckResult<D>, Fault> {
+/// Reports a drift, unless its repair cannot run.
+pub(super) fn drifted<D: std::fmt::Display>(drift: D) -> Result<CheckResult<D>, Fault> {
     if !rustix::process::geteuid().is_root() {
         return Err(Fault::new(format!("{drift}, and changing that needs root")));
-    }
-    if context.purpose == Purpose::Converge {
-        if let Some(event) = host.safety.commands_wait_for() {
-            return Ok(CheckResult::NotReady(event.into()));
-        }
-        if let Some(wait) = host.packages.work().await {
-            return Ok(CheckResult::NotReady(wait));
-        }
     }
     Ok(CheckResult::Drifted(drift))
 }

@@ -192,6 +192,7 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
         owns: owned.first().cloned(),
         also_owns: owned.iter().skip(1).cloned().collect(),
         also_writes: changed.iter().skip(owned.len().min(1)).cloned().collect(),
+        writes_into: changed.clone(),
         uses: changed,
         exclusive_name: Some(thing),
         provides,

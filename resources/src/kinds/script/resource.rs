@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, PackageOverlap, PlannedEffect, PlannedEffects,
-    Purpose, Resource, ResourceWatch, Signal, Urgency, Wait,
+    Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, PackageOverlap, PlannedEffect,
+    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::paths::normalize_path;
@@ -152,7 +152,8 @@ impl ScriptResource {
             return CheckResult::Converged;
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
-        let overlap = if self.uses_shipped_things() { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
+        let overlap =
+            if self.traits().uses_shipped_things { PackageOverlap::ChangesRequired } else { PackageOverlap::None };
         CheckResult::Drifted(ScriptDrift { answer, differences, paths, overlap })
     }
 
@@ -208,7 +209,7 @@ impl ScriptResource {
         }
         match (self.call().get().await, planned.effect_below(root)) {
             (Ok(Reply::State(answer, differences)), _) => Ok(self.result(answer, differences)),
-            (Ok(Reply::NotReady(what)), _) => Ok(CheckResult::NotReady(what.into())),
+            (Ok(Reply::NotReady(what)), _) => Ok(CheckResult::not_ready(what)),
             (Err(fault), Some((_, _, resource))) => {
                 Ok(CheckResult::Unknown(format!("{resource} would change first; now this fails: {fault}")))
             }
@@ -228,7 +229,7 @@ impl ScriptResource {
             }
             Reply::NotReady(what) => {
                 *locked(&self.memory.not_ready_since) = Some(since.unwrap_or_else(Instant::now));
-                Ok(CheckResult::NotReady(Wait { what: what.into(), retry: Some(READY_INTERVAL) }))
+                Ok(CheckResult::not_ready_for(READY_INTERVAL, what))
             }
         }
     }
@@ -277,9 +278,11 @@ pub(super) fn program_paths(name: &str) -> [PathBuf; 4] {
 impl Resource for ScriptResource {
     type Drift = ScriptDrift;
 
-    fn uses_shipped_things(&self) -> bool {
+    fn traits(&self) -> ResourceTraits {
         let needs = &self.kind.manifest.needs;
-        !needs.programs.is_empty() || !needs.units.is_empty()
+        let uses_shipped_things = !needs.programs.is_empty() || !needs.units.is_empty();
+        let disturbed_by = if uses_shipped_things { Disturbance::Both } else { Disturbance::Nothing };
+        ResourceTraits { uses_shipped_things, disturbed_by, check_starts_processes: true, ..ResourceTraits::DEFAULT }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -324,19 +327,7 @@ impl Resource for ScriptResource {
             return Box::pin(self.plan(context)).await;
         }
         self.kind.is_trusted.store(true, Ordering::Relaxed);
-        if let Some(event) = self.host.safety.commands_wait_for() {
-            return Ok(CheckResult::NotReady(event.into()));
-        }
-        let result = Box::pin(self.compare()).await;
-        // An upgrade of a package, or the shutdown, takes tools and daemons away for a while.
-        if !matches!(result, Ok(CheckResult::Converged))
-            && self.uses_shipped_things()
-            && let Some(wait) = self.host.busy_with().await
-        {
-            *locked(&self.memory.not_ready_since) = None;
-            return Ok(CheckResult::NotReady(Wait { retry: wait.retry.max(Some(READY_INTERVAL)), ..wait }));
-        }
-        result
+        Box::pin(self.compare()).await
     }
 
     async fn apply(&self, drift: ScriptDrift, context: &ApplyContext) -> Result<Applied, Fault> {

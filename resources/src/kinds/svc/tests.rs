@@ -308,5 +308,5 @@ fn contradicting_parameters_are_refused() {
     assert_eq!(field(&[("state", "running"), ("startup", "masked")]), "startup");
     assert_eq!(field(&[("refresh", "reload"), ("refreshcmd", "x")]), "refreshcmd");
     let resource = built(&host, "u", &[("refreshcmd", "x")]).unwrap().resource;
-    assert_eq!(resource.planned_refresh(), Some("would run its refreshcmd"));
+    assert_eq!(resource.traits().planned_refresh, Some("would run its refreshcmd"));
 }

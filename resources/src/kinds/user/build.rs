@@ -303,5 +303,7 @@ fn relations(name: &str, absent: bool, desired: &Desired) -> ResourceRelations {
     }
     let keys = desired.authorized_keys.as_ref().map(|_| home_of(name, desired).join(".ssh/authorized_keys"));
     let (home, uses) = (desired.home.clone(), keys.into_iter().collect());
-    ResourceRelations { home, uses, provides, wants, exclusive_name, ..ResourceRelations::default() }
+    let has_home = desired.create_home.unwrap_or_else(|| home.as_deref().map_or(!desired.system, is_own_home));
+    let writes_into = Vec::from_iter(has_home.then(|| home_of(name, desired)));
+    ResourceRelations { home, writes_into, uses, provides, wants, exclusive_name, ..ResourceRelations::default() }
 }

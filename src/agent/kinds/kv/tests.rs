@@ -126,7 +126,7 @@ async fn a_check_waits_while_joining_and_fails_without_a_mesh() {
         store: StoreAccess::new(mesh_handle.clone()),
     };
     let context = CheckContext::for_cause(Cause::First);
-    assert_eq!(kv.check(&context).await, Ok(CheckResult::NotReady("this host to join the mesh".into())));
+    assert_eq!(kv.check(&context).await, Ok(CheckResult::not_ready("this host to join the mesh")));
     let planned = kv.check(&CheckContext { purpose: Purpose::Plan, ..context.clone() }).await;
     assert_eq!(planned, Ok(CheckResult::Unknown("the contents of the mesh are unknown here".to_owned())));
     mesh_handle.set(None);

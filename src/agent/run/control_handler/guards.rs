@@ -13,6 +13,7 @@ use mgmt_engine::runner::Engine;
 use mgmt_engine::runner::core::EngineState;
 use mgmt_engine::{Graph, Id};
 use mgmt_host::HostServices;
+use mgmt_host::gates::system_work;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -47,7 +48,7 @@ pub(crate) struct GuardAnswers {
 
 /// Commands with a poll ask their guards by themselves.
 fn is_asked(vertex: &Vertex) -> bool {
-    vertex.resource.check_effect() == CheckEffect::AsksGuard && vertex.meta.poll.is_none()
+    vertex.resource.traits().check_effect == CheckEffect::AsksGuard && vertex.meta.poll.is_none()
 }
 
 /// Sentences about the guards that want their command to run.
@@ -101,7 +102,7 @@ impl GuardAnswers {
         for details in engine.snapshot().vertices.into_iter().filter(|it| it.state.is_right() && selects(it)) {
             let Some(number) = graph.number(&details.id).filter(|n| is_asked(&graph.vertices()[*n])) else { continue };
             // Guards test what packages bring.
-            if host.busy_with().await.is_some() {
+            if system_work(host).await.is_some() {
                 return;
             }
             let objection = match tokio::time::timeout(GUARD_TIMEOUT, ask_guard(&graph, number)).await {

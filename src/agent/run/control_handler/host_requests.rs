@@ -81,7 +81,7 @@ impl AgentControlHandler {
         let graph = self.engine.graph();
         self.engine.recheck(|id, state| {
             graph.number(id).map(|number| &graph.vertices()[number]).is_some_and(|vertex| {
-                matches!(vertex.resource.check_effect(), CheckEffect::Compares | CheckEffect::Observes)
+                matches!(vertex.resource.traits().check_effect, CheckEffect::Compares | CheckEffect::Observes)
                     || vertex.meta.poll.is_some()
                     || state == VertexState::Failed
             })

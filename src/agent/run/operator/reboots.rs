@@ -18,6 +18,7 @@ use mgmt_base::plural::some_of;
 use mgmt_base::time::local_second_of_week;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::resource::Fault;
+use mgmt_host::gates::system_work;
 use mgmt_host::system::system_info::boot_id;
 use mgmt_host::system::tools::Tool;
 use mgmt_mesh::control::handle::MeshHandle;
@@ -170,7 +171,7 @@ impl RebootTask {
         let host = &self.control.host;
         if !host.systemd.system().is_running().await {
             return Some("systemd, which is starting or stopping: see `systemctl list-jobs`".to_owned());
-        } else if let Some(wait) = host.busy_with().await {
+        } else if let Some(wait) = system_work(host).await {
             return Some(wait.to_string());
         }
         let is_locked = |lock: File| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));

@@ -215,7 +215,7 @@ impl Agent {
         self.control.set_warning("restart", Some(format!("{reason}: waits for {working}")));
         if restart.waiting_since.get_or_insert_with(Instant::now).elapsed() >= RESTART_PATIENCE {
             restart.is_certain = true;
-            self.host.safety.withhold_commands();
+            self.host.safety.announce_restart();
         }
         ControlFlow::Continue(())
     }

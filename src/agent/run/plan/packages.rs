@@ -32,7 +32,7 @@ impl PlannedPackages {
     pub(super) fn new(graph: &Graph) -> Self {
         let count = graph.vertices().len();
         let mut leads_to_package: Vec<bool> =
-            graph.vertices().iter().map(|vertex| vertex.resource.installs_package()).collect();
+            graph.vertices().iter().map(|vertex| vertex.resource.traits().installs_package).collect();
         if leads_to_package.contains(&true) {
             let mut successors = vec![Vec::new(); count];
             graph.edges().iter().for_each(|edge| successors[edge.from].push(edge.to));
@@ -93,7 +93,7 @@ impl PlannedPackages {
                 drift.push_str(", unless nothing that notifies it changes");
                 prediction.forecast = Some(Forecast::LikelyChange);
             }
-            PlannedResult::Ok if graph.vertices()[number].resource.planned_refresh().is_some() => {
+            PlannedResult::Ok if graph.vertices()[number].resource.traits().planned_refresh.is_some() => {
                 self.awaiting[number] = true;
                 prediction.result = PlannedResult::Unknown { reason: format!("{first} may refresh it") };
             }
@@ -117,7 +117,7 @@ impl PlannedPackages {
             context.planned_effects = context.planned_effects.with_directory(directory, &package);
             return Prediction { lacks_something: true, ..predict(graph, number, context).await };
         }
-        let installs_package = graph.vertices()[number].resource.installs_package();
+        let installs_package = graph.vertices()[number].resource.traits().installs_package;
         if !installs_package || !matches!(prediction.result, PlannedResult::WouldFail { .. }) {
             return prediction;
         }
@@ -144,8 +144,8 @@ impl PlannedPackages {
         self.uncertain[number] = forecast == Some(Forecast::LikelyChange);
         let before = incoming.iter().find_map(|(from, _)| self.before[*from].clone());
         self.before[number].clone_from(&before);
-        self.awaiting[number] = vertex.resource.check_effect() == CheckEffect::Observes;
-        if vertex.resource.installs_package() {
+        self.awaiting[number] = vertex.resource.traits().check_effect == CheckEffect::Observes;
+        if vertex.resource.traits().installs_package {
             if let PlannedResult::WouldChange { noop: false, .. } = result {
                 let id = vertex.id.to_string();
                 self.first.get_or_insert_with(|| id.clone());
@@ -195,7 +195,7 @@ fn creates(change: Option<&ContentChange>, effects: &[(PathBuf, PlannedEffect)])
 async fn effects_of_others(graph: &Graph) -> BTreeMap<PathBuf, (PlannedEffect, String)> {
     let mut all = BTreeMap::new();
     for (number, vertex) in graph.vertices().iter().enumerate() {
-        if vertex.resource.installs_package() {
+        if vertex.resource.traits().installs_package {
             continue;
         }
         let context = CheckContext { purpose: Purpose::PlanWithoutGuards, ..CheckContext::for_cause(Cause::First) };

@@ -1,9 +1,10 @@
 //! Predicts the result for one vertex without regard to others.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use mgmt_engine::Graph;
+use mgmt_engine::gate::CheckUse;
+use mgmt_engine::reason::Reason;
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 use mgmt_host::safety::undo::NO_UNDO;
@@ -77,7 +78,8 @@ fn without_secrets(change: ContentChange) -> ContentChange {
 pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext) -> Prediction {
     let vertex = &graph.vertices()[number];
     let refresh_pending = context.refresh_pending;
-    let check = Arc::clone(&vertex.resource).check(context);
+    let resource = vertex.gated();
+    let check = resource.check(context, CheckUse { may_change: true, is_trusted: false }, None);
     let result = match vertex.meta.timeout {
         None => check.await,
         Some(limit) => tokio::time::timeout(limit, check)
@@ -86,7 +88,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
     };
     let noop = vertex.meta.noop;
     match result {
-        Ok(CheckResult::Converged) => match vertex.resource.planned_refresh().filter(|_| refresh_pending) {
+        Ok(CheckResult::Converged) => match vertex.resource.traits().planned_refresh.filter(|_| refresh_pending) {
             Some(refresh) => {
                 let result = PlannedResult::WouldChange { drift: refresh.to_owned(), change: None, noop };
                 Prediction { forecast: Some(Forecast::Refresh), ..Prediction::new(result) }
@@ -99,8 +101,16 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
         Ok(CheckResult::Unknown(reason)) => {
             Prediction::new(PlannedResult::Unknown { reason: blank_secrets(&reason).into_owned() })
         }
-        Ok(CheckResult::NotReady(condition)) => {
-            Prediction::new(PlannedResult::Unknown { reason: format!("it waits for {condition}") })
+        Ok(CheckResult::Deferred(deferral)) => {
+            let deferral = deferral.redacted(vertex.meta.hides_faults());
+            Prediction::new(match deferral.reason {
+                Reason::Window | Reason::Period => PlannedResult::Ok,
+                Reason::Removals => PlannedResult::WouldFail { fault: format!("held: {deferral}") },
+                Reason::UpgradeHold | Reason::LeftAloneError => {
+                    PlannedResult::WouldFail { fault: deferral.to_string() }
+                }
+                _ => PlannedResult::Unknown { reason: format!("it waits for {deferral}") },
+            })
         }
         Ok(CheckResult::Drifted(drift)) => {
             let change = if vertex.meta.sensitive { None } else { drift.content_change().map(without_secrets) };

@@ -39,7 +39,7 @@ pub(super) fn run(
     };
     // What a package ships depends on the host, so its edges are written.
     let automatic = assemble::automatic_edges(graph, &assembled.relations).into_iter();
-    let automatic = automatic.filter(|edge| !graph.vertices()[edge.from].resource.installs_package());
+    let automatic = automatic.filter(|edge| !graph.vertices()[edge.from].resource.traits().installs_package);
     let automatic: HashSet<_> = automatic.map(|edge| (edge.from, edge.to)).collect();
     let mut edges = needed_edges(graph, &automatic);
     let mut again = read_back(&edges);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{GraphProblem, Printable, SourceLocation};
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::glob;
 use mgmt_store::{Key, Space};
 
@@ -78,7 +79,9 @@ impl Expander<'_> {
         if self.pass.is_dry_run {
             return Ok(sample(shape, item.place()));
         }
-        let waits = |why: &str| Unavailable::Waiting(format!("the key {} of the mesh: {why}", Printable(key)).into());
+        let waits = |why: &str| {
+            Unavailable::Waiting(Deferral::new(Reason::Value, format!("the key {} of the mesh: {why}", Printable(key))))
+        };
         let has_no_mesh = !self.input.options.site.follows_mesh && self.input.known_exports.mesh.is_none();
         if !self.follow(format!("{}{key}", Space::Keys.prefix())) && !has_no_mesh {
             return Err(waits("the mesh has not answered yet"));
@@ -125,7 +128,10 @@ impl Expander<'_> {
         }
         let are_maps_known = fixed_part.is_none_or(|start| self.follow(format!("{}{start}", Space::Maps.prefix())));
         if !(self.follow(Key::PEERS.to_owned()) && are_maps_known) {
-            return Err(Unavailable::Waiting(format!("'{name}': the mesh has not answered yet").into()));
+            return Err(Unavailable::Waiting(Deferral::new(
+                Reason::Value,
+                format!("'{name}': the mesh has not answered yet"),
+            )));
         }
         let mut entries = Vec::new();
         for (host, member) in &self.mesh().hosts {
@@ -153,9 +159,10 @@ impl Expander<'_> {
             }
         }
         if entries.len() < minimum {
-            return Err(Unavailable::Waiting(
-                format!("'{name}': {} of at least {minimum} are there", entries.len()).into(),
-            ));
+            return Err(Unavailable::Waiting(Deferral::new(
+                Reason::Value,
+                format!("'{name}': {} of at least {minimum} are there", entries.len()),
+            )));
         }
         Ok(Datum::list(entries, place))
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use mgmt_base::diagnostic::{
     GraphProblem, GraphProblems, Printable, ProblemSource, Severity, SourceLocation, suggest_word,
 };
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 
 use super::output::{ExpandedItem, Expansion, ExpansionMemory, HostInputs, ModuleEdge};
@@ -247,7 +248,7 @@ impl<'a> Expander<'a> {
             self.outside_failures
                 .entry(problem.location)
                 .or_insert(GraphProblem { severity: Severity::Warning, ..problem });
-            return Unavailable::Waiting(format!("a value that fits: {reason}").into());
+            return Unavailable::Waiting(Deferral::new(Reason::Value, format!("a value that fits: {reason}")));
         }
         if is_certain || !self.pass.is_dry_run {
             self.report(problem);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::Printable;
+use mgmt_engine::reason::Deferral;
 use mgmt_resources::traits::{MadePaths, Subject};
 
 use super::evaluate::has_expressions;
@@ -132,7 +133,7 @@ impl Expander<'_> {
         node: YamlNode<'_>,
         module: &Arc<ModuleUse>,
         scope: &Arc<ValueScope>,
-        reason: Arc<str>,
+        reason: Deferral,
     ) {
         let written = ["name", "path", "module"].iter().find_map(|key| node.get(key)?.as_text()).unwrap_or_default();
         let is_resource = matches!(section, ItemSection::Resources(_));

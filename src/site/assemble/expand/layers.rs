@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mgmt_base::diagnostic::{SourceLocation, suggest_word};
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_host::system::paths::normalize_path;
 
 use super::expander::{ErrorHandling, Expander};
@@ -182,9 +183,9 @@ impl Expander<'_> {
             Err(SecretError::NoKey { names }) => {
                 let reason = match site.other_host {
                     Some(_) => format!("the secret {shown}, which is not opened here: add --identity KEY"),
-                    None => format!("the secret {shown}{}", crate::exports::NOT_FOR_THIS_HOST),
+                    None => format!("the secret {shown}, which this host cannot open: run `mgmt secret rekey`"),
                 };
-                Ok(Err((names, Unavailable::Waiting(reason.into()))))
+                Ok(Err((names, Unavailable::Waiting(Deferral::new(Reason::Secret, reason)))))
             }
             Err(error) => Err(self.refuse(named, format!("{shown}: {error}"), error.remedy())),
         }

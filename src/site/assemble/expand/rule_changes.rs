@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 use mgmt_base::diagnostic::{GraphProblems, Severity, SourceLocation};
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::traits::Subject;
 
 use super::expander::ExpansionPass;
@@ -101,7 +102,6 @@ pub(super) fn hold(earlier: &mut ExpansionPass, current: &ExpansionPass, changes
             "the upgrade of mgmt has changed its result ({difference}). See `mgmt plan`. To continue: mgmt resume --accept"
         );
         earlier.result.gaps.unknown_directories.extend(item.path());
-        let note = &mut Arc::make_mut(item).note;
-        (note.is_held, note.waits_for) = (true, Some(reason.into()));
+        Arc::make_mut(item).note.waits_for = Some(Deferral::new(Reason::UpgradeHold, reason));
     }
 }

@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
-use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource};
+use mgmt_engine::reason::Reason;
+use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource, ResourceTraits};
 use mgmt_resources::kind::{BuiltResource, ResourceRelations};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -28,8 +29,12 @@ impl Drift for NoDrift {}
 impl Resource for RejectedResource {
     type Drift = NoDrift;
 
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { is_stand_in: true, ..ResourceTraits::DEFAULT }
+    }
+
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoDrift>, Fault> {
-        Err(Fault::new(self.reason.clone()))
+        Err(Fault::new(self.reason.clone()).with_reason(Reason::UnknownKey))
     }
 
     async fn apply(&self, drift: NoDrift, _: &ApplyContext) -> Result<Applied, Fault> {

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mgmt_engine::dyn_resource::{AnyResource, PendingRepair};
-use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceWatch, Signal};
+use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::resource::{
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, Resource, ResourceTraits, ResourceWatch, Signal,
+};
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::kind::{BuiltResource, DependencyKey, ParamValue, ResourceRelations};
 use mgmt_resources::traits::Subject;
@@ -14,16 +17,15 @@ use crate::assemble::model::DeclaredResource;
 
 #[derive(Debug, PartialEq)]
 struct WaitingResource {
-    reason: Arc<str>,
-    is_held: bool,
+    reason: Deferral,
     last_version: Option<AnyResource>,
 }
 
 impl Resource for WaitingResource {
     type Drift = Box<dyn PendingRepair>;
 
-    fn waits_for_new_graph(&self) -> bool {
-        true
+    fn traits(&self) -> ResourceTraits {
+        ResourceTraits { is_stand_in: true, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -36,14 +38,15 @@ impl Resource for WaitingResource {
         {
             return Ok(drifted);
         }
-        if self.is_held {
-            return Err(Fault::held(&*self.reason));
-        }
-        Ok(CheckResult::NotReady(self.reason.to_string().into()))
+        Ok(CheckResult::Deferred(self.reason.clone()))
     }
 
     async fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        drift.apply(context.clone()).await
+        let done = match drift.apply(context.clone()).await? {
+            Applied::Changed { summary, .. } => Some(summary.into_owned()),
+            Applied::Unchanged | Applied::Deferred { .. } => None,
+        };
+        Ok(Applied::Deferred { deferral: self.reason.clone(), done })
     }
 }
 
@@ -67,7 +70,7 @@ pub(super) fn waiting(
     declared: &mut DeclaredResource<'_>,
     built: Option<BuiltResource>,
     paths: Vec<PathBuf>,
-    reason: Arc<str>,
+    reason: Deferral,
 ) -> BuiltResource {
     let (resource, relations) = built.map(|built| (built.resource, built.relations)).unzip();
     let mut relations = relations.unwrap_or_else(|| {
@@ -76,7 +79,7 @@ pub(super) fn waiting(
     });
     // A command would run again, and a directory may have unknown members.
     let is_repaired = !declared.note.is_incomplete
-        && !declared.note.is_held
+        && reason.reason != Reason::UpgradeHold
         && declared.info.traits.writes_contents()
         && !relations.manages_members;
     if !is_repaired {
@@ -85,7 +88,6 @@ pub(super) fn waiting(
         relations.uses.extend(paths);
         declared.meta.sema.clear();
     }
-    let resource =
-        WaitingResource { reason, is_held: declared.note.is_held, last_version: resource.filter(|_| is_repaired) };
+    let resource = WaitingResource { reason, last_version: resource.filter(|_| is_repaired) };
     BuiltResource { resource: Arc::new(resource), relations, warnings: Vec::new() }
 }

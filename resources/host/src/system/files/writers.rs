@@ -71,9 +71,9 @@ fn regular_file_id(path: &Path) -> Option<(u32, u32, u64)> {
     is_regular.then_some((file.stx_dev_major, file.stx_dev_minor, file.stx_ino))
 }
 
-/// The process that holds a lock on this file.
+/// The process that holds a write lock on this file. Shared locks do not count: whoever may read a file can take one.
 pub(crate) fn lock_holder(path: &Path) -> Option<OtherProcess> {
-    let conflict = fcntl_getlk(std::fs::File::open(path).ok()?, &Flock::from(FlockType::WriteLock)).ok()??;
+    let conflict = fcntl_getlk(std::fs::File::open(path).ok()?, &Flock::from(FlockType::ReadLock)).ok()??;
     Some(OtherProcess::with_pid(conflict.pid.map_or(0, |pid| pid.as_raw_nonzero().get().unsigned_abs())))
 }
 

@@ -6,17 +6,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
-use mgmt_engine::resource::Wait;
+use mgmt_engine::reason::{Deferral, Reason};
 
 use crate::machine::Machine;
 use crate::system::files::writers::{OtherProcess, lock_holder};
 use crate::system::packages::dpkg::Dpkg;
 use crate::system::paths::RealPaths;
 
-/// No event tells of a released lock.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// rpm holds its lock in one of these directories for the time of a transaction. Debian's keeps it in the home of root.
 const RPM_DATABASES: [(&str, &str); 3] = [("/var/lib", "rpm"), ("/usr/lib/sysimage", "rpm"), ("/root", ".rpmdb")];
 /// Programs that hold both locks of dpkg while they download or ask, and give one up whenever they run dpkg.
@@ -37,16 +34,15 @@ impl PackageWork {
         Self { dpkg: Dpkg::of(machine), rpm_locks, logged_pid: u32::MAX.into() }
     }
 
-    /// The wait for a program that changes packages.
-    pub(super) async fn any(&self) -> Option<Wait> {
-        Some(self.wait_for(&self.worker().await?))
+    pub(super) fn is_locked(&self) -> bool {
+        self.dpkg.lock_holders() != [None, None] || self.rpm_locks.iter().any(|lock| lock_holder(lock).is_some())
     }
 
-    /// The same, if that concerns one of these paths.
-    pub(super) async fn on(&self, paths: impl Iterator<Item = PathBuf>) -> Option<Wait> {
+    pub(super) async fn on(&self, paths: Option<&[PathBuf]>) -> Option<Deferral> {
         let worker = self.worker().await?;
+        let Some(paths) = paths else { return Some(self.wait_for(&worker)) };
         let mut real = RealPaths::default();
-        let paths: Vec<_> = paths.map(|path| real.of_entry(&path)).collect();
+        let paths: Vec<_> = paths.iter().map(|path| real.of_entry(path)).collect();
         let mut shipped = self.unfinished().await.into_iter().flat_map(|package| self.dpkg.files(&package));
         let is_concerned = paths.iter().any(|path| is_being_unpacked(path))
             || shipped.any(|file| {
@@ -76,11 +72,11 @@ impl PackageWork {
         self.dpkg.read().await.map(|database| database.unfinished()).unwrap_or_default()
     }
 
-    fn wait_for(&self, worker: &OtherProcess) -> Wait {
+    fn wait_for(&self, worker: &OtherProcess) -> Deferral {
         if self.logged_pid.swap(worker.pid, Ordering::Relaxed) != worker.pid {
             tracing::warn!("waiting for {worker}, which changes packages: repairs of what it touches come afterwards");
         }
-        Wait { what: format!("{worker}, which changes packages").into(), retry: Some(RETRY_DELAY) }
+        Deferral::new(Reason::PackageTool, format!("{worker}, which changes packages"))
     }
 }
 

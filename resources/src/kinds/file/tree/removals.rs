@@ -1,4 +1,4 @@
-//! Holds a purge that would remove many files, or whose source has become empty.
+//! Finds what a purge would remove, and whether its source has become empty.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -6,9 +6,8 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use mgmt_engine::resource::Fault;
+use mgmt_engine::resource::{Fault, Removals};
 use mgmt_host::safety::Safeguards;
-use mgmt_host::safety::removals::{DEFAULT_REMOVALS_MAX, HeldRemoval, RemovalOwner};
 use mgmt_host::system::files::{if_present, paths_in};
 
 use crate::kinds::file::remove::DEPTH_MAX;
@@ -17,7 +16,6 @@ use super::{TreeAction, TreeStep};
 
 /// A purge, as a check has found it.
 pub(in crate::kinds::file) struct PlannedPurge<'a> {
-    pub(in crate::kinds::file) owner: &'a RemovalOwner,
     pub(in crate::kinds::file) root: &'a Path,
     pub(in crate::kinds::file) source: Option<&'a Path>,
     pub(in crate::kinds::file) steps: &'a [TreeStep],
@@ -25,8 +23,12 @@ pub(in crate::kinds::file) struct PlannedPurge<'a> {
 }
 
 impl PlannedPurge<'_> {
-    /// Fails if the purge needs consent. Otherwise returns a remark for a plan. A plan stores nothing.
-    pub(in crate::kinds::file) fn judge(&self, safety: &Safeguards, is_plan: bool) -> Result<Option<String>, Fault> {
+    /// `None` on a host without a limit on removals. A plan stores nothing.
+    pub(in crate::kinds::file) fn removals(
+        &self,
+        safety: &Safeguards,
+        is_plan: bool,
+    ) -> Result<Option<Removals>, Fault> {
         let Some(guard) = &safety.removals else { return Ok(None) };
         let (items, unkept) =
             self.removed_files(safety).map_err(|error| Fault::path("look below", self.root, error))?;
@@ -40,40 +42,15 @@ impl PlannedPurge<'_> {
             matches!(step.action, TreeAction::Copy { .. } | TreeAction::Link(_))
                 && self.root.join(&step.path).symlink_metadata().is_err()
         };
-        let resource = self.owner.resource.clone();
-        let accepted = guard.accepted(&resource);
-        let is_accepted = items.is_subset(&accepted);
-        let loss = if is_accepted { 0 } else { items.len().saturating_sub(self.steps.iter().filter(is_new).count()) };
-        let why = match (self.source, guard.limit_for(self.owner)) {
-            (Some(source), _) if !is_accepted && !has_files && guard.had_files(self.root) => {
-                let source = if self.sensitive { "(hidden)".into() } else { source.to_string_lossy() };
-                Some(format!("its source {source} is empty (not mounted?)"))
-            }
-            (_, Some(limit)) if loss > limit as usize => Some(format!("the limit of `removals` is {limit}")),
-            (_, None) if loss > DEFAULT_REMOVALS_MAX as usize => {
-                tracing::warn!(id = resource, "the purge removes {} files; `mgmt agent` would hold it", items.len());
-                None
-            }
-            _ => None,
-        };
-        let remark = (unkept > 0).then(|| format!("{unkept} of the removals {}", mgmt_host::safety::undo::NO_UNDO));
-        if let Some(why) = why {
-            let (plural, remark) =
-                (if items.len() == 1 { "" } else { "s" }, remark.map_or(String::new(), |remark| format!("; {remark}")));
-            let reason = format!("would remove {} file{plural}: {why}{remark}", items.len());
-            return Err(if is_plan {
-                Fault::held(format!("held: {reason}"))
-            } else {
-                guard.hold(&HeldRemoval { resource, reason, items })
-            });
-        }
-        if !is_plan {
+        let is_emptied = !has_files && !items.is_empty() && guard.had_files(self.root);
+        let suspicion = self.source.filter(|_| is_emptied).map(|source| {
+            let source = if self.sensitive { "(hidden)".into() } else { source.to_string_lossy() };
+            format!("its source {source} is empty (not mounted?)")
+        });
+        if !is_plan && suspicion.is_none() {
             guard.set_had_files(self.root, has_files);
-            if items.is_empty() || !is_accepted {
-                guard.release(&resource);
-            }
         }
-        Ok(remark)
+        Ok(Some(Removals { items, added: self.steps.iter().filter(is_new).count(), unkept, suspicion }))
     }
 
     /// The files that would be removed, and how many of them the undo store would not keep.

@@ -1,0 +1,130 @@
+//! Why a watch, a check or a repair has failed, and what that means for the next attempt.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use crate::reason::Reason;
+
+/// Why something failed: a lowercase fragment that follows "failed: ", with a remedy if there is one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Fault {
+    message: String,
+    missing: bool,
+    effect: FaultEffect,
+    reason: Reason,
+    forecast: Option<Forecast>,
+    directory: Option<Box<Path>>,
+}
+
+/// What a plan expects of a resource that cannot be checked until an earlier change has brought what it lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Forecast {
+    /// It changes something.
+    Change,
+    /// It changes something, unless the thing arrives as wanted.
+    LikelyChange,
+    /// It changes something because of its pending refresh.
+    Refresh,
+}
+
+/// What a failed repair has done to the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultEffect {
+    /// It may have done a part of its work.
+    Partial,
+    /// Nothing: a draft was refused, or a program never started. No notification is owed.
+    Untouched,
+    /// It ran to its end, and has not helped. Only an operator or a changed predecessor makes it run again.
+    Futile,
+    /// It has stopped because the host is no longer as the check found it. That is no failure: a new check follows.
+    Outdated,
+}
+
+/// How the standard library and rustix end the message of an error for a path that does not exist.
+const NOT_FOUND_ENDING: &str = "(os error 2)";
+
+impl Fault {
+    /// Creates a fault from its message.
+    pub fn new(message: impl Into<String>) -> Self {
+        Self {
+            message: message.into(),
+            missing: false,
+            effect: FaultEffect::Partial,
+            reason: Reason::Failed,
+            forecast: None,
+            directory: None,
+        }
+    }
+
+    /// Creates a fault for something that does not exist, and that a package may bring: a file, a directory, a unit, an
+    /// account or a program.
+    pub fn missing(message: impl Into<String>) -> Self {
+        Self { missing: true, ..Self::new(message) }
+    }
+
+    /// Creates a fault for a path that cannot be created because its directory does not exist.
+    pub fn missing_directory(path: &Path, directory: &Path) -> Self {
+        let message = format!("cannot create {}: its directory {} does not exist", path.display(), directory.display());
+        Self { directory: Some(directory.into()), ..Self::missing(message) }
+    }
+
+    /// See [`FaultEffect::Untouched`].
+    #[must_use]
+    pub fn untouched(self) -> Self {
+        self.with_effect(FaultEffect::Untouched)
+    }
+
+    #[must_use]
+    pub fn with_effect(self, effect: FaultEffect) -> Self {
+        Self { effect, ..self }
+    }
+
+    /// Gives it a more exact reason than [`Reason::Failed`].
+    #[must_use]
+    pub fn with_reason(self, reason: Reason) -> Self {
+        Self { reason, ..self }
+    }
+
+    /// Only in a plan: ends a check that has nothing to compare yet, but knows the outcome. The plan shows the words as
+    /// a change without effects on paths, so they must name each condition.
+    pub fn with_forecast(forecast: Forecast, words: impl Into<String>) -> Self {
+        Self { forecast: Some(forecast), ..Self::new(words) }
+    }
+
+    /// See [`with_forecast`](Self::with_forecast).
+    pub const fn forecast(&self) -> Option<Forecast> {
+        self.forecast
+    }
+
+    pub const fn effect(&self) -> FaultEffect {
+        self.effect
+    }
+
+    pub const fn reason(&self) -> Reason {
+        self.reason
+    }
+
+    /// The directory that does not exist, if that is the reason.
+    pub fn directory(&self) -> Option<&Path> {
+        self.directory.as_deref()
+    }
+
+    /// Whether something does not exist that a package may bring.
+    pub const fn is_missing(&self) -> bool {
+        self.missing
+    }
+
+    /// Replaces the message.
+    #[must_use]
+    pub fn with_message(self, message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..self }
+    }
+
+    /// Creates a fault for an operation on a path: `cannot OPERATION PATH: REASON`.
+    pub fn path(operation: &str, path: &Path, error: impl Display) -> Self {
+        let error = error.to_string();
+        let message = format!("cannot {operation} {}: {error}", path.display());
+        Self { missing: error.ends_with(NOT_FOUND_ENDING), ..Self::new(message) }
+    }
+}

@@ -1,0 +1,11 @@
+//! The gates that look at this host. The site chooses them for each resource, and gives them their order.
+
+mod mount;
+mod open_writer;
+mod removals;
+mod system_work;
+
+pub use mount::{MountExemption, MountGate, mentions_mounting};
+pub use open_writer::OpenWriterGate;
+pub use removals::RemovalGate;
+pub use system_work::{AgentRestartGate, PackageToolGate, ShutdownGate, system_work};

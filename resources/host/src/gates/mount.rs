@@ -1,0 +1,133 @@
+//! Keeps a resource away from a disk that /etc/fstab lists, and that is not mounted. It would see, and write to, the
+//! disk beneath.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
+use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::resource::{Cause, Fault, PlannedEffect};
+
+use crate::services::HostRef;
+use crate::system::paths::RealPaths;
+
+/// Thousands of checks in a row share one look at the mounts for this long.
+const LOOK_REUSE_TIME: Duration = Duration::from_millis(1);
+/// Only resources without a watch on their path depend on it, and edits of the table.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An editor may empty the table for a moment.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
+const SCRIPT_BYTES_MAX: u64 = 256 << 10;
+
+/// Why a resource may work without a disk: it would otherwise wait for itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MountExemption {
+    /// The mount points that are mounted after it.
+    pub later_mounts: Vec<PathBuf>,
+    /// Whether it runs a command that speaks of mounting.
+    pub may_mount: bool,
+    /// The programs of that command, which may be scripts that do.
+    pub programs: Vec<PathBuf>,
+}
+
+#[derive(Debug)]
+pub struct MountGate {
+    pub host: HostRef,
+    /// The directories that the resource writes into.
+    pub directories: Vec<PathBuf>,
+    pub exemption: MountExemption,
+}
+
+/// Whether a command or script runs `mount` or one of its helpers, or names a mount unit.
+pub fn mentions_mounting(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let mut words = lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || ";&|()`'\"".contains(c)));
+    words.any(|word| {
+        let name = word.rsplit_once("bin/").map_or(word, |(_, name)| name);
+        name == "mount" || name.starts_with("mount.") || name.ends_with(".mount") || name == "systemd-mount"
+    })
+}
+
+fn is_mounting_script(path: &Path) -> bool {
+    let mut bytes = Vec::new();
+    let mut read = || std::fs::File::open(path)?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes);
+    path.is_file() && read().is_ok() && !bytes.contains(&0) && mentions_mounting(&String::from_utf8_lossy(&bytes))
+}
+
+impl MountGate {
+    fn missing_point(&self, question: &GateQuestion<'_>) -> Option<PathBuf> {
+        // What is known may be used only if it is newer than the event, which may be that of the unmount.
+        let age_max = match question.stage {
+            Stage::BeforeCheck => question.context.event_age.map_or(LOOK_REUSE_TIME, |age| age.min(LOOK_REUSE_TIME)),
+            Stage::AfterFailedCheck | Stage::BeforeChange(_) => Duration::ZERO,
+        };
+        let mut real = RealPaths::default();
+        self.host.safety.mounts.missing_above(&self.directories, age_max).into_iter().find(|point| {
+            let planned = question.context.planned_effects.effect_on(point);
+            !matches!(planned, Some((_, PlannedEffect::Anything, _)))
+                && !self.exemption.later_mounts.iter().any(|later| real.of_target(later) == real.of_target(point))
+        })
+    }
+
+    /// A disk that goes away under a running agent is not brought back by a command that sets it up.
+    fn may_mount(&self, question: &GateQuestion<'_>) -> bool {
+        let MountExemption { may_mount, programs, .. } = &self.exemption;
+        question.context.cause != Cause::Drift && (*may_mount || programs.iter().any(|path| is_mounting_script(path)))
+    }
+}
+
+impl Gate for MountGate {
+    fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
+        let Some(point) = self.missing_point(question) else { return GateAnswer::Open };
+        let shown = point.display().to_string();
+        let fstab = self.host.machine.fstab().display().to_string();
+        if self.may_mount(question) {
+            if matches!(question.stage, Stage::BeforeChange(_)) {
+                tracing::warn!(
+                    id = question.id.to_string(),
+                    "{shown} is not mounted, and the command does not wait, because it may mount it. With a `mount` \
+                     resource in its place, nothing is written to the disk beneath"
+                );
+            }
+            return GateAnswer::Open;
+        } else if !self.host.safety.mounts.may_wait() {
+            let message = format!("{shown} is not mounted: mount it, or give it the option noauto in {fstab}");
+            return GateAnswer::Failed(Fault::new(message).with_reason(Reason::Mount));
+        }
+        if let Some(signal) = question.signal {
+            let host = self.host.clone();
+            self.host.safety.waiters.add((Reason::Mount, shown.clone()), signal, POLL_INTERVAL, move || {
+                is_still_missing(host.clone(), point.clone())
+            });
+        }
+        GateAnswer::Closed(Deferral::new(Reason::Mount, format!("the mount of {shown}, which {fstab} lists")))
+    }
+}
+
+async fn is_still_missing(host: HostRef, point: PathBuf) -> bool {
+    let is_missing = || host.safety.mounts.missing(Duration::ZERO).contains(&point);
+    is_missing() || {
+        tokio::time::sleep(SETTLE_TIME).await;
+        is_missing()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_or_unit_counts_as_mounting() {
+        for text in
+            ["mkfs x&&mount /a", "/usr/bin/mount -a", "mount.nfs a b", "systemctl start srv.mount", "zfs mount a"]
+        {
+            assert!(mentions_mounting(text), "{text}");
+        }
+        for text in
+            ["mkdir /srv/mount/db", "initdb /mnt/mount", "umount /a", "mountpoint /a", "# mount it first\ninitdb"]
+        {
+            assert!(!mentions_mounting(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The one ordered list of gates. They follow from the traits of a resource and the paths that it writes, never from the
+//! name of its kind.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mgmt_engine::gate::{Gate, Gates};
+use mgmt_engine::graph::{Graph, Vertex};
+use mgmt_engine::resource::Disturbance;
+use mgmt_host::gates::{
+    AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, RemovalGate, ShutdownGate,
+};
+use mgmt_host::system::paths::split_path;
+use mgmt_host::{HostRef, HostServices};
+use mgmt_resources::kind::ResourceRelations;
+
+use crate::assemble::model::VertexTable;
+
+/// All that decides on the gates of a resource, apart from its times.
+#[derive(Debug, PartialEq)]
+struct GateNeeds<'a> {
+    directories: Vec<&'a Path>,
+    exemption: MountExemption,
+    /// Empty if its drift names them.
+    paths: Vec<&'a Path>,
+    runs_commands: bool,
+    disturbed_by: Disturbance,
+    purges: bool,
+    removals_max: Option<u32>,
+}
+
+impl<'a> GateNeeds<'a> {
+    fn of(vertex: &Vertex, relations: &'a ResourceRelations, later_mounts: Vec<PathBuf>) -> Self {
+        // A mount point itself is an entry of the disk above it, and has to be made before the mount.
+        let parents = relations.written_paths().map(|path| split_path(path).0);
+        let mut directories: Vec<_> = parents.chain(relations.writes_into.iter().map(PathBuf::as_path)).collect();
+        directories.dedup();
+        let own = relations.mount_exemption.as_deref().cloned().unwrap_or_default();
+        Self {
+            directories,
+            exemption: MountExemption { later_mounts, ..own },
+            paths: relations.written_paths().filter(|_| !relations.traits.writes_contents()).collect(),
+            runs_commands: relations.traits.runs_commands,
+            disturbed_by: vertex.resource.traits().disturbed_by,
+            purges: relations.purges.is_some(),
+            removals_max: vertex.meta.removals,
+        }
+    }
+}
+
+fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc<HostServices>) -> Gates {
+    fn gate(applies: bool, gate: impl Gate + 'static) -> Option<Arc<dyn Gate>> {
+        applies.then(|| Arc::new(gate) as _)
+    }
+    let host = || HostRef(Arc::clone(host));
+    let owned = |paths: &[&Path]| paths.iter().map(PathBuf::from).collect();
+    let GateNeeds { directories, exemption, paths, .. } = needs;
+    let disturbed_by = needs.disturbed_by;
+    let writes = !directories.is_empty();
+    let is_disturbed = disturbed_by != Disturbance::Nothing;
+    let gates = [
+        timetable,
+        gate(writes, MountGate { host: host(), directories: owned(directories), exemption: exemption.clone() }),
+        gate(needs.runs_commands, AgentRestartGate(host())),
+        gate(writes || is_disturbed, PackageToolGate { host: host(), disturbed_by, paths: owned(paths) }),
+        gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }),
+        gate(writes, OpenWriterGate(host())),
+        gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }),
+    ];
+    gates.into_iter().flatten().collect()
+}
+
+/// Gives each vertex its gates. The graph has to have all of its edges.
+pub(in crate::assemble) fn add_gates(graph: &mut Graph, vertices: &mut VertexTable, host: &Arc<HostServices>) {
+    let mut later_mounts = later_mounts(graph, &vertices.relations);
+    // Neighbours in a large graph mostly have the same needs, and then share their gates.
+    let mut last: Option<(GateNeeds<'_>, Gates)> = None;
+    for (number, relations) in vertices.relations.iter().enumerate() {
+        let needs =
+            GateNeeds::of(&graph.vertices()[number], relations, later_mounts.remove(&number).unwrap_or_default());
+        let gates = match (vertices.timetables.remove(&number), &last) {
+            (Some(timetable), _) => gates_for(&needs, Some(timetable), host),
+            (None, Some((known, gates))) if *known == needs => gates.clone(),
+            (None, _) => {
+                let gates = gates_for(&needs, None, host);
+                last = Some((needs, gates.clone()));
+                gates
+            }
+        };
+        graph.set_gates(number, gates);
+    }
+}
+
+/// For each vertex, the mount points whose resource it is, or depends on it.
+fn later_mounts(graph: &Graph, relations: &[ResourceRelations]) -> HashMap<usize, Vec<PathBuf>> {
+    let mut later: HashMap<usize, Vec<PathBuf>> = HashMap::new();
+    let dependencies = std::cell::LazyCell::new(|| {
+        BTreeSet::from_iter(graph.edges().iter().filter(|edge| !edge.order_only).map(|edge| (edge.to, edge.from)))
+    });
+    for (number, exemption) in
+        relations.iter().enumerate().filter_map(|(n, it)| Some((n, it.mount_exemption.as_ref()?)))
+    {
+        for point in &exemption.later_mounts {
+            let mut unvisited = vec![number];
+            while let Some(number) = unvisited.pop() {
+                let points = later.entry(number).or_default();
+                if points.last() != Some(point) {
+                    points.push(point.clone());
+                    unvisited.extend(dependencies.range((number, 0)..(number + 1, 0)).map(|(_, from)| *from));
+                }
+            }
+        }
+    }
+    later
+}

@@ -49,11 +49,10 @@ pub type RepairKey = (Id, DeclarationDigest);
 /// The new entry for a key, or its removal.
 pub type RepairChange = (RepairKey, Option<FailedRepair>);
 
-/// Stores the failed repairs of a host. Other processes change them too. It logs its own errors.
+/// Stores the failed repairs of a host. Other processes change them too.
 pub trait FailedRepairStore: Send + Sync {
-    /// `None` if they cannot be read.
-    fn load(&self) -> Option<FailedRepairs>;
-    /// Returns whether the changes are on stable storage.
+    fn load(&self) -> Result<FailedRepairs, String>;
+    /// Returns whether the changes are on stable storage. It logs why they are not.
     fn save(&self, changes: &[RepairChange]) -> bool;
 }
 

@@ -191,18 +191,18 @@ impl Engine {
         self.shared.cluster_semaphores.get_or_init(|| source);
     }
 
-    /// Lets failed repairs outlast this engine. Call it before the first graph.
+    /// Lets failed repairs outlast this engine.
     pub fn set_failure_store(&self, store: Box<dyn FailedRepairStore>) {
         *self.shared.failure_store.lock().unwrap_or_else(PoisonError::into_inner) = Some(store);
-        self.reload_failed_repairs();
     }
 
-    /// Reads what other processes have added or accepted. Blocks.
-    pub fn reload_failed_repairs(&self) {
+    /// Reads what earlier runs and other processes have added or accepted. Blocks.
+    pub fn load_failed_repairs(&self) -> Result<(), String> {
         let store = self.shared.failure_store.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(stored) = store.as_ref().and_then(|store| store.load()) {
+        if let Some(stored) = store.as_ref().map(|store| store.load()).transpose()? {
             self.change_schedule(|schedule, now| schedule.set_failed_repairs(stored, now));
         }
+        Ok(())
     }
 
     pub fn failed_repairs(&self) -> FailedRepairs {

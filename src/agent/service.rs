@@ -14,4 +14,5 @@ pub mod record;
 pub mod selector;
 pub mod settings;
 pub mod trust;
+pub mod unfinished;
 pub mod unit;

@@ -16,10 +16,30 @@ use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
 use crate::service::index::IndexRules;
 use record::{FileDigests, GraphUpgrade, UpgradeRecord};
 
-/// How the name of the held item begins. `mgmt resume --accept` looks for it.
-pub const UPGRADE_HOLD: &str = "the upgrade of ";
-/// How its reason begins if the graph has an error by the current rules. That cannot be accepted.
-pub const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
+/// The released format of `held/` has no field for what is held. These beginnings of the name and the reason tell, so
+/// they are part of that format.
+const UPGRADE_HOLD: &str = "the upgrade of ";
+const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
+
+/// What a record in `held/` stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HoldKind {
+    Removal,
+    /// It is accepted as a whole, because its resources may depend on each other.
+    Upgrade,
+    /// The graph has an error by the current rules. That cannot be accepted.
+    UpgradeWithError,
+}
+
+impl HoldKind {
+    pub fn of(held: &HeldRemoval) -> Self {
+        match (held.resource.starts_with(UPGRADE_HOLD), held.reason.starts_with(NEEDS_EDIT)) {
+            (false, _) => Self::Removal,
+            (true, false) => Self::Upgrade,
+            (true, true) => Self::UpgradeWithError,
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 struct HoldState {

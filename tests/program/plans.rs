@@ -104,7 +104,7 @@ async fn check_pair(seed: u64, loud: bool) -> Result<[usize; 4], String> {
     generate::create_host_files(&root, &pair.host);
     let before = file_tree::record_tree(&root);
     let graph = assemble_pair(&pair, &root).expect("only usable pairs are returned");
-    let answers = plan_graph(&graph, true, &BTreeSet::new()).await;
+    let answers = plan_graph(&graph, true, &Default::default()).await;
     let after = file_tree::record_tree(&root);
     let mut text = String::new();
     for path in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
@@ -121,7 +121,7 @@ async fn check_pair(seed: u64, loud: bool) -> Result<[usize; 4], String> {
             PlannedResult::Ok => 0,
             PlannedResult::WouldChange { .. } => 1,
             PlannedResult::WouldFail { .. } => 2,
-            PlannedResult::Unknown { .. } => 3,
+            PlannedResult::Unknown { .. } | PlannedResult::Deferred(_) => 3,
         };
         counted[count] += 1;
         let own: Vec<_> = reports.iter().filter(|report| report.id == vertex.id).map(|report| &report.kind).collect();
@@ -146,7 +146,7 @@ fn matches_prediction(answer: &PlannedResult, stand: &VertexDetails, own: &[&Rep
     // A late event of the last change may make a vertex, and those after it, check once more after convergence.
     let stands = |wanted| stand.state == wanted || matches!(stand.state, VertexState::Busy | VertexState::Waiting);
     match answer {
-        PlannedResult::Unknown { .. } => true,
+        PlannedResult::Unknown { .. } | PlannedResult::Deferred(_) => true,
         PlannedResult::Ok => stands(VertexState::Clean) && !changed && !failed,
         PlannedResult::WouldChange { noop: false, .. } => stands(VertexState::Changed) && changed && !failed,
         PlannedResult::WouldChange { noop: true, .. } => stands(VertexState::WouldChange) && !changed && !failed,

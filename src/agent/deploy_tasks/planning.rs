@@ -24,7 +24,7 @@ use crate::deploy::signed::manifest::BundleId;
 use crate::kinds::{KINDS, is_command, subject_of};
 use crate::run::control_handler::AgentControlHandler;
 use crate::run::loading::open_site;
-use crate::run::plan::{PlannedResult, plan_running_graph};
+use crate::run::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use crate::service::index::{HostIndex, IndexedResource};
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
@@ -69,9 +69,13 @@ impl PlannedOutcome {
             PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => None,
             PlannedResult::WouldChange { drift, .. } => Some((Self::Changes, drift)),
             PlannedResult::Unknown { reason } => Some((Self::Unknown, reason)),
-            PlannedResult::WouldFail { fault } => {
-                Some(fault.strip_prefix("held: ").map_or((Self::Fails, fault), |reason| (Self::Held, reason)))
-            }
+            PlannedResult::WouldFail { fault } => Some((Self::Fails, fault)),
+            PlannedResult::Deferred(deferral) => match result.answer() {
+                _ if deferral.reason == mgmt_engine::reason::Reason::Removals => Some((Self::Held, &deferral.text)),
+                PlanAnswer::Ok => None,
+                PlanAnswer::WouldFail => Some((Self::Fails, &deferral.text)),
+                PlanAnswer::Unknown | PlanAnswer::WouldChange => Some((Self::Unknown, &deferral.text)),
+            },
         }
     }
 }
@@ -181,7 +185,9 @@ impl AgentControlHandler {
             snapshot.vertices.iter().filter(|vertex| !vertex.state.is_right()).map(|vertex| &vertex.id).collect();
         let settled =
             kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
-        let results = plan_running_graph(graph, guards, &BTreeSet::new(), &settled).await;
+        let failures = self.engine.failed_repairs();
+        let earlier = EarlierRuns { failures, kept: Some(kept.clone()), settled, ..EarlierRuns::default() };
+        let results = plan_graph(graph, guards, &earlier).await;
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
             let (outcome, text) = match result {

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use super::control_handler::guards::GuardAnswers;
 use crate::exchange::ExchangeReport;
 use crate::service::pauses::PauseFile;
+use crate::service::unfinished::UnfinishedFile;
 
 use super::control_handler::AgentControlHandler;
 use super::event_reporter::{EventReporter, RunCounters};
@@ -63,6 +64,7 @@ pub(super) fn start_engine(
     let engine = Engine::start(config, Handle::current(), Box::new(reporter), Box::new(refresh_file.clone()))
         .map(Arc::new)
         .map_err(|error| operation_failure("start threads", &error))?;
+    engine.set_failure_store(Box::new(failure_store(settings)?));
     engine.set_flapping_quiet_time(settings.timer_divisor.shorten(FLAPPING_QUIET_TIME));
     Ok(Arc::new(AgentControlHandler {
         mesh,
@@ -85,6 +87,16 @@ pub(super) fn start_engine(
         is_compiling: false.into(),
         exchange_report,
     }))
+}
+
+/// A run that ends by itself has no status in which to warn of a damaged file, so it does not start.
+fn failure_store(settings: &RunSettings) -> Result<UnfinishedFile, Failure> {
+    let mut file = UnfinishedFile::in_directory(&settings.host_directory);
+    file.is_read_only = settings.options.noop;
+    if settings.exit_when_converged {
+        file.read()?;
+    }
+    Ok(file)
 }
 
 /// The failure of an operation that the run needs.

@@ -3,6 +3,7 @@
 //!
 //! Nothing is written. Every result except `unknown` is what an apply would do.
 
+mod earlier;
 mod order;
 mod packages;
 mod predict;
@@ -17,7 +18,8 @@ use mgmt_engine::{Graph, Id};
 use packages::PlannedPackages;
 use predict::predict;
 
-pub use predict::PlannedResult;
+pub use earlier::EarlierRuns;
+pub use predict::{PlanAnswer, PlannedResult};
 
 /// Number of predicted path changes that are tracked separately. Beyond it, any change is considered possible.
 const TRACKED_PATHS_MAX: usize = 1000;
@@ -26,18 +28,7 @@ const TRACKED_PATHS_MAX: usize = 1000;
 type PredictedChanges = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
 
 /// Predicts the result for each vertex, by number. Without `guards`, vertices with guard commands are unknown.
-/// `pending_refreshes` are those that an earlier run has left undone.
-pub async fn plan_graph(graph: &Graph, guards: bool, pending_refreshes: &BTreeSet<Id>) -> Vec<PlannedResult> {
-    plan_running_graph(graph, guards, pending_refreshes, &BTreeSet::new()).await
-}
-
-/// Like [`plan_graph`], for an engine that runs the vertices in `settled` again only if they are refreshed.
-pub(crate) async fn plan_running_graph(
-    graph: &Graph,
-    guards: bool,
-    pending_refreshes: &BTreeSet<Id>,
-    settled: &BTreeSet<Id>,
-) -> Vec<PlannedResult> {
+pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> Vec<PlannedResult> {
     let mut incoming: Vec<Vec<(usize, bool)>> = vec![Vec::new(); graph.vertices().len()];
     for edge in graph.edges().iter().filter(|edge| !edge.order_only) {
         incoming[edge.to].push((edge.from, edge.notify));
@@ -50,24 +41,29 @@ pub(crate) async fn plan_running_graph(
     let mut all_effects: BTreeMap<PathBuf, (PlannedEffect, String)> = BTreeMap::new();
     let mut packages = PlannedPackages::new(graph);
     for number in packages.order(graph) {
-        let id = &graph.vertices()[number].id;
+        let vertex = &graph.vertices()[number];
+        let id = &vertex.id;
         let is_passed = incoming[number].iter().any(|(from, notify)| *notify && passing.contains(from));
-        let is_refreshed =
-            |(from, notify): &(usize, bool)| is_passed || (*notify && results[*from] != PlannedResult::Ok);
+        let is_refreshed = |(from, notify): &(usize, bool)| is_passed || (*notify && !results[*from].is_quiet());
         let (result, effects) = match blocking_reason(graph, &incoming[number], &results, &packages) {
-            _ if settled.contains(id) && !incoming[number].iter().any(is_refreshed) => (PlannedResult::Ok, Vec::new()),
+            _ if earlier.settled.contains(id) && !incoming[number].iter().any(is_refreshed) => {
+                (PlannedResult::Ok, Vec::new())
+            }
             Some(reason) => (PlannedResult::Unknown { reason }, Vec::new()),
             None => {
                 let mut context = check_context(graph, number, &incoming[number], &results, &changes, guards);
                 context.planned_effects =
                     context.planned_effects.with_package(packages.planned_for(number, &incoming[number]));
                 context.refresh_pending |= is_passed;
-                let is_owed = !context.refresh_pending && pending_refreshes.contains(id);
+                let is_owed = !context.refresh_pending && earlier.refreshes.contains(id);
                 context.refresh_pending |= is_owed;
-                if context.refresh_pending && graph.vertices()[number].passes_refresh() {
+                context.is_unfinished = earlier.is_unfinished(vertex);
+                let mut prediction = predict(graph, number, context.clone()).await;
+                let notifies = (context.refresh_pending && vertex.passes_refresh()) || earlier.owes_refreshes(vertex);
+                if notifies && !matches!(prediction.result, PlannedResult::Deferred(_)) {
                     passing.insert(number);
                 }
-                let mut prediction = predict(graph, number, context.clone()).await;
+                prediction.result = earlier.doubt(vertex, prediction.result);
                 if let (PlannedResult::WouldChange { drift, .. }, true) = (&mut prediction.result, is_owed) {
                     drift.push_str("; an earlier run did not finish this refresh");
                 }
@@ -121,7 +117,7 @@ async fn reconsider_failures(
                     results[number] = PlannedResult::Unknown { reason };
                 }
             }
-            PlannedResult::Ok | PlannedResult::WouldChange { .. } => {}
+            PlannedResult::Ok | PlannedResult::WouldChange { .. } | PlannedResult::Deferred(_) => {}
         }
     }
 }
@@ -135,11 +131,12 @@ fn blocking_reason(
 ) -> Option<String> {
     incoming.iter().find_map(|(from, _)| {
         let id = &graph.vertices()[*from].id;
-        match results[*from] {
-            PlannedResult::WouldFail { .. } => Some(format!("{id} would fail, which blocks this")),
-            PlannedResult::Unknown { .. } if packages.awaits(*from) => None,
-            PlannedResult::Unknown { .. } => Some(format!("{id} comes first and is unknown too")),
-            PlannedResult::Ok | PlannedResult::WouldChange { .. } => None,
+        match results[*from].answer() {
+            _ if results[*from].is_quiet() => None,
+            PlanAnswer::WouldFail => Some(format!("{id} would fail, which blocks this")),
+            PlanAnswer::Unknown if packages.awaits(*from) => None,
+            PlanAnswer::Unknown => Some(format!("{id} comes first and is unknown too")),
+            PlanAnswer::Ok | PlanAnswer::WouldChange => None,
         }
     })
 }

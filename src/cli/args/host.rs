@@ -144,7 +144,7 @@ pub struct ResumeArgs {
     /// As for `pause` [default: all pauses]
     #[arg(value_name = "RESOURCE", value_parser = ResourceSelector::parse)]
     pub targets: Vec<ResourceSelector>,
-    /// Let a held removal go ahead: the list that is shown, once
+    /// Let a held removal go ahead (the list that is shown, once), or count a named unfinished resource as done
     #[arg(long)]
     pub accept: bool,
     /// Do not ask

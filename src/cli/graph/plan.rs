@@ -5,11 +5,12 @@ use std::io::Write;
 use std::path::Path;
 
 use mgmt_agent::kinds::per_boot::BootRecords;
+use mgmt_agent::service::unfinished::UnfinishedFile;
 use serde::Serialize;
 
 use mgmt_agent::kinds::KINDS;
 use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
-use mgmt_agent::run::plan::{PlannedResult, plan_graph};
+use mgmt_agent::run::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use mgmt_agent::service::index::HostIndex;
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
 use mgmt_base::diagnostic::{Escaped, Printable};
@@ -43,8 +44,8 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
         print(&mut out, &plan, args, style)
     };
     Failure::unless_closed(result.and_then(|()| out.flush()))?;
-    let is_pending = |result: &_| matches!(result, &PlannedResult::WouldChange { .. } | &PlannedResult::Unknown { .. });
-    let failing = plan.results.iter().any(|result| matches!(result, PlannedResult::WouldFail { .. }));
+    let is_pending = |result: &PlannedResult| matches!(result.answer(), PlanAnswer::WouldChange | PlanAnswer::Unknown);
+    let failing = plan.results.iter().any(|result| result.answer() == PlanAnswer::WouldFail);
     Ok(if args.detailed_exitcode {
         Exit::from_result(failing, plan.results.iter().any(is_pending), true)
     } else {
@@ -107,16 +108,18 @@ pub(in crate::cli) fn make(
     let owner = RefreshOwner::new(assembled.declares_name.then(|| graph.name()), applied_as.or(source.file()));
     mgmt_agent::run::state_files::refuse_newer(&host_dir.path())?;
     let refreshes = PendingRefreshFile::in_directory(&host_dir.path()).load(owner, |id| graph.number(id).is_some());
+    let failures = UnfinishedFile::in_directory(&host_dir.path()).read()?;
+    let earlier = EarlierRuns { refreshes, failures, ..EarlierRuns::default() };
     let pauses = PauseFile::in_directory(&host_dir.path()).in_force()?;
     host.safety.set_paused_paths(pauses.iter().flat_map(HostPause::paths).collect());
     let mut results = runtime.block_on(async {
-        let results = plan_graph(&graph, !args.no_guards, &refreshes).await;
+        let results = plan_graph(&graph, !args.no_guards, &earlier).await;
         mgmt_host::system::reaper::wait_for_stopping_groups().await;
         results
     });
     for (id, reason) in &assembled.exchange.waiting {
         if let Some(number) = graph.number(id) {
-            results[number] = PlannedResult::Unknown { reason: format!("it waits for {reason}") };
+            results[number] = PlannedResult::Deferred(reason.clone());
         }
     }
     if !pauses.is_empty() {
@@ -154,15 +157,16 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
                     write!(out, "{}", style.diff(&format_diff(change, lines_max)))?;
                 }
             }
-            PlannedResult::Unknown { reason } => {
-                write!(out, "{}", line(Colour::Cyan, '?', format!(": unknown, because {}", Escaped(reason))))?;
-            }
-            PlannedResult::WouldFail { fault } => {
-                write!(
-                    out,
-                    "{}",
-                    line(Colour::Red, '!', format!(": would fail: {}", Escaped(&describe_fault(fault))))
-                )?;
+            result => {
+                let (colour, sign, text) = match result.answer() {
+                    PlanAnswer::Ok => (Colour::Cyan, '?', format!("not checked, because {}", result.text())),
+                    PlanAnswer::WouldChange => (Colour::Yellow, '!', format!("left alone: {}", result.text())),
+                    PlanAnswer::Unknown => (Colour::Cyan, '?', format!("unknown, because {}", result.text())),
+                    PlanAnswer::WouldFail => {
+                        (Colour::Red, '!', format!("would fail: {}", describe_fault(&result.text())))
+                    }
+                };
+                write!(out, "{}", line(colour, sign, format!(": {}", Escaped(&text))))?;
             }
         }
     }
@@ -172,9 +176,10 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
 }
 
 fn counts(results: &[PlannedResult]) -> Vec<(&'static str, usize)> {
-    let names = ["would change", "unknown", "would fail", "ok"];
-    let count = |name: &str| results.iter().filter(|result| result.name() == name).count();
-    names.into_iter().map(|name| (name, count(name))).filter(|(name, count)| *count > 0 || *name == "ok").collect()
+    let answers = [PlanAnswer::WouldChange, PlanAnswer::Unknown, PlanAnswer::WouldFail, PlanAnswer::Ok];
+    let counts = answers.map(|answer| (answer, results.iter().filter(|result| result.answer() == answer).count()));
+    let shown = counts.into_iter().filter(|(answer, count)| *count > 0 || *answer == PlanAnswer::Ok);
+    shown.map(|(answer, count)| (answer.name(), count)).collect()
 }
 
 /// What `--json` prints.
@@ -182,39 +187,51 @@ fn counts(results: &[PlannedResult]) -> Vec<(&'static str, usize)> {
 struct PlanRecord<'a> {
     graph: &'a str,
     counts: BTreeMap<String, usize>,
-    resources: Vec<ResourceRecord<'a>>,
+    resources: Vec<ResourceRecord>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collected_as_of: Option<&'a ExportsAgeRecord>,
 }
 
 #[derive(Serialize)]
-struct ResourceRecord<'a> {
+struct ResourceRecord {
     resource: String,
     answer: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
     #[serde(flatten)]
-    details: Option<ResultDetails<'a>>,
+    details: Option<ResultDetails>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum ResultDetails<'a> {
-    WouldChange { drift: &'a str, noop: bool, diff: Option<String> },
-    Unknown { because: &'a str },
-    WouldFail { fault: &'a str },
+enum ResultDetails {
+    WouldChange { drift: String, noop: bool, diff: Option<String> },
+    Unknown { because: String },
+    WouldFail { fault: String },
 }
 
 fn record(GraphPlan { graph, results, age }: &GraphPlan) -> PlanRecord<'_> {
     let resource = |number: usize| ResourceRecord {
         resource: graph.vertices()[number].id.to_string(),
-        answer: results[number].name(),
+        answer: results[number].answer().name(),
+        reason: if let PlannedResult::Deferred(deferral) = &results[number] {
+            Some(deferral.reason.word())
+        } else {
+            None
+        },
         details: match &results[number] {
-            PlannedResult::Ok => None,
             PlannedResult::WouldChange { drift, change, noop } => {
                 let diff = change.as_ref().map(|change| format_diff(change, usize::MAX));
-                Some(ResultDetails::WouldChange { drift, noop: *noop, diff })
+                Some(ResultDetails::WouldChange { drift: drift.clone(), noop: *noop, diff })
             }
-            PlannedResult::Unknown { reason } => Some(ResultDetails::Unknown { because: reason }),
-            PlannedResult::WouldFail { fault } => Some(ResultDetails::WouldFail { fault }),
+            result => match result.answer() {
+                PlanAnswer::Ok => None,
+                PlanAnswer::WouldChange => {
+                    Some(ResultDetails::WouldChange { drift: result.text(), noop: true, diff: None })
+                }
+                PlanAnswer::Unknown => Some(ResultDetails::Unknown { because: result.text() }),
+                PlanAnswer::WouldFail => Some(ResultDetails::WouldFail { fault: result.text() }),
+            },
         },
     };
     PlanRecord {

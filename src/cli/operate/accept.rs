@@ -1,15 +1,19 @@
-//! Consent to held removals, and to what an upgrade has changed: by `mgmt resume --accept`, or by an answer to `mgmt apply`.
+//! Consent to held removals, to what an upgrade has changed, and to unfinished repairs: by `mgmt resume --accept`, or by
+//! an answer to `mgmt apply`.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
 use mgmt_agent::service::index::IndexedResource;
+use mgmt_agent::service::selector::ResourceSelector;
+use mgmt_agent::service::unfinished::UnfinishedFile;
 use mgmt_agent::settings::ConsentPrompt;
-use mgmt_agent::upgrade::{NEEDS_EDIT, UPGRADE_HOLD};
+use mgmt_agent::upgrade::HoldKind;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
+use mgmt_host::system::paths::RealPaths;
 
 use super::dialog::{confirm, print_line};
 use super::local::OperatedHost;
@@ -25,29 +29,62 @@ pub(in crate::cli) fn consent_prompt(host_dir: &HostDir) -> Option<ConsentPrompt
     (io::stdin().is_terminal() && io::stdout().is_terminal()).then_some(prompt)
 }
 
-/// `is_for_all` tells that the command names no resource.
+/// `resources` are those that `targets` select, or all if there is no target.
 pub(super) fn accept_all(
     host: &OperatedHost,
     resources: &[&IndexedResource],
-    is_for_all: bool,
+    targets: &[ResourceSelector],
     yes: bool,
 ) -> Result<Exit, Failure> {
     let mut held = held_removals(host, names(resources))?;
     held.extend(
-        all_held(host)?.into_iter().filter(|held| is_for_all && is_upgrade(held) && !is_about(held, &names(resources))),
+        all_held(host)?
+            .into_iter()
+            .filter(|held| targets.is_empty() && is_upgrade(held) && !is_about(held, &names(resources))),
     );
-    if held.is_empty() {
+    if !accept_unfinished(host, resources, targets, yes)? && held.is_empty() {
         return Err(Failure::new(
             Exit::Failed,
-            "no such removal is held: `mgmt status` lists held resources. To end a pause, omit --accept",
+            "no such removal is held, and no unfinished resource is named: `mgmt status` lists both. To end a pause, \
+             omit --accept",
         ));
     }
     for removal in &held {
         accept(host, removal, yes)?;
-        let when = if host.notify_agent()?.is_some() { "" } else { "; it takes effect at the next run" };
-        print_line(format!("accepted: {}{when}", removal.resource))?;
+        announce(host, &removal.resource)?;
     }
     Ok(Exit::Done)
+}
+
+fn announce(host: &OperatedHost, resource: &str) -> Result<(), Failure> {
+    let when = if host.notify_agent()?.is_some() { "" } else { "; it takes effect at the next run" };
+    print_line(format!("accepted: {resource}{when}"))
+}
+
+/// Returns whether there was one. It has to be named, so that consent to an upgrade does not cover half a migration.
+fn accept_unfinished(
+    host: &OperatedHost,
+    resources: &[&IndexedResource],
+    targets: &[ResourceSelector],
+    yes: bool,
+) -> Result<bool, Failure> {
+    let file = UnfinishedFile::in_directory(&host.directory);
+    let selected = names(resources);
+    let mut has_accepted = false;
+    for failure in if targets.is_empty() { Vec::new() } else { file.unfinished()? } {
+        let name = failure.resource.0.to_string();
+        // After a deploy has gone back, the resource is in no graph.
+        if selected.contains(&name) || targets.iter().any(|target| target.names(&name, &[], &mut RealPaths::default()))
+        {
+            print_line(format!("{name} is unfinished: {}", failure.fault))?;
+            confirm("Count it as done, and let what depends on it run?", yes)?;
+            file.accept(&failure)?;
+            host.record("accepted", &name, Vec::new(), &format!("counts as done after: {}", failure.fault))?;
+            announce(host, &name)?;
+            has_accepted = true;
+        }
+    }
+    Ok(has_accepted)
 }
 
 /// Shows the held removals of these resources, and fails if there is one.
@@ -70,9 +107,8 @@ fn all_held(host: &OperatedHost) -> Result<Vec<HeldRemoval>, Failure> {
     held.map_err(|error| Failure::path("read the held removals in", &host.directory, &error))
 }
 
-/// What an upgrade has changed is accepted as a whole, because its resources may depend on each other.
 fn is_upgrade(held: &HeldRemoval) -> bool {
-    held.resource.starts_with(UPGRADE_HOLD)
+    HoldKind::of(held) != HoldKind::Removal
 }
 
 fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {
@@ -90,7 +126,7 @@ fn show(removal: &HeldRemoval) -> Result<(), Failure> {
 }
 
 fn accept(host: &OperatedHost, removal: &HeldRemoval, yes: bool) -> Result<(), Failure> {
-    if removal.reason.starts_with(NEEDS_EDIT) {
+    if HoldKind::of(removal) == HoldKind::UpgradeWithError {
         return Err(Failure::new(Exit::Graph, format!("{} {}", removal.resource, removal.reason)));
     }
     show(removal)?;

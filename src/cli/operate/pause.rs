@@ -112,7 +112,7 @@ pub(in crate::cli) fn resume(args: &ResumeArgs, style: ResultStyle) -> Result<Ex
     let index = host.index()?;
     let selected: Vec<_> = targets.iter().flat_map(|target| target.select(&index)).collect();
     if args.accept {
-        return accept::accept_all(&host, &selected, args.targets.is_empty(), args.yes);
+        return accept::accept_all(&host, &selected, &args.targets, args.yes);
     }
     let pauses = match host.pauses.in_force() {
         Err(failure) if failure.exit == Exit::Disk && args.targets.is_empty() => {

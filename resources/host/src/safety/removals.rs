@@ -91,11 +91,11 @@ impl RemovalGuard {
     /// Stores a held removal, and returns what its resource shows.
     pub fn hold(&self, removal: &HeldRemoval) -> Deferral {
         let HeldRemoval { resource, reason, .. } = removal;
-        let quoted = resource.replace('\'', r"'\''");
+        let quoted = crate::shell::quoted(resource);
         Deferral::new(
             Reason::Removals,
             match self.write(removal, "held") {
-                Ok(()) => format!("{reason}. To continue: mgmt resume '{quoted}' --accept"),
+                Ok(()) => format!("{reason}. To continue: mgmt resume {quoted} --accept"),
                 Err(error) => format!("{reason}. The list cannot be saved in {}: {error}", self.directory.display()),
             },
         )

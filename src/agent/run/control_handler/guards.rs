@@ -107,7 +107,7 @@ impl GuardAnswers {
             }
             let objection = match tokio::time::timeout(GUARD_TIMEOUT, ask_guard(&graph, number)).await {
                 Ok(PlannedResult::Ok) => None,
-                Ok(PlannedResult::Unknown { .. }) => continue,
+                Ok(PlannedResult::Unknown { .. } | PlannedResult::Deferred(_)) => continue,
                 Ok(PlannedResult::WouldChange { .. }) => Some("says that the command has to run".to_owned()),
                 Ok(PlannedResult::WouldFail { fault }) => Some(format!("cannot be asked ({fault})")),
                 Err(_) => Some(format!("gives no answer in {} s", GUARD_TIMEOUT.as_secs())),

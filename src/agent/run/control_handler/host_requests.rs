@@ -16,7 +16,7 @@ use mgmt_engine::resource::CheckEffect;
 use serde_json::Value;
 
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::run::plan::{PlannedResult, plan_vertex};
+use crate::run::plan::{PlanAnswer, PlannedResult, plan_vertex};
 use crate::service::http::{HttpAnswer, HttpRequest, StatusCode};
 use crate::service::metrics::AgentFigures;
 use crate::service::selector::ResourceSelector;
@@ -45,6 +45,7 @@ impl AgentControlHandler {
                 self.pauses.review();
                 self.pauses.announced.notify_one();
                 self.pauses.recheck_held();
+                self.load_failed_repairs();
                 to_json(self.pauses.begun_work())
             }),
             HostControlRequest::Preview { resources, draft: Some(draft), .. } => {
@@ -108,6 +109,9 @@ impl AgentControlHandler {
                     PlannedResult::WouldChange { drift, change, noop: false } => (Some(drift), change),
                     PlannedResult::WouldFail { fault: text } | PlannedResult::Unknown { reason: text } => {
                         (Some(text), None)
+                    }
+                    result @ PlannedResult::Deferred(_) if result.answer() != PlanAnswer::Ok => {
+                        (Some(result.text()), None)
                     }
                     _ => (None, None),
                 },

@@ -26,6 +26,11 @@ impl AgentControlHandler {
         }
     }
 
+    /// Blocks.
+    pub(in crate::run) fn load_failed_repairs(&self) {
+        self.set_warning("unfinished", self.engine.load_failed_repairs().err());
+    }
+
     pub(in crate::run) fn set_graph_warnings(&self, problems: &GraphProblems) {
         let mut warnings = problems.iter().filter(|problem| problem.severity == Severity::Warning);
         let mut lines: Vec<_> =

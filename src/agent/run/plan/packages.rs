@@ -83,7 +83,7 @@ impl PlannedPackages {
         results: &[PlannedResult],
         prediction: &mut Prediction,
     ) {
-        let notifiers = incoming.iter().filter(|(from, notify)| *notify && results[*from] != PlannedResult::Ok);
+        let notifiers = incoming.iter().filter(|(from, notify)| *notify && !results[*from].is_quiet());
         if !notifiers.clone().all(|(from, _)| self.uncertain[*from] || self.awaiting[*from]) {
             return;
         }

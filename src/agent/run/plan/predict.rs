@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use mgmt_engine::Graph;
 use mgmt_engine::gate::CheckUse;
-use mgmt_engine::reason::Reason;
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::{CheckContext, CheckResult, ContentChange, Fault, Forecast, PackageOverlap, PlannedEffect};
 use mgmt_host::safety::undo::NO_UNDO;
 
@@ -33,16 +34,67 @@ pub enum PlannedResult {
         /// The error.
         fault: String,
     },
+    /// Would not be repaired now.
+    Deferred(Deferral),
+}
+
+/// The four answers that a plan prints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlanAnswer {
+    WouldChange,
+    Unknown,
+    WouldFail,
+    Ok,
+}
+
+impl PlanAnswer {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::WouldChange => "would change",
+            Self::Unknown => "unknown",
+            Self::WouldFail => "would fail",
+        }
+    }
 }
 
 impl PlannedResult {
-    /// The name of the result.
-    pub const fn name(&self) -> &'static str {
+    pub const fn answer(&self) -> PlanAnswer {
         match self {
-            Self::Ok => "ok",
-            Self::WouldChange { .. } => "would change",
-            Self::Unknown { .. } => "unknown",
-            Self::WouldFail { .. } => "would fail",
+            Self::Ok => PlanAnswer::Ok,
+            Self::WouldChange { .. } => PlanAnswer::WouldChange,
+            Self::Unknown { .. } => PlanAnswer::Unknown,
+            Self::WouldFail { .. } => PlanAnswer::WouldFail,
+            Self::Deferred(deferral) => match deferral.reason.rule().state {
+                VertexState::Clean => PlanAnswer::Ok,
+                VertexState::WouldChange => PlanAnswer::WouldChange,
+                VertexState::Failed | VertexState::Held => PlanAnswer::WouldFail,
+                _ => PlanAnswer::Unknown,
+            },
+        }
+    }
+
+    /// The difference, the fault, or why it is unknown.
+    pub fn text(&self) -> String {
+        match self {
+            Self::Ok => String::new(),
+            Self::WouldChange { drift: text, .. }
+            | Self::Unknown { reason: text }
+            | Self::WouldFail { fault: text } => text.clone(),
+            Self::Deferred(deferral) if deferral.reason == Reason::Removals => format!("held: {deferral}"),
+            Self::Deferred(deferral) => match self.answer() {
+                PlanAnswer::Ok | PlanAnswer::Unknown => format!("it waits for {deferral}"),
+                PlanAnswer::WouldChange | PlanAnswer::WouldFail => deferral.to_string(),
+            },
+        }
+    }
+
+    /// Whether it would neither change nor keep a successor from running.
+    pub(super) const fn is_quiet(&self) -> bool {
+        match self {
+            Self::Ok => true,
+            Self::Deferred(deferral) => deferral.reason.rule().successors_run,
+            _ => false,
         }
     }
 }
@@ -102,15 +154,7 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             Prediction::new(PlannedResult::Unknown { reason: blank_secrets(&reason).into_owned() })
         }
         Ok(CheckResult::Deferred(deferral)) => {
-            let deferral = deferral.redacted(vertex.meta.hides_faults());
-            Prediction::new(match deferral.reason {
-                Reason::Window | Reason::Period => PlannedResult::Ok,
-                Reason::Removals => PlannedResult::WouldFail { fault: format!("held: {deferral}") },
-                Reason::UpgradeHold | Reason::LeftAloneError => {
-                    PlannedResult::WouldFail { fault: deferral.to_string() }
-                }
-                _ => PlannedResult::Unknown { reason: format!("it waits for {deferral}") },
-            })
+            Prediction::new(PlannedResult::Deferred(deferral.redacted(vertex.meta.hides_faults())))
         }
         Ok(CheckResult::Drifted(drift)) => {
             let change = if vertex.meta.sensitive { None } else { drift.content_change().map(without_secrets) };

@@ -10,6 +10,7 @@ use crate::service::index::HostIndex;
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;
 use crate::service::record::ServiceRecord;
+use crate::service::unfinished::UnfinishedFile;
 use crate::upgrade::record::UpgradeRecord;
 
 /// Looks at the files whose readers continue after an error, before a command changes anything.
@@ -24,6 +25,7 @@ pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
     HostIndex::file::<HostIndex>(&directory.join("apply")).refuse_newer()?;
     PendingRefreshFile::in_directory(directory).file().refuse_newer()?;
     PauseFile::in_directory(directory).file().refuse_newer()?;
+    UnfinishedFile::in_directory(directory).file().refuse_newer()?;
     RemovalGuard::in_directory(directory).refuse_newer()
 }
 
@@ -73,6 +75,7 @@ mod tests {
         check(top, &ServiceRecord::file(top), REFUSED, REFUSED);
         check(top, &PauseFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &HeldRemoval::file(top.join("held/a.held")), REFUSED, REFUSED);
+        check(top, &UnfinishedFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &deploy.obey_file(), REFUSED, REFUSED);
         check(top, &deploy.state_file(), REFUSED, REFUSED);
         check(top, &deploy.labels_file(), REFUSED, REFUSED);

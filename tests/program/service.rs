@@ -1,6 +1,7 @@
 //! The service and the commands of its operator, with the real program and without root.
 mod agent;
 mod crashes;
+mod failed_repairs;
 mod helpers;
 mod in_force;
 mod monitoring;
@@ -9,3 +10,4 @@ mod pauses;
 mod records;
 mod removals;
 mod whole_input;
+mod yield_to;

@@ -69,7 +69,7 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "window",
         "always",
         "Local times at which the resource is checked and repaired, such as `02:00-04:00` or `Sat,Sun 22:00-02:00`. \
-         At other times it counts as right. A refresh waits for the next window, unless mgmt ends before.",
+         At other times it is not checked, and later resources run. A refresh waits for the next window.",
     ),
     key_doc(
         "period",

@@ -15,3 +15,6 @@ history:
 # mesh: {seeds: [a.example.com, b.example.com], token_file: /etc/mgmt/token}
 # metrics: {listen: 127.0.0.1:9233}
 # on_failure: {command: [/usr/local/bin/tell, ops], user: daemon}
+
+# Repairs wait for certbot and logrotate. This adds a backup that stops a service:
+# yield_to: {backup: {unit: backup.service, covers: ['svc[postgresql]'], limit: 2h}}

@@ -79,7 +79,8 @@ fn the_explained_settings_are_those_of_the_agent() {
             assert!(["null", "[]", "{}"].iter().any(|none| built_in.contains(&format!("{name}: {none}"))), "{name}");
             continue;
         };
-        directory.write(&format!("agent.d/{name}.yaml"), format!("{}: {default}\n", name.replace('.', ":\n  ")));
+        let nested = name.rsplit('.').fold(default.to_owned(), |inner, key| format!("{{{key}: {inner}}}"));
+        directory.write(&format!("agent.d/{name}.yaml"), nested);
     }
     assert_eq!(settings(), built_in, "an explained default is not the real one");
     let mut real: Vec<_> = built_in.iter().map(|line| line.split(':').next().unwrap()).collect();

@@ -2,10 +2,12 @@
 
 mod mount;
 mod open_writer;
+mod program;
 mod removals;
 mod system_work;
 
 pub use mount::{MountExemption, MountGate, mentions_mounting};
 pub use open_writer::OpenWriterGate;
+pub use program::ProgramGate;
 pub use removals::RemovalGate;
 pub use system_work::{AgentRestartGate, PackageToolGate, ShutdownGate, system_work};

@@ -5,6 +5,7 @@
 pub mod change;
 pub mod mounts;
 pub mod open_writers;
+pub mod programs;
 pub mod removals;
 pub mod restore_point;
 pub mod undo;
@@ -28,6 +29,7 @@ pub struct Safeguards {
     /// The mount points that should have a file system.
     pub mounts: mounts::ExpectedMounts,
     pub open_writers: open_writers::OpenWriters,
+    pub programs: programs::YieldedPrograms,
     pub(crate) waiters: waiters::GateWaiters,
     paused_paths: Mutex<Vec<PathBuf>>,
     is_restart_due: AtomicBool,
@@ -43,6 +45,7 @@ impl Safeguards {
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
             open_writers: open_writers::OpenWriters::default(),
+            programs: programs::YieldedPrograms::new(machine),
             waiters: waiters::GateWaiters::default(),
             paused_paths: Mutex::default(),
             is_restart_due: AtomicBool::default(),

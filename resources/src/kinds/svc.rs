@@ -6,7 +6,7 @@ mod files;
 mod forecast;
 mod history;
 mod init_script;
-mod name;
+pub mod name;
 mod refresh_command;
 mod repair;
 

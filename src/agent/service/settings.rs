@@ -1,6 +1,7 @@
 //! The settings of the service: built-in values, then `agent.yaml`, then `agent.d/*.yaml`, then options.
 
 mod values;
+pub mod yield_to;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,6 +13,7 @@ use mgmt_host::safety::removals::DEFAULT_REMOVALS_MAX;
 use mgmt_host::safety::undo::UndoLimits;
 use mgmt_host::system::files::writers::find_writers;
 use mgmt_host::system::files::{if_present, paths_in};
+use mgmt_site::assemble::convert;
 use mgmt_site::document::{self, YamlNode, YamlValue};
 use mgmt_site::front_end::FrontEndOptions;
 use mgmt_site::site_files::{is_graph_member, is_misnamed_member};
@@ -27,6 +29,7 @@ use super::trust::untrusted_file;
 /// The settings file of the service.
 pub const SETTINGS_FILE: &str = "/etc/mgmt/agent.yaml";
 const ETCD_USERS: &str = "etcd.users";
+const YIELD_TO: &str = "yield_to";
 const SETTINGS_PROBLEMS_MAX: usize = 20;
 
 /// All settings. `docs/reference/service.md` describes them.
@@ -52,6 +55,9 @@ pub struct AgentSettings {
     pub puppet: FrontEndOptions,
     /// The most files that one repair may remove without `mgmt accept`.
     pub removals: u32,
+    /// The programs that repairs wait for.
+    #[serde(default)]
+    pub yield_to: yield_to::YieldSettings,
     /// How many earlier versions of files are kept.
     #[serde(with = "super::limits::UndoKeys")]
     pub undo: UndoLimits,
@@ -191,6 +197,13 @@ impl LoadedSettings {
         let mut rows = Vec::new();
         for (key, value) in self.values.as_object().into_iter().flatten() {
             match value.as_object().filter(|members| !members.is_empty()) {
+                Some(programs) if key == YIELD_TO => {
+                    for (name, keys) in programs {
+                        rows.extend(keys.is_null().then(|| (format!("{key}.{name}"), &Value::Bool(false))));
+                        let keys = keys.as_object().into_iter().flatten();
+                        rows.extend(keys.map(|(part, value)| (format!("{key}.{name}.{part}"), value)));
+                    }
+                }
                 Some(members) => rows.extend(members.iter().map(|(name, value)| (format!("{key}.{name}"), value))),
                 None => rows.push((key.clone(), value)),
             }
@@ -263,6 +276,27 @@ impl LoadedSettings {
         }
     }
 
+    fn read_programs(&mut self, file: &Path, node: YamlNode<'_>) {
+        let YamlValue::Map(entries) = node.value() else {
+            let expected = "expected a map of programs, such as {certbot: false, logrotate: {limit: 1h}}";
+            return self.report(file, &GraphProblem::error(node.place(), YIELD_TO, expected));
+        };
+        let mut programs = self.settings().yield_to;
+        for entry in entries.into_iter().filter(|entry| !entry.value.is_null()) {
+            let (key, place) = (format!("{YIELD_TO}.{}", entry.key), |line| format!("{}:{line}", file.display()));
+            if let Err(error) = programs.read_entry(entry.key, entry.value) {
+                self.report(file, &error.into_problem("", Printable(&key)));
+            } else if let YamlValue::Map(pairs) = entry.value.value() {
+                let given = pairs.into_iter().filter(|pair| !pair.value.is_null());
+                self.places.extend(given.map(|pair| (format!("{key}.{}", pair.key), place(pair.location.line))));
+            } else if matches!(convert::boolean(entry.value), Ok(false)) {
+                self.places.retain(|other, _| other.rsplit_once('.').is_none_or(|(program, _)| program != key));
+                self.places.insert(key, place(entry.location.line));
+            }
+        }
+        self.values[YIELD_TO] = json!(programs);
+    }
+
     /// Reads the top level of a file if `section` is empty, and otherwise the map below that key.
     fn read_map(&mut self, file: &Path, section: &str, node: YamlNode<'_>) {
         let YamlValue::Map(pairs) = node.value() else {
@@ -296,6 +330,7 @@ impl LoadedSettings {
                 }
                 _ if pair.value.is_null() => {}
                 _ if key == ETCD_USERS => self.read_etcd_users(file, pair.value),
+                _ if key == YIELD_TO => self.read_programs(file, pair.value),
                 Some(Value::Object(_)) => self.read_map(file, &key, pair.value),
                 _ => match values::convert_setting(&key, pair.value, file.parent().unwrap_or(file)) {
                     Ok(value) => self.set(&key, value, format!("{}:{}", file.display(), pair.location.line)),
@@ -317,16 +352,18 @@ mod tests {
     fn any_value_at_any_key_is_a_setting_or_a_problem_with_its_place() {
         let source = SettingsSource { file: "/nonexistent/agent.yaml".into(), options: Vec::new() };
         let defaults = source.load();
-        let keys =
-            defaults.shown().into_iter().map(|row| row.0).chain(["labels.a.b", "mesh", "undo.size.x"].map(Into::into));
+        let keys = defaults
+            .shown()
+            .into_iter()
+            .map(|row| row.0)
+            .chain(["labels.a.b", "mesh", "undo.size.x", "yield_to.certbot"].map(Into::into));
         for key in keys {
             for value in
                 "'' 0 -1 1.5 .inf .nan 99999999999999999999 99999999999G yes ~ ü : [] [''] [[1]] {} {a} ',' \"\\0\""
                     .split(' ')
             {
-                let text = key
-                    .split_once('.')
-                    .map_or(format!("{key}: {value}"), |(section, name)| format!("{section}: {{{name}: {value}}}"));
+                let text = key.splitn(if key.starts_with(YIELD_TO) { 3 } else { 2 }, '.').collect::<Vec<_>>();
+                let text = text.iter().rfold(value.to_owned(), |inner, name| format!("{{{name}: {inner}}}"));
                 let (Ok(document), mut loaded) = (document::parse(text.as_bytes()), defaults.clone()) else { continue };
                 loaded.read_map(&source.file, "", document.root());
                 assert_eq!(json!(loaded.settings()), loaded.values, "{text}");

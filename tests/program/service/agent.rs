@@ -68,7 +68,10 @@ fn later_settings_win_and_show_their_place() {
     }
     host.write(
         "agent.yaml",
-        include_str!("../../../.packaging/agent.yaml").replace("# me", "me").replace("# on_", "on_"),
+        include_str!("../../../.packaging/agent.yaml")
+            .replace("# me", "me")
+            .replace("# on_", "on_")
+            .replace("# y", "y"),
     );
     host.ok("agent --config . --print-config");
 }

@@ -8,7 +8,7 @@ const UNMANAGED_TYPES: [&str; 2] = ["device", "scope"];
 const BYTES_MAX: usize = 255;
 
 /// Returns the full name of the unit, or why the name is invalid.
-pub(super) fn unit_name(name: &str) -> Result<String, String> {
+pub fn unit_name(name: &str) -> Result<String, String> {
     let unit = match name.rsplit_once('.') {
         Some((_, suffix)) if UNIT_TYPES.contains(&suffix) || UNMANAGED_TYPES.contains(&suffix) => name.to_owned(),
         _ => format!("{name}.service"),

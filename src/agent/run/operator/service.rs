@@ -11,6 +11,8 @@ use mgmt_base::wording::state_label;
 use mgmt_engine::Graph;
 use mgmt_engine::report::VertexState;
 use mgmt_host::system::reaper::running::take_over_commands;
+use rustix::fs::Access;
+use rustix::io::Errno;
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 
@@ -20,7 +22,7 @@ use crate::run::loading::untrusted_part;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::count_in_state;
 use crate::service::record::ServiceRecord;
-use crate::service::settings::AgentSettings;
+use crate::service::settings::{AgentSettings, SETTINGS_FILE, SettingsSource};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(2);
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,6 +42,9 @@ impl Agent {
             .iter()
             .flat_map(|start| [start.source.file.clone(), start.source.drop_in_directory()]);
         self.operator.settings = FileSetWatch::of_paths(&self.host, files);
+        // The graph may start while the settings are being written again.
+        let first = self.settings.service.iter().filter_map(|start| start.settings.as_ref());
+        first.for_each(|settings| self.host.safety.programs.set_rules(settings.yield_to.rules()));
         self.reload_service().await;
         // A member takes part in its mesh even without a graph.
         let decision = self.settings.mesh.as_ref().map(mgmt_mesh::MeshSettings::decide_start);
@@ -143,7 +148,25 @@ impl Agent {
         self.control.pauses.recheck_held();
     }
 
+    /// For `run` and `apply`: `yield_to` describes the machine, so it holds for every graph there.
+    pub(in crate::run) fn yield_like_the_service(&self) {
+        let source = match ServiceRecord::load(&self.settings.host_directory) {
+            Ok(Some(record)) => record.settings,
+            _ => SettingsSource { file: self.host.machine.path(SETTINGS_FILE), options: Vec::new() },
+        };
+        let loaded = source.load();
+        // The settings may have a token, and are then closed to ordinary users.
+        let is_closed = |path: &PathBuf| rustix::fs::access(path, Access::READ_OK) == Err(Errno::ACCESS);
+        if let Some(problem) = loaded.problems.first()
+            && !loaded.files.iter().chain([&source.drop_in_directory()]).any(is_closed)
+        {
+            tracing::warn!("programs of `yield_to` may be missing: {}", Escaped(problem));
+        }
+        self.host.safety.programs.set_rules(loaded.settings().yield_to.rules());
+    }
+
     fn apply_limits(&self, new: &AgentSettings) {
+        self.host.safety.programs.set_rules(new.yield_to.rules());
         self.host.safety.removals.iter().for_each(|guard| guard.set_limit(new.removals));
         self.host.safety.undo.iter().for_each(|store| store.set_limits(new.undo));
         self.control.records.history.set_limits(new.history);

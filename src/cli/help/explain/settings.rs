@@ -11,6 +11,8 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
          `mgmt agent --print-config` shows each value and where it comes from.",
         "Without a file, `mgmt plan`, `validate`, `values` and `expand` mean the graph of the service, with its \
          labels. `mgmt apply` and `mgmt run` use those labels for that graph too, but not `noop` or the limits.",
+        "`yield_to` names the programs that repairs wait for, also those of `apply` and `run`. Add one under a name of \
+         your choice, with `covers` and either `lock` or `unit`. `certbot: false` removes that entry.",
     ],
     keys: &[
         key_doc("graph", "/etc/mgmt/graph.d", "The graph: a file, a directory, or Puppet code."),
@@ -54,6 +56,20 @@ pub(super) const SETTINGS: ProseTopic = ProseTopic {
             "20",
             "A purge or package change that removes more waits for `mgmt resume --accept`. .inf: no limit.",
         ),
+        key_doc(
+            "yield_to.certbot.lock",
+            "/etc/letsencrypt/.certbot.lock",
+            "The file that the program locks with fcntl, not flock. Only root may write it and its directories.",
+        ),
+        key_doc(
+            "yield_to.certbot.covers",
+            "[/etc/nginx/, /etc/apache2/, /etc/httpd/, /etc/letsencrypt/, 'svc[*]']",
+            "The resources that wait while it runs, as for `mgmt pause`.",
+        ),
+        key_doc("yield_to.certbot.limit", "15m", "After this wait for one run, repairs go on with a warning."),
+        key_doc("yield_to.logrotate.unit", "logrotate.service", "The service that is active while the program runs."),
+        key_doc("yield_to.logrotate.covers", "[/var/log/]", "The resources that wait for logrotate."),
+        key_doc("yield_to.logrotate.limit", "15m", "The longest wait for one run of logrotate."),
         key_doc("undo.file_size", "1MiB", "A larger file is not kept for `mgmt undo`."),
         key_doc("undo.versions", "20", "The most versions that are kept of one path."),
         key_doc("undo.files", "10000", "The most files that are kept of one change."),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, statx};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 /// A process.
@@ -73,8 +73,11 @@ fn regular_file_id(path: &Path) -> Option<(u32, u32, u64)> {
 
 /// The process that holds a write lock on this file. Shared locks do not count: whoever may read a file can take one.
 pub(crate) fn lock_holder(path: &Path) -> Option<OtherProcess> {
-    let conflict = fcntl_getlk(std::fs::File::open(path).ok()?, &Flock::from(FlockType::ReadLock)).ok()??;
-    Some(OtherProcess::with_pid(conflict.pid.map_or(0, |pid| pid.as_raw_nonzero().get().unsigned_abs())))
+    // A pipe or a lease would block the opening. The watches take no notice of a file that is only read.
+    let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let conflict = fcntl_getlk(file, &Flock::from(FlockType::ReadLock)).ok()??;
+    // The lock of an open file description has the process -1.
+    Some(OtherProcess::with_pid(conflict.pid.map_or(0, |pid| pid.as_raw_nonzero().get().max(0).unsigned_abs())))
 }
 
 /// The other processes that write one of these files. Checks every open file of the machine, a few microseconds each.

@@ -22,7 +22,7 @@ use tokio::sync::watch as latest;
 
 use crate::reason::{Deferral, Reason};
 
-pub use fault::{Fault, FaultEffect, Forecast};
+pub use fault::{DIRECTORY_REMEDY, Fault, FaultEffect, Forecast};
 
 /// A boxed future, as the engine stores it.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -366,6 +366,8 @@ pub struct CheckContext {
     /// Whether a failed repair has left work that the check cannot see. A kind whose repair is safe to repeat then
     /// reports a drift.
     pub is_unfinished: bool,
+    /// In a plan: whether a restore point would keep what is too large for the undo store.
+    pub has_restore_point: bool,
     /// What the check is for.
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
@@ -382,6 +384,7 @@ impl CheckContext {
             cause,
             refresh_pending: false,
             is_unfinished: false,
+            has_restore_point: false,
             purpose: Purpose::Converge,
             planned_effects: PlannedEffects::none(),
             event_age: None,
@@ -412,6 +415,15 @@ pub enum LeftAlone {
     Error,
 }
 
+impl LeftAlone {
+    const fn reason(self) -> Reason {
+        match self {
+            Self::Warning => Reason::LeftAloneWarning,
+            Self::Error => Reason::LeftAloneError,
+        }
+    }
+}
+
 impl<D> CheckResult<D> {
     /// The check cannot answer until its watch raises the signal. `what` follows "waits for".
     pub fn not_ready(what: impl Into<Arc<str>>) -> Self {
@@ -425,11 +437,7 @@ impl<D> CheckResult<D> {
 
     /// It is wrong, and is not repaired. That blocks and notifies no successor.
     pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>) -> Self {
-        let reason = match severity {
-            LeftAlone::Warning => Reason::LeftAloneWarning,
-            LeftAlone::Error => Reason::LeftAloneError,
-        };
-        Self::Deferred(Deferral::new(reason, text))
+        Self::Deferred(Deferral::new(severity.reason(), text))
     }
 
     pub fn map<E>(self, wrap: impl FnOnce(D) -> E) -> CheckResult<E> {
@@ -466,6 +474,11 @@ impl Applied {
     /// A change that leaves a pending refresh pending.
     pub fn changed(summary: impl Into<Cow<'static, str>>) -> Self {
         Self::Changed { summary: summary.into(), refreshed: false }
+    }
+
+    /// What is still wrong after the change `done` is [left alone](CheckResult::left_alone).
+    pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>, done: Option<String>) -> Self {
+        Self::Deferred { deferral: Deferral::new(severity.reason(), text), done }
     }
 }
 

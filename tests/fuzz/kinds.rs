@@ -41,6 +41,8 @@ pub fn answer(bytes: &[u8]) {
     let result = Answer::parse(bytes, &arguments).and_then(|answer| answer.compare(&arguments));
     let words = result.map_or_else(|why| why, |differences| differences.to_string());
     assert!(!words.contains(char::is_control));
+    let is_reason = |line: &[u8]| line.starts_with(b"!error=") || line.starts_with(b"!warning=");
+    assert!(!words.is_empty() || !bytes.split(|byte| *byte == b'\n').any(is_reason));
     let has_line = |line: &str| bytes.split(|byte| *byte == b'\n').any(|other| other == line.as_bytes());
     assert!(!words.is_empty() || ["state=on", "size=7", "flag=true", "some=a", "pin=same"].into_iter().all(has_line));
 }

@@ -240,3 +240,28 @@ fn a_plan_foresees_that_a_hidden_edit_stops_the_move() {
     host.sh("cd /srv/app; grep mine version; git update-index --no-skip-worktree version");
     assert_changes(&host, "ref: main, force: true", "3");
 }
+
+#[test]
+fn half_a_checkout_stays_failed_until_it_is_whole() {
+    needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
+    let host = host_with_source();
+    host.sh("cd /srv/source; for change in 'echo 4 >dir.db/a' 'rm dir.db/a' 'mkdir dir.db/b; touch dir.db/b/c'; do
+        git checkout -q v2; eval \"$change\"; echo 4 | tee -a .gitignore >version
+        git add -Af; git commit -qm 4; git tag ${change%% *}; done");
+    let as_owner = |line: &str| host.run(&["runuser", "app", "-c", &format!("cd /srv/app; {line}")]);
+    for (tag, force) in ["echo", "rm", "mkdir"].into_iter().flat_map(|tag| [(tag, false), (tag, true)]) {
+        host.sh("rm -rf /srv/app; git clone -qb v2 /srv/source /srv/app; chown -R app: /srv/app; chown -R root: /srv/app/dir.db");
+        let parameters = format!("ref: {tag}, force: {force}");
+        assert_refused(&host, &parameters, "git reset --hard");
+        assert_refused(&host, &parameters, "dir.db");
+        assert_refused(&host, "ref: v2", "local changes");
+        host.sh("chown -R app: /srv/app");
+        if !force {
+            assert_refused(&host, &parameters, "unfinished");
+            as_owner("git reset --hard");
+        }
+        mgmt(&host, "apply", &parameters).expect_code(0);
+        assert_eq!(as_owner("git status -s --ignored; cat version"), "4\n", "{parameters}");
+        assert_right(&host, &parameters);
+    }
+}

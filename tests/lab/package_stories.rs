@@ -58,6 +58,12 @@ fn packages_are_held_purged_answered_and_upgraded() {
 }
 
 #[test]
+fn a_failed_repair_is_finished_and_notifies_unless_it_has_touched_nothing() {
+    needs!(MEDIUM, SYSTEMD_NEEDS, STORY_NEEDS);
+    run_stories(SystemdHost::boot, &["failures"]);
+}
+
+#[test]
 #[ignore = "long: .ci/release setups"]
 fn setups_of_packages_work_on_debian_13() {
     needs!(MEDIUM.long(), SYSTEMD_NEEDS, STORY_NEEDS, RELEASE_NEEDS);

@@ -107,6 +107,10 @@ fn check_edge_case(case: &EdgeCase, host: &SetupHost) {
         if let Some(message) = &case.fails {
             let output = host.system.sh(&format!("! mgmt apply {graph} 2>&1"));
             assert!(output.contains(message), "{}: {output}", case.name);
+        } else if let Some(message) = &case.warns {
+            for verb in ["plan", "apply"] {
+                host.system.run_any(&["mgmt", verb, &graph]).expect_code(0).expect_text(message);
+            }
         } else {
             host.apply_as_planned(&graph, &host.plan(&graph));
         }
@@ -121,6 +125,15 @@ fn a_certificate_for_nginx_is_planned_applied_and_repaired() {
     let case = load_case("tls");
     let host = SetupHost::boot_on(&["bookworm", "curl", "iproute2", "--offer", "nginx", "openssl"], "tls", &case);
     check_fresh_host("tls", &case, &host, &mut Totals::default());
+}
+
+#[test]
+fn an_issued_certificate_is_left_alone_and_blocks_no_service() {
+    needs!(MEDIUM.long(), SYSTEMD_NEEDS, RELEASE_NEEDS);
+    let case = load_case("tls");
+    let host = SetupHost::boot_on(&["bookworm", "curl", "iproute2", "--offer", "nginx", "openssl"], "tls", &case);
+    host.system.sh(&case.by_hand.run);
+    case.edge_cases.iter().for_each(|edge| check_edge_case(edge, &host));
 }
 
 #[test]

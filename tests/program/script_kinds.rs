@@ -122,3 +122,39 @@ fn only_a_graph_with_a_script_kind_starts_a_process() {
     assert_eq!(count_programs("validate"), 1);
     assert!(count_programs("plan") > 1);
 }
+
+const NOTIFYING_BANNER: &str = "resources:
+  banner: [{name: a, path: a, notify: ['exec[told]']}]
+  exec: [{name: told, cmd: mkdir told, cwd: ., refreshonly: true}]
+  file: [{path: later, content: x, after: ['banner[a]']}]";
+
+#[test]
+fn a_thing_that_is_left_alone_blocks_nothing() {
+    for (line, code, is_set) in [
+        ("echo '!error=by hand'", 1, false),
+        ("echo '!warning=by hand'; exit", 0, false),
+        ("echo '!warning_if_differs=by hand'", 0, false),
+        ("[ ! -e \"$p_path\" ] || echo '!error=by hand'", 1, true),
+    ] {
+        let site = site(NOTIFYING_BANNER);
+        site.ok("kind new banner");
+        site.edit("kinds/banner/run", "set -eu", line);
+        site.shell("chmod +x kinds/banner/run");
+        for _ in 0..2 {
+            site.ends(code, "apply .").expect_text("by hand");
+        }
+        assert_eq!(["a", "told", "later"].map(|name| site.path(name).exists()), [is_set, is_set, true], "{line}");
+        site.ends(1, "kind test banner path=a -y").expect_text("leaves it alone");
+    }
+}
+
+#[test]
+fn a_failed_set_is_not_repeated_at_its_own_event() {
+    let site = site(NOTIFYING_BANNER);
+    site.ok("kind new banner");
+    site.edit("kinds/banner/run", "set -eu", "[ $1 = get ] || { echo slip >>\"$p_path\"; exit; }");
+    site.shell("chmod +x kinds/banner/run");
+    site.ends(1, "apply .").expect_text("reported success, but");
+    assert_eq!(site.read("a"), "slip\n");
+    assert!(!site.path("later").exists());
+}

@@ -41,6 +41,9 @@ pub enum FaultEffect {
     Outdated,
 }
 
+/// Follows the message of [`Fault::missing_directory`] once it is certain that nothing will bring the directory.
+pub const DIRECTORY_REMEDY: &str = ". To create that directory, declare a file with `state: exists` and a path that ends in \
+                                a slash; a file can also have `parents: true`";
 /// How the standard library and rustix end the message of an error for a path that does not exist.
 const NOT_FOUND_ENDING: &str = "(os error 2)";
 
@@ -73,6 +76,22 @@ impl Fault {
     #[must_use]
     pub fn untouched(self) -> Self {
         self.with_effect(FaultEffect::Untouched)
+    }
+
+    /// For a caller that knows whether the whole repair has changed nothing. `Futile` and `Outdated` stay.
+    #[must_use]
+    pub fn untouched_if(self, is_untouched: bool) -> Self {
+        match self.effect {
+            FaultEffect::Futile | FaultEffect::Outdated => self,
+            _ if is_untouched => self.untouched(),
+            _ => self.with_effect(FaultEffect::Partial),
+        }
+    }
+
+    /// For a later step of a repair: it is not untouched if an earlier step has changed something.
+    #[must_use]
+    pub fn after_change(self, has_changed: bool) -> Self {
+        if has_changed { self.untouched_if(false) } else { self }
     }
 
     #[must_use]

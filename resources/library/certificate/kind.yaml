@@ -6,9 +6,11 @@ notes: |
   subject, its other names and its extensions: to drop a name, remove the file. Give the resource a `notify` edge to the service
   that uses the certificate.
 
-  A certificate that an authority has issued is never replaced or removed. It counts as right while it matches the key,
-  has the domains and has not expired. Otherwise the resource fails and says why. So a self-signed certificate can serve
-  until the real one is copied over it. Use `mgmt pause` while a slow command writes one of the files in place.
+  A certificate that an authority has issued is never replaced or removed. So a self-signed certificate can serve until the
+  real one is copied over it. Use `mgmt pause` while a slow command writes one of the files in place.
+
+  An issued certificate that expires within `renew_days` is a warning. One that has expired, or lacks one of `domains`, fails.
+  Neither blocks or notifies the service, which may have other sites. One that does not match the key blocks it.
 
   Symbolic links, keys with a passphrase, and files with both a certificate and a key are not replaced either. A file
   that openssl cannot read is kept beside the new one, as `NAME.~1~`. Missing directories are created. Needs OpenSSL 3.
@@ -46,7 +48,7 @@ parameters:
     compare: never
   renew_days:
     type: count
-    doc: How many days before its end the certificate is renewed. Less than `days`.
+    doc: How many days before its end the certificate is renewed, or an issued one is warned of. Less than `days`.
     default: 30
     compare: script
   key_type:

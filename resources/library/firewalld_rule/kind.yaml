@@ -8,8 +8,8 @@ notes: |
   Networks are recognised in any spelling, also in rich rules: `192.0.2.9/24` is `192.0.2.0/24`.
 
   `absent` takes a port out of a range too. If a service of the zone still opens that port, or a port entry opens the port of an
-  absent service, the resource fails and names that entry. Rich rules, policies and the target of the zone are not searched for
-  the port.
+  absent service, the resource fails and names that entry, but blocks no other resource. Rich rules, policies and the target of
+  the zone are not searched for the port.
 
   ## What is watched
 

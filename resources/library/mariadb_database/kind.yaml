@@ -5,6 +5,10 @@ notes: |
   Parameters that are not given are not managed. Only `state: absent` drops a database. `charset` and `collation` are
   the defaults for new tables: existing tables are not converted.
 
+  On a replica nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
+  and its replicas. A server counts as one if it has `read_only`, or a source, even a stopped one: run `RESET SLAVE ALL` after
+  a promotion. Two writable servers that replicate each other are both written.
+
   A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
 example: |
   resources:

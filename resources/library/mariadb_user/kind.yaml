@@ -14,6 +14,10 @@ notes: |
   method stays. An account with another method is an error. A new account without a password is only for the system user of its
   name. A lock or an expired password is not compared, and stays.
 
+  On a replica nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
+  and its replicas. A server counts as one if it has `read_only`, or a source, even a stopped one: run `RESET SLAVE ALL` after
+  a promotion. Two writable servers that replicate each other are both written.
+
   ## What is watched
 
   The server reports no events, so only the poll finds a changed account.

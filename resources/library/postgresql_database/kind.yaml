@@ -10,6 +10,9 @@ notes: |
 
   A database that was dropped comes back empty: use `mgmt pause` while you restore a database.
 
+  On a standby nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
+  and its standbys.
+
   ## What is watched
 
   The server reports no events, so only the poll finds a changed database.

@@ -11,6 +11,9 @@ notes: |
   `VALID UNTIL`, `INHERIT` and pg_hba.conf are not compared. So a role counts as right although its password has expired, or
   although it does not inherit from a role in `member_of`.
 
+  On a standby nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
+  and its standbys.
+
   ## What is watched
 
   The server reports no events, so only the poll finds a changed role.

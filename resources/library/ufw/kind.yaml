@@ -1,8 +1,8 @@
 protocol: 1
 summary: enables or disables ufw, and sets its default policies
 notes: |
-  This resource comes after every `ufw_rule` of the graph. So the rule for SSH exists before the firewall starts, and if a rule
-  fails, the firewall is not enabled. mgmt adds no rule by itself: declare the ports of SSH and of the mesh.
+  This resource comes after every `ufw_rule` of the graph. So the rule for SSH exists before the firewall starts, and if an
+  allowing rule fails, the firewall is not enabled. mgmt adds no rule by itself: declare the ports of SSH and of the mesh.
 
   `enabled` is checked in the kernel: the built-in chains have the policies and lead to the chains of ufw, and the loaded rules
   are the saved ones. After `iptables -F`, `ufw status` still prints "active". mgmt reports `damaged` and loads the rules again.

@@ -12,6 +12,8 @@ notes: |
   `absent` deletes the rule. If another rule still opens the port to the same addresses, such as a range of ports, the resource fails
   and names it. Rules for other addresses do not count. To close a port in spite of wider rules, use `deny`.
 
+  Such a port, or a `deny` or `reject` without a place, blocks no other resource: `ufw` keeps the firewall on.
+
   This kind keeps the saved rules. Add a resource of the kind `ufw`, which keeps them loaded. At a change, ufw may drop rules that
   `iptables` has put into its chains.
 

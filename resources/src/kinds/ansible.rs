@@ -45,8 +45,9 @@ playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressi
 
 The check is the module's check mode, also in `mgmt plan`. A plan is only as true as that mode, and a few modules
 create an empty file even then. After a change, the module is asked again. If it reports a change every time, as
-`file` does with `state: touch`, the resource fails, and the module is not run again until the resource changes or the
-agent restarts.
+`file` does with `state: touch`, the resource fails, and the module is not run again until the resource or one before
+it changes, `mgmt recheck` is typed, or the agent restarts. After any other failure, the module is called again, even if
+check mode then finds nothing.
 
 A module that always reports a change, or has no check mode, needs one of `refreshonly`, `creates` and `always`. It is
 then like a command: a plan does not call it, its result is not checked, and no drift is found. With `refreshonly` or

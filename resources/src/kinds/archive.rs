@@ -271,6 +271,15 @@ impl Archive {
 
     /// Unpacks the archive. Blocks the thread, except while it syncs.
     async fn unpack(&self, context: &ApplyContext) -> Result<Applied, Fault> {
+        let (_old_tree, count) = self.replace_tree(context).await.map_err(Fault::untouched)?;
+        let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
+        let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;
+        synced.map_err(|error| Fault::path("sync", &self.path, error))?;
+        Ok(Applied::changed(format!("unpacked, {count} member{}", if count == 1 { "" } else { "s" })))
+    }
+
+    /// Only its last step changes the directory. Returns the old tree, and the number of members.
+    async fn replace_tree(&self, context: &ApplyContext) -> Result<(StagingDir, u64), Fault> {
         let fault = |error| Fault::path("read the archive", &self.source, error);
         let file = self.open()?.ok_or_else(|| self.not_found())?;
         let checksum = self.checksum(&file, None, true).map_err(|error| match error {
@@ -311,10 +320,7 @@ impl Archive {
         change.staged(staging.path(), &self.path);
         change.sync(&self.host.fsync).await;
         staging.swap_into_place(&self.path, replaces)?;
-        let parent = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
-        let synced = self.host.fsync.sync(None, SyncDirectory::Path(parent)).await;
-        synced.map_err(|error| Fault::path("sync", &self.path, error))?;
-        Ok(Applied::changed(format!("unpacked, {count} member{}", if count == 1 { "" } else { "s" })))
+        Ok((staging, count))
     }
 
     /// Checks that the new directory may replace the old one: it is not empty, and has what `creates` names.
@@ -427,11 +433,12 @@ impl Resource for Archive {
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let (this, context) = (self.with_real_path()?, context.clone());
+        let (this, context) = (self.with_real_path().map_err(Fault::untouched)?, context.clone());
         let runtime = tokio::runtime::Handle::current();
         run_blocking(move || match drift.reason {
             UnpackReason::Leftovers => {
-                target_dir::remove_leftovers(&target_dir::staging_path(&this.path), &context.stop)?;
+                target_dir::remove_leftovers(&target_dir::staging_path(&this.path), &context.stop)
+                    .map_err(Fault::untouched)?;
                 Ok(Applied::changed("removed the files of an interrupted run"))
             }
             _ => runtime.block_on(this.unpack(&context)),

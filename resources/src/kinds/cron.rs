@@ -155,7 +155,8 @@ impl Cron {
         let Schedule::Calendar(events) = &job.schedule else { return Ok(()) };
         let output = Tool::new(ANALYZE).arg("calendar").arg("--").args(events).run().await?;
         if !output.status.success() {
-            return Err(Fault::new(format!("schedule: {}", output.last_lines())));
+            let remedy = "Schedules look like `daily`, `Mon *-*-* 02:30` or `30 2 * * 1`";
+            return Err(Fault::new(format!("schedule: {}. {remedy}", output.last_lines())));
         }
         self.schedule_validated.0.store(true, Ordering::Relaxed);
         Ok(())
@@ -196,9 +197,11 @@ impl Cron {
         if changes.disable {
             manager.change_links(&timer, LinkChange::Disable).await?;
         }
+        let mut has_changed = changes.stop || changes.disable;
         for (file, drift) in [(&self.timer, timer_file), (&self.service, service_file)] {
             if let Some(drift) = drift {
-                file.apply(drift, context).await?;
+                file.apply(drift, context).await.map_err(|fault| fault.after_change(has_changed))?;
+                has_changed = true;
             }
         }
         if reload {

@@ -226,7 +226,7 @@ impl Resource for Download {
     async fn apply(&self, drift: file::FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let _permit = tokio::select! {
             biased;
-            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started")),
+            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started").untouched()),
             permit = DOWNLOAD_SLOTS.acquire() => permit.expect("the semaphore is never closed"),
         };
         self.file.apply(drift, context).await

@@ -23,8 +23,10 @@ mod watchers;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -32,6 +34,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckEffect, CheckResult, Disturbance, Drift, Fault,
     PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, Urgency,
 };
+use mgmt_host::system::process::RunError;
 
 use command::CommandLine;
 use mtimes::FileMtimes;
@@ -181,12 +184,16 @@ impl Exec {
     }
 
     /// Runs the commands that are due. Returns the exit code of the last one before `donecmd`.
-    async fn run(&self, reason: &RunReason, context: &ApplyContext) -> Result<u8, Fault> {
+    async fn run(&self, reason: &RunReason, context: &ApplyContext, has_started: &AtomicBool) -> Result<u8, Fault> {
         // Recorded before the run, so that a file that changes during the run counts as newer.
         let mtimes = FileMtimes::read(&self.mtimes)?;
         let checked_settings = self.settings.check_settings().await?.under_lock_of(context)?;
         let start = |command, returns| {
-            run::run_command(&self.settings, &checked_settings, command, returns, self.timeout, &context.stop)
+            run::run_command(&self.settings, &checked_settings, command, returns, self.timeout, &context.stop).inspect(
+                |result| {
+                    has_started.fetch_or(!matches!(result, Err(RunError::NotStarted(_))), Ordering::Relaxed);
+                },
+            )
         };
         let runs_cmd = self.only_refreshcmd(reason).is_none();
         let (mut code, (tries, delay)) = (0, self.tries);
@@ -308,7 +315,9 @@ impl Resource for Exec {
 
     async fn apply(&self, reason: RunReason, context: &ApplyContext) -> Result<Applied, Fault> {
         let start = Instant::now();
-        let code = self.run(&reason, context).await?;
+        let has_started = AtomicBool::new(false);
+        let result = self.run(&reason, context, &has_started).await;
+        let code = result.map_err(|fault| fault.untouched_if(!has_started.into_inner()))?;
         let summary = format!("exit {code}, {}", format_duration(start.elapsed()));
         if let Some(path) =
             self.creates.as_ref().filter(|path| creates::path_exists(path) == Ok(false) && !self.settings.sensitive)

@@ -36,8 +36,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects,
-    Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
+    Applied, ApplyContext, BoxedFuture, Cause, CheckContext, CheckResult, Fault, FaultEffect, PlannedEffect,
+    PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::safety::undo::change::UndoChange;
@@ -343,9 +343,13 @@ impl Resource for FileResource {
     async fn apply(&self, drift: FileDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         // Set before the repair and cleared after it. If the repair fails in between, the next check makes up for the
         // sync.
-        self.flags.0.sync_pending.store(self.desired.durable, Ordering::Relaxed);
+        let was_pending = self.flags.0.sync_pending.swap(self.desired.durable, Ordering::Relaxed);
         let has_empty_source = drift.removals.as_ref().is_some_and(|removals| removals.suspicion.is_some());
-        let applied = self.repair(drift, context).await?;
+        let applied = self.repair(drift, context).await.inspect_err(|fault| {
+            if fault.effect() == FaultEffect::Untouched {
+                self.flags.0.sync_pending.store(was_pending, Ordering::Relaxed);
+            }
+        })?;
         self.flags.0.sync_pending.store(false, Ordering::Relaxed);
         if let Some(guard) = self.host.safety.removals.as_ref().filter(|_| has_empty_source) {
             guard.set_had_files(&self.desired.path, false);
@@ -547,10 +551,11 @@ impl FileResource {
         context: &CheckContext,
     ) -> Result<CheckResult<FileDrift>, Fault> {
         let is_plan = context.purpose != Purpose::Converge || self.host.noop;
+        let has_restore_point = context.has_restore_point;
         if let CheckResult::Drifted(drift) = &mut result
             && is_plan
         {
-            drift.undo_refusal = self.undo_refusal(drift);
+            drift.undo_refusal = self.undo_refusal(drift).filter(|_| !has_restore_point);
             let loss = drift.undo_refusal.map(|why| format!("{}: {why}", mgmt_host::safety::undo::NO_UNDO));
             drift.remark = loss.into_iter().chain(drift.open_copy_warning()).map(|text| format!("; {text}")).collect();
         }
@@ -569,7 +574,7 @@ impl FileResource {
             if let (Some(removals), CheckResult::Drifted(drift)) = (purge.removals(&host.safety, is_plan)?, &mut result)
             {
                 let remark = format!("; {} of the removals {}", removals.unkept, mgmt_host::safety::undo::NO_UNDO);
-                drift.remark.extend((removals.unkept > 0).then_some(remark));
+                drift.remark.extend((removals.unkept > 0 && !has_restore_point).then_some(remark));
                 drift.removals = Some(Box::new(removals));
             }
             Ok(result)

@@ -151,7 +151,11 @@ impl Checkout {
                 (target, _) => target?,
             },
         };
-        let differences: Vec<_> = origin.into_iter().chain(self.difference(&tree, &target).await?).collect();
+        let mut differences: Vec<_> = origin.into_iter().chain(self.difference(&tree, &target).await?).collect();
+        if differences.is_empty() && context.is_unfinished && self.is_clean(&tree).await? {
+            // Its repair finds nothing to do, and so ends the failure.
+            differences.push("its failed checkout has been completed".to_owned());
+        }
         if differences.is_empty() {
             if let (Some(edits), Cause::First | Cause::Reload) = (&tree.edits, context.cause) {
                 tracing::warn!("{}: the {edits} are kept, and will stop the next update", self.id);
@@ -179,11 +183,17 @@ impl Checkout {
         }
     }
 
+    /// Whether no tracked file has changes, which might be half a checkout.
+    async fn is_clean(&self, tree: &WorkTree<'_>) -> Result<bool, Fault> {
+        Ok(tree.edits.is_none()
+            && (!self.submodules || submodules::difference(&tree.git, LocalWork::Discard).await?.is_none()))
+    }
+
     /// Brings a clone to the target, and verifies the result. Returns whether it had to change.
     async fn update(&self, git: GitProgram<'_>, target: &Target) -> Result<bool, Fault> {
-        let (tree, url) = (WorkTree::open(git).await?, &self.source.url.text);
-        let has_other_origin = self.origin_difference(&tree).await?.is_some();
-        if !has_other_origin && self.difference(&tree, target).await?.is_none() {
+        let (tree, url) = (WorkTree::open(git).await.map_err(Fault::untouched)?, &self.source.url.text);
+        let has_other_origin = self.origin_difference(&tree).await.map_err(Fault::untouched)?.is_some();
+        if !has_other_origin && self.difference(&tree, target).await.map_err(Fault::untouched)?.is_none() {
             return Ok(false);
         }
         tree.update(url, target, self.local_work).await?;
@@ -191,7 +201,8 @@ impl Checkout {
             tree.git.run(&["config", "--replace-all", "remote.origin.url", url]).await?;
         }
         if self.submodules {
-            submodules::update(&tree.git, self.local_work).await?;
+            let has_changed = has_other_origin || tree.edits.is_some() || tree.head.as_ref() != Some(&target.commit);
+            submodules::update(&tree.git, self.local_work).await.map_err(|fault| fault.after_change(has_changed))?;
         }
         match self.difference(&WorkTree::open(tree.git).await?, target).await? {
             None => Ok(true),
@@ -219,7 +230,7 @@ impl Checkout {
                 result = Box::pin(self.update(git.in_directory(self.path.join(name)), target)).await.map(drop);
             }
             if result.is_err() {
-                return result.and(on_disk(LockedDirectory::remove_partial_clones).await);
+                return result.and(on_disk(LockedDirectory::remove_partial_clones).await).map_err(Fault::untouched);
             }
             on_disk(LockedDirectory::complete_clone).await?;
         }
@@ -252,21 +263,27 @@ impl Resource for Checkout {
     }
 
     async fn apply(&self, drift: CheckoutDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
-        let (contents, git) = self.inspect(&context.stop).await?;
-        if contents == Contents::Nothing {
-            directory
-                .set_owner(git.identity.ids())
-                .map_err(|error| Fault::path("set the owner of", &self.path, error))?;
-        }
-        let target = match drift.target {
-            Some(target) => target,
-            None => remote::resolve(&git, &self.reference).await?,
+        let prepare = async {
+            let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
+            let (contents, git) = self.inspect(&context.stop).await?;
+            if contents == Contents::Nothing {
+                directory
+                    .set_owner(git.identity.ids())
+                    .map_err(|error| Fault::path("set the owner of", &self.path, error))?;
+            }
+            let target = match drift.target {
+                Some(target) => target,
+                None => remote::resolve(&git, &self.reference).await?,
+            };
+            Ok((directory, contents, git, target))
         };
+        // An empty directory is nothing to notify of.
+        let (directory, contents, git, target) = Box::pin(prepare).await.map_err(Fault::untouched)?;
         if contents != Contents::Clone {
             Box::pin(self.create_clone(&directory, contents, &git, &target)).await?;
         }
-        Ok(match (contents, Box::pin(self.update(git, &target)).await?) {
+        let updated = Box::pin(self.update(git, &target)).await;
+        Ok(match (contents, updated.map_err(|fault| fault.after_change(contents != Contents::Clone))?) {
             (Contents::Clone, false) => Applied::Unchanged,
             (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
             _ => Applied::changed(format!("cloned at {target}")),

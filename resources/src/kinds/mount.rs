@@ -102,6 +102,11 @@ impl resource::Drift for Drift {
     }
 }
 
+/// A mount that is refused has changed nothing. One that runs out of time may still appear.
+async fn run_mount(tool: Tool) -> Result<(), Fault> {
+    tool.within(MOUNT_TIMEOUT).run().await?.require_success("mount").map(drop).map_err(Fault::untouched)
+}
+
 impl Resource for Mount {
     type Drift = Drift;
 
@@ -156,7 +161,7 @@ impl Resource for Mount {
         match (drift.mount, &self.wanted) {
             (Some(MountProblem::Missing), WantedMount::Mounted(spec)) => {
                 let tool = Tool::new("mount").arg("-t").arg(&spec.fstype).arg("-o").arg(spec.options_text());
-                tool.arg("--").arg(&spec.device).arg(&self.path).within(MOUNT_TIMEOUT).run_successfully().await?;
+                run_mount(tool.arg("--").arg(&spec.device).arg(&self.path)).await?;
                 summaries.push("mounted".to_owned());
             }
             (Some(MountProblem::OtherOptions(difference, source)), WantedMount::Mounted(spec)) => {
@@ -170,7 +175,8 @@ impl Resource for Mount {
             (None, _) | (Some(_), WantedMount::Unmounted | WantedMount::Either(_)) => {}
         }
         if let (Some(file), Some(file_drift)) = (&self.fstab_entry, drift.file)
-            && let Applied::Changed { summary, .. } = file.apply(file_drift, context).await?
+            && let Applied::Changed { summary, .. } =
+                file.apply(file_drift, context).await.map_err(|fault| fault.after_change(!summaries.is_empty()))?
         {
             summaries.push(summary.into_owned());
             self.reload_systemd().await;
@@ -269,7 +275,7 @@ impl Mount {
             ["remount"].into_iter().chain(difference.defaults.iter().copied()).chain(wanted).collect();
         // Without the source, mount(8) would add the options that are still in /etc/fstab.
         let tool = Tool::new("mount").arg("-o").arg(options.join(",")).arg("--").arg(source).arg(&self.path);
-        tool.within(MOUNT_TIMEOUT).run_successfully().await?;
+        run_mount(tool).await?;
         match self.compare().await? {
             Some(MountProblem::OtherOptions(difference, _)) => {
                 Err(Fault::new(format!("it was remounted, but is still mounted {difference}. Unmount it by hand")))
@@ -315,12 +321,13 @@ impl Mount {
         }
         let message = output.last_lines();
         if !message.contains("busy") {
-            return output.require_success("umount").map(drop);
+            return output.require_success("umount").map(drop).map_err(Fault::untouched);
         }
         let path = MountTable::read()?.resolve(&self.path);
         let users = run_blocking(move || processes_using(&path)).await?;
         let users = if users.is_empty() { "is something mounted below it?".to_owned() } else { users.join(", ") };
-        Err(Fault::new(format!("{} is busy ({users}). End what uses it; mgmt tries again", self.path.display())))
+        Err(Fault::new(format!("{} is busy ({users}). End what uses it; mgmt tries again", self.path.display()))
+            .untouched())
     }
 }
 

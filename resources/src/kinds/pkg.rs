@@ -306,13 +306,15 @@ impl Pkg {
     }
 
     async fn install_file(&self, file: &PackageFile, context: &ApplyContext) -> Result<Applied, Fault> {
-        let known = file.known_change(&self.package, &self.host, &Default::default()).await?;
+        let known =
+            file.known_change(&self.package, &self.host, &Default::default()).await.map_err(Fault::untouched)?;
         if !lacks_version(&known)
             && self.host.packages.difference(self.provider, &known.name, &known.wanted).await?.is_none()
         {
             return Ok(Applied::Unchanged);
         }
-        let (change, mut directory) = file.fetch(&self.package, &self.host, &context.stop).await?;
+        let (change, mut directory) =
+            file.fetch(&self.package, &self.host, &context.stop).await.map_err(Fault::untouched)?;
         // If this future is dropped, the transaction continues and still needs the file.
         directory.disable_cleanup(true);
         let result = self.change(change).await;

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use tokio::time::{MissedTickBehavior, interval};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, PlannedEffect, Resource,
+    self, Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Fault, LeftAlone, PlannedEffect, Resource,
     ResourceTraits, ResourceWatch, Signal,
 };
 use mgmt_host::HostRef;
@@ -38,6 +38,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const PROC_SYS: &str = "/proc/sys";
 /// The directory with files that set parameters at boot.
 const SYSCTL_DIR: &str = "/etc/sysctl.d";
+const CONFLICT_REMEDY: &str = "Remove that line, or set `persist: false`";
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -57,7 +58,7 @@ example because a kernel module is not loaded, and if /proc/sys is read-only, as
 
 With `persist`, the value has to hold at boot too. The resource sets the value, and then fails if a file that is read
 later sets another one: a file in a sysctl.d directory with a later name, or /etc/sysctl.conf. The message names the
-file and the line.",
+file and the line. Later resources run all the same.",
     watches: "\
 The kernel reports no event when a parameter changes, so mgmt checks it every 30 seconds. `poll` in `meta` sets
 another interval. The file in /etc/sysctl.d is watched. A refresh does nothing.",
@@ -196,25 +197,26 @@ impl Resource for Sysctl {
         let Some(conflict) = conflict else { return Ok(CheckResult::Converged) };
         match context.planned_effects.effect_on(&conflict.file) {
             Some((_, _, resource)) => Ok(CheckResult::Unknown(format!("{resource} would change first"))),
-            None => Err(Fault::new(format!("{conflict}. Remove that line, or set `persist: false`"))),
+            None => Ok(CheckResult::left_alone(LeftAlone::Error, format!("{conflict}. {CONFLICT_REMEDY}"))),
         }
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let mut summaries = Vec::new();
         if let Some(running) = drift.running {
-            self.host.safety.change_state(earlier_state(&self.proc_path, running))?;
-            self.write()?;
+            self.host.safety.change_state(earlier_state(&self.proc_path, running.clone())).map_err(Fault::untouched)?;
+            self.write().map_err(|fault| fault.untouched_if(self.read() == Ok(running)))?;
             summaries.push(format!("set to {}", self.value));
         }
         if let (Some(file), Some(file_drift)) = (&self.boot_file, drift.file)
-            && let Applied::Changed { summary, .. } = file.apply(file_drift, context).await?
+            && let Applied::Changed { summary, .. } =
+                file.apply(file_drift, context).await.map_err(|fault| fault.after_change(!summaries.is_empty()))?
         {
             summaries.push(summary.into_owned());
         }
         if let Some(conflict) = self.find_boot_conflict().await? {
-            let done = if summaries.is_empty() { String::new() } else { format!("{}, but ", summaries.join(", ")) };
-            return Err(Fault::new(format!("{done}{conflict}. Remove that line, or set `persist: false`")));
+            let done = (!summaries.is_empty()).then(|| summaries.join(", "));
+            return Ok(Applied::left_alone(LeftAlone::Error, format!("{conflict}. {CONFLICT_REMEDY}"), done));
         }
         Ok(if summaries.is_empty() { Applied::Unchanged } else { Applied::changed(summaries.join(", ")) })
     }

@@ -207,8 +207,9 @@ impl Resource for User {
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let accounts = &self.host.accounts;
-        for command in &drift.commands {
-            let output = accounts.run_command(command, &context.stop, |output| self.check_not_in_use(output)).await?;
+        for (number, command) in drift.commands.iter().enumerate() {
+            let output = accounts.run_command(command, &context.stop, |output| self.check_not_in_use(output)).await;
+            let output = output.map_err(|fault| fault.after_change(number > 0))?;
             tracing::debug!("user {}: {}", self.name, output.last_lines());
         }
         let user = accounts.local_user(&self.name)?;

@@ -128,5 +128,6 @@ pub(crate) async fn converge_until(resource: &AnyResource, stop: StopSignal) -> 
     match fix.apply(work).await.map_err(|fault| fault.to_string())? {
         Applied::Unchanged => Ok("unchanged".to_owned()),
         Applied::Changed { summary, .. } => Ok(summary.into_owned()),
+        Applied::Deferred { deferral, .. } => Err(deferral.to_string()),
     }
 }

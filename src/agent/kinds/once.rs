@@ -150,16 +150,16 @@ impl Resource for OnceExec {
     async fn apply(&self, drift: Self::Drift, context: &ApplyContext) -> Result<Applied, Fault> {
         let node = MeshHandle::from_host_extensions(&self.host)
             .node()
-            .ok_or_else(|| Fault::new("this host is not in the mesh at the moment"))?;
+            .ok_or_else(|| Fault::new("this host is not in the mesh at the moment").untouched())?;
         let locks = [(self.map(), 1)];
         let mut lock = loop {
             match node.client.lock_all(&locks, LOCK_TTL_S, LOCK_WAIT, context.stop.wait_for(Urgency::Cancel)).await {
                 Ok(lock) => break lock,
                 _ if context.stop.urgency() >= Urgency::Cancel => {
-                    return Err(Fault::new("cancelled while it waited for its turn"));
+                    return Err(Fault::new("cancelled while it waited for its turn").untouched());
                 }
                 Err(LockError::Call(error)) if !error.is_transient() || error == StoreCallError::Stopped => {
-                    return Err(Fault::new(format!("cannot take its lock: {error}")));
+                    return Err(Fault::new(format!("cannot take its lock: {error}")).untouched());
                 }
                 Err(error) => tracing::debug!("once: {error}; trying again"),
             }
@@ -213,7 +213,10 @@ impl OnceExec {
             .client
             .read(ReadConsistency::Linearizable(CALL_TIMEOUT), |keyspace| has_succeeded(keyspace, &self.prefix))
             .await;
-        if read.map_err(|error| Fault::new(format!("cannot read whether another host has run it: {error}")))?.value {
+        if read
+            .map_err(|error| Fault::new(format!("cannot read whether another host has run it: {error}")).untouched())?
+            .value
+        {
             return self.remember().map(|()| Applied::Unchanged);
         }
         let applied = run.apply(context).await?;

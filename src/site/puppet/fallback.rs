@@ -205,7 +205,11 @@ impl Resource for TranslatedResource {
         let is_final = self.fallback.equivalence.refusals != Refusals::AskAlsoAfterRepair
             || fault.effect() == FaultEffect::Outdated
             || context.stop.urgency() != Urgency::None;
-        if is_final { Err(fault) } else { self.puppet().change(PuppetAction::Apply, context).await.map_err(|_| fault) }
+        if is_final {
+            Err(fault)
+        } else {
+            self.puppet().change(PuppetAction::Apply, context).await.map_err(|_| fault.after_change(true))
+        }
     }
 
     async fn refresh(&self, context: &ApplyContext) -> Result<Applied, Fault> {

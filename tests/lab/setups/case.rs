@@ -69,7 +69,7 @@ pub(super) struct HandMadeState {
     pub(super) kept: Vec<String>,
 }
 
-/// A graph of its own. Unless it fails, its plan must be true, and its second run must change nothing.
+/// A graph of its own. Unless it fails or warns, its plan must be true, and its second run must change nothing.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EdgeCase {
@@ -79,6 +79,8 @@ pub(super) struct EdgeCase {
     pub(super) resources: serde_yaml::Value,
     /// A part of the message with which it must fail.
     pub(super) fails: Option<String>,
+    /// A part of the warning that its plan and its run must show. Both succeed.
+    pub(super) warns: Option<String>,
     #[serde(default)]
     pub(super) kept: Vec<String>,
     #[serde(default)]

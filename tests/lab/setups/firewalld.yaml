@@ -20,7 +20,10 @@ by_hand:
   kept: [firewall-cmd --list-all, systemctl show -p MainPID firewalld]
 edge_cases:
 - name: a port that a service opens is not called closed
-  resources: {firewalld_rule: [{port: 25/tcp, state: absent}]}
+  resources:
+    firewalld_rule: [{name: mail, port: 25/tcp, state: absent}]
+    file: [{path: /srv/later, content: made, after: ['firewalld_rule[mail]']}]
+  probes: [{run: cat /srv/later, prints: made}]
   fails: still open by the service smtp
 - name: absent finds a part of a range, and networks in other spellings
   before: firewall-cmd --add-port=8000-8100/tcp; firewall-cmd --zone=trusted --add-source=198.51.100.9/24

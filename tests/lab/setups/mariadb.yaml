@@ -133,3 +133,37 @@ edge_cases:
     mariadb_user: [{user: shop, password_file: /srv/hash}]
   fails: is a hash
   kept: [*rights]
+- name: a replica is only compared, and still follows
+  before: |
+    systemctl stop mariadb; cp -a /var/lib/mysql /var/lib/primary
+    printf '%s\n' '[mysqld]' server_id=2 log_bin log_slave_updates gtid_strict_mode=1 read_only=1 >/etc/mysql/mariadb.conf.d/90.cnf
+    systemctl start mariadb
+    systemd-run -u primary mariadbd --no-defaults --user=mysql --datadir=/var/lib/primary --socket=/run/mysqld/primary.sock \
+      --bind-address=127.0.0.1 --port=3307 --server-id=1 --log-bin --gtid-strict-mode=1
+    echo 'exec mariadb -S /run/mysqld/primary.sock -Ne "$1"' >/usr/local/bin/primary; chmod +x /usr/local/bin/primary
+    until primary 'DO 1'; do sleep 1; done
+    primary "GRANT REPLICATION SLAVE ON *.* TO copy@localhost IDENTIFIED BY 'lab-only'"
+    mariadb -e "RESET MASTER; CHANGE MASTER TO master_host='127.0.0.1', master_port=3307, master_user='copy',
+      master_password='lab-only', master_use_gtid=slave_pos; START SLAVE"
+  resources: &replica
+    mariadb_user: [{user: fresh, password: lab-only, grants: [ALL ON fresh.*]}]
+    mariadb_database: [{name: fresh}]
+  warns: this server is a replica
+  probes:
+  - run: mariadb -Ne "SELECT master_gtid_wait('$(primary 'CREATE DATABASE sent; SELECT @@gtid_binlog_pos')', 60)"
+    prints: '0'
+- name: a replica is right with what its primary has sent
+  resources: {mariadb_user: [{user: copy, password: lab-only}], mariadb_database: [{name: sent}]}
+- name: a stopped replica without read_only is not written either
+  before: mariadb -e 'STOP SLAVE; SET GLOBAL read_only = 0'
+  resources: *replica
+  warns: this server is a replica
+  kept: [mariadb -e 'SELECT @@gtid_binlog_pos']
+- name: one of two primaries is written
+  before: |
+    primary "CHANGE MASTER TO master_host='127.0.0.1', master_user='copy', master_password='lab-only', master_use_gtid=current_pos;
+      START SLAVE"
+    mariadb -e 'START SLAVE'
+    until mariadb -e 'SHOW SLAVE HOSTS' | grep 3307; do sleep 1; done
+  resources: *replica
+  probes: [{run: mariadb -Ne 'SELECT database()' fresh, prints: fresh}]

@@ -113,3 +113,26 @@ edge_cases:
   resources:
     postgresql_database: [{name: german, locale: de_DE.UTF-8}]
   fails: and then restart the server
+- name: a standby is only compared
+  before: |
+    version=$(ls /etc/postgresql); pg_createcluster -p 5433 $version copy; rm -r /var/lib/postgresql/$version/copy
+    runuser -u postgres -- pg_basebackup -p 5432 -R -c fast -D /var/lib/postgresql/$version/copy
+    pg_ctlcluster $version copy start
+  resources: &standby
+    postgresql_user: [{name: new, port: 5433, password: lab-only}, {name: long, port: 5433, state: absent}]
+    postgresql_database: [{name: new, port: 5433, owner: new}]
+    file: [{path: /srv/later, content: made, after: ['postgresql_database[new]']}]
+  warns: this server is a standby
+  probes: [{run: cat /srv/later, prints: made}]
+- name: a standby is right with what its primary has sent
+  resources:
+    postgresql_user: [{name: long, port: 5433, password_file: /srv/long}, {name: new, port: 5433, state: absent}]
+    postgresql_database: [{name: shop, port: 5433, extensions: [citext]}]
+- name: a standby that takes no connections is no failure
+  before: version=$(ls /etc/postgresql); pg_conftool $version copy set hot_standby off; pg_ctlcluster $version copy restart
+  resources: *standby
+  warns: without hot_standby
+- name: a promoted standby is written
+  before: pg_ctlcluster $(ls /etc/postgresql) copy promote; until pg_isready -p 5433; do sleep 1; done
+  resources: *standby
+  probes: [{run: sql -p 5433 -c 'SELECT current_database()' new, prints: new}]

@@ -51,15 +51,39 @@ edge_cases:
     cat /etc/ssl/shop.crt >>/srv/a.crt
   resources: &issued
     certificate: [{path: /srv/a.crt, key: /srv/a.key, domains: [a.example]}]
+  warns: the certificate is valid until
   kept: [cksum /srv/a.*]
 - name: an issued certificate gets no further name
   resources:
     certificate: [{path: /srv/a.crt, key: /srv/a.key, domains: [b.example]}]
   fails: it is not valid for b.example
   kept: [cksum /srv/a.*]
+- name: an expired certificate keeps neither nginx down nor its key open
+  before: |
+    cd /srv; openssl req -new -key a.key -subj /CN=a -addext subjectAltName=DNS:a.example |
+      openssl x509 -req -copy_extensions copy -CA /etc/ssl/shop.crt -CAkey /etc/ssl/private/shop.key -days -1 -out new; mv new a.crt
+    chmod 644 a.key; systemctl stop nginx
+  resources: &served
+    certificate: [{path: /srv/a.crt, key: /srv/a.key, domains: [a.example], key_mode: '0600', notify: ['svc[nginx]']}]
+    svc: [{name: nginx, state: running}]
+  fails: the certificate is valid until
+  kept: [cksum /srv/a.*]
+  probes:
+  - {run: systemctl is-active nginx, prints: active}
+  - {run: stat -c %a /srv/a.key, prints: '600'}
+- name: an expired certificate notifies nothing
+  resources: *served
+  fails: the certificate is valid until
+  kept: [systemctl show -p MainPID -p ExecReload nginx]
+- name: an issued certificate is not removed
+  resources:
+    certificate: [{path: /srv/a.crt, key: /srv/a.key, domains: [a.example], state: absent}]
+  fails: the graph wants it absent
+  kept: [cksum /srv/a.*]
 - name: an issued certificate gets no new key
-  before: rm /srv/a.key
-  resources: *issued
+  before: rm /srv/a.key; systemctl stop nginx
+  resources: *served
+  probes: [{run: systemctl is-active nginx, prints: inactive}]
   fails: issued by an authority
   kept: [cksum /srv/a.*]
 - name: a key with a passphrase stays

@@ -46,6 +46,13 @@ edge_cases:
   resources: {ufw_rule: [{port: 8080, action: absent}]}
   fails: still open by the rule "allow 8000:8100/tcp
   kept: [ufw status]
+- name: such a port loses its own rule, and does not keep the firewall off
+  before: ufw allow 8080/tcp; ufw disable
+  resources: {ufw_rule: [{port: 8080, action: absent}], ufw: [{incoming: deny}]}
+  fails: still open by the rule
+  probes:
+  - {run: iptables -S INPUT | sed q, prints: -P INPUT DROP}
+  - {run: ufw status | grep -c 8080, prints: '0'}
 - name: specific rules get a place before wider ones
   resources:
     ufw_rule:

@@ -79,9 +79,13 @@ impl Accounts {
         explain: impl FnOnce(ToolOutput) -> Result<ToolOutput, Fault>,
     ) -> Result<ToolOutput, Fault> {
         let _one_at_a_time = self.command_lock.lock().await;
-        let output = Self::run_when_unlocked(command, stop).await.and_then(explain);
+        let output = Self::run_when_unlocked(command, stop).await;
+        // The tools of shadow check first: the syntax, each value, and whether a name or number is unknown or in use.
+        let is_refused = output.as_ref().is_ok_and(|output| matches!(output.status.code(), Some(2..=4 | 6 | 8 | 9)));
         output
+            .and_then(explain)
             .and_then(|output| output.require_success(command.program))
+            .map_err(|fault| fault.untouched_if(is_refused))
             .inspect_err(|fault| self.record_failure(command, fault))
     }
 

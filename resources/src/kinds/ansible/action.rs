@@ -112,7 +112,7 @@ impl Resource for AnsibleAction {
         let (module, _locks) = (&self.invocation.module, self.invocation.lock(&context.stop).await?);
         // A fault of something missing would lead to a second call, and the first may have done half of the work.
         let result = self.invocation.call(&mut CallTurn::default(), CallMode::Change, &context.stop).await;
-        let result = result.map_err(|fault| Fault::new(fault.to_string()))?;
+        let result = result.map_err(|fault| Fault::new(fault.to_string()).with_effect(fault.effect()))?;
         match &self.trigger {
             Trigger::EachCheck if !result.changed => return Ok(Applied::Unchanged),
             Trigger::MissingPath(path) if path_exists(path) == Ok(false) && !self.invocation.sensitive => {

@@ -67,7 +67,7 @@ impl Invocation {
         let module = Arc::clone(MODULES.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default());
         tokio::select! {
             locks = async { (module.lock_owned().await, lock_edits(&self.paths.written).await) } => Ok(locks),
-            () = stop.wait_for(Urgency::Cancel) => Err(Fault::new("cancelled")),
+            () = stop.wait_for(Urgency::Cancel) => Err(Fault::new("cancelled").untouched()),
         }
     }
 
@@ -80,7 +80,8 @@ impl Invocation {
         let (Self { module, args, env, .. }, check) = (self, mode == CallMode::Check);
         let time_max = self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX });
         let call = ModuleCall { module, args, env, user: self.user.as_deref(), check, time_max };
-        let result = result_of(module, mode, call.run(turn, &self.installation().await?, stop).await?)?;
+        let result = async { result_of(module, mode, call.run(turn, &self.installation().await?, stop).await?) }.await;
+        let result = result.map_err(|fault| fault.untouched_if(!turn.has_started))?;
         for warning in result.warnings.iter().filter(|_| !check && !self.sensitive) {
             tracing::warn!("{module} warns: {}", one_line(warning));
         }

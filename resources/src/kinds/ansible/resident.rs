@@ -113,7 +113,11 @@ enum PythonMessage {
 
 /// The right to call modules. The first call acquires it, and it lasts until it is dropped or a call is slow.
 #[derive(Default)]
-pub(super) struct CallTurn(Option<SemaphorePermit<'static>>);
+pub(super) struct CallTurn {
+    permit: Option<SemaphorePermit<'static>>,
+    /// Whether a module has begun to run in this turn.
+    pub(super) has_started: bool,
+}
 
 impl ModuleCall<'_> {
     /// Waits for its turn, and calls the module. If the future is dropped, the module and its children are killed.
@@ -124,8 +128,8 @@ impl ModuleCall<'_> {
         stop: &StopSignal,
     ) -> Result<CallOutcome, Fault> {
         let acquire = async {
-            if turn.0.is_none() {
-                turn.0 = Some(TURN.acquire().await.expect("the semaphore is never closed"));
+            if turn.permit.is_none() {
+                turn.permit = Some(TURN.acquire().await.expect("the semaphore is never closed"));
             }
             PROCESSES.acquire().await
         };
@@ -134,21 +138,27 @@ impl ModuleCall<'_> {
             () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
             permit = acquire => permit,
         };
-        let mut call = Box::pin(self.run_now(installation, stop));
+        let mut call = Box::pin(self.run_now(installation, stop, &mut turn.has_started));
         if let Ok(outcome) = timeout(TURN_TIME_MAX, &mut call).await {
             return outcome;
         }
-        turn.0 = None;
+        turn.permit = None;
         call.await
     }
 
-    async fn run_now(&self, installation: &Installation, stop: &StopSignal) -> Result<CallOutcome, Fault> {
+    async fn run_now(
+        &self,
+        installation: &Installation,
+        stop: &StopSignal,
+        has_started: &mut bool,
+    ) -> Result<CallOutcome, Fault> {
         let too_slow = |_| Fault::new(format!("Python has not loaded the module in {} s", LOAD_TIME_MAX.as_secs()));
         let (mut process, answer) = tokio::select! {
             biased;
             () = stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled")),
             loaded = timeout(LOAD_TIME_MAX, self.load(installation)) => loaded.map_err(too_slow)??,
         };
+        *has_started |= matches!(answer, Some(PythonMessage::Started(_)));
         let outcome = match answer {
             Some(PythonMessage::Started(group)) => process.run_fork(group, self, stop).await,
             Some(PythonMessage::Ended(outcome)) => outcome,

@@ -62,7 +62,8 @@ impl CheckCommand {
             None => word.clone(),
         };
         let tool = Tool::new(self.0[0].clone()).args(self.0[1..].iter().map(fill_in)).stopped_by(stop);
-        let output = tool.run().await.map_err(|fault| fault.clone().with_message(format!("check: {fault}")))?;
+        let output =
+            tool.run().await.map_err(|fault| fault.clone().with_message(format!("check: {fault}")).untouched())?;
         if output.status.success() {
             return Ok(());
         }
@@ -77,6 +78,7 @@ impl CheckCommand {
             "its check has failed, and {kept}: {} ended with {}{words}",
             self.0[0],
             format_status(output.status)
-        )))
+        ))
+        .untouched())
     }
 }

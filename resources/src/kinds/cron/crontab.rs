@@ -89,18 +89,22 @@ impl Resource for Crontab {
 
     async fn apply(&self, drift: CrontabDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let _lock = EDIT_LOCK.lock().await;
-        let Some(version) = self.new_version().await? else { return Ok(Applied::Unchanged) };
+        let Some(version) = self.new_version().await.map_err(Fault::untouched)? else { return Ok(Applied::Unchanged) };
         let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
         let files = drift.spool_files.iter().filter(|path| path.parent().is_some_and(is_directory));
         let files: Vec<_> =
             files.filter(|path| !is_directory(path)).map(|path| (path.clone(), PathChange::ByProgram)).collect();
-        let mut change = self.host.safety.change(&files, context.cause, Keep::by_sensitivity(self.sensitive))?;
+        let mut change = self
+            .host
+            .safety
+            .change(&files, context.cause, Keep::by_sensitivity(self.sensitive))
+            .map_err(Fault::untouched)?;
         change.sync(&self.host.fsync).await;
         let output = self.tool("-").input(version.after).run().await?;
         if self.sensitive && !output.status.success() {
-            return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))));
+            return Err(Fault::new(format!("crontab failed with {}", format_status(output.status))).untouched());
         }
-        output.require_success("crontab")?;
+        output.require_success("crontab").map_err(Fault::untouched)?;
         change.done(None);
         Ok(Applied::changed(version.change))
     }

@@ -43,6 +43,12 @@ the last success. With `refreshonly`, only a refresh causes a run. The log names
 With `refreshcmd`, a refresh runs that command instead of `cmd`, under the same guards. If `cmd` is due anyway, as in
 the first run without `refreshonly`, `cmd` runs first and `refreshcmd` after it. `donecmd` follows once, at the end.
 
+## A command that fails
+
+A command may make its `creates`, or satisfy its guard, and then fail. It is then unfinished: it does not run against
+its guard, and stays failed, also in later runs. Remove the path to run it again, or finish its work by hand and type
+`mgmt resume 'exec[NAME]' --accept`. Its notifications are sent then. So let a command make `creates` as its last step.
+
 ## Environment and output
 
 A command runs in its own process group, without a terminal and, unless `stdin` is given, without input. Its

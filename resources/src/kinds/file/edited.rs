@@ -313,22 +313,26 @@ impl<E: FileEdit> PartlyManagedFile<E> {
     ) -> Result<Applied, Fault> {
         let check_context = CheckContext::for_cause(context.cause);
         for _ in 0..EDIT_ATTEMPTS_MAX {
-            let before = self.read_file().await?;
-            let Some((after, change)) = new_version(before.as_deref())? else { return Ok(Applied::Unchanged) };
+            let before = self.read_file().await.map_err(Fault::untouched)?;
+            let Some((after, change)) = new_version(before.as_deref()).map_err(Fault::untouched)? else {
+                return Ok(Applied::Unchanged);
+            };
             // A program may have opened the file since the gate has let the repair pass.
-            if let Some(writer) = self.file.host.safety.open_writers.find(&self.file.desired.path).await? {
+            if let Some(writer) =
+                self.file.host.safety.open_writers.find(&self.file.desired.path).await.map_err(Fault::untouched)?
+            {
                 return Err(writer.fault().with_effect(FaultEffect::Outdated));
             }
             let file = self.with_contents(after);
             // The repair notices changes since this check, but not those before it.
-            if let CheckResult::Drifted(drift) = file.check(&check_context).await?
-                && self.read_file().await? == before
+            if let CheckResult::Drifted(drift) = file.check(&check_context).await.map_err(Fault::untouched)?
+                && self.read_file().await.map_err(Fault::untouched)? == before
                 && let Applied::Changed { .. } = file.apply(drift, context).await?
             {
                 return Ok(Applied::changed(change));
             }
         }
-        Err(Fault::path("edit", &self.file.desired.path, "another program keeps writing it"))
+        Err(Fault::path("edit", &self.file.desired.path, "another program keeps writing it").untouched())
     }
 
     /// The same file with `contents` as its desired contents.

@@ -47,7 +47,7 @@ pub(super) async fn apply_repair(
     context: &ApplyContext,
 ) -> Result<Applied, Fault> {
     let keep = Keep::by_sensitivity(drift.desired.sensitive);
-    let mut change = host.safety.change(&changed_paths(drift), context.cause, keep)?;
+    let mut change = host.safety.change(&changed_paths(drift), context.cause, keep).map_err(Fault::untouched)?;
     let mut may_make_room = true;
     loop {
         let result = try_repair(host, drift, &change, context).await;
@@ -62,9 +62,20 @@ pub(super) async fn apply_repair(
             && std::mem::take(&mut may_make_room)
             && change.make_room(drift.desired.parent(), written_bytes(drift)))
         {
-            return result;
+            return result.map_err(|fault| if is_as_checked(drift) { fault.untouched() } else { fault });
         }
     }
+}
+
+/// Whether a failed repair has left the entry as the check has found it. A directory does not tell that of its members.
+fn is_as_checked(drift: &FileDrift) -> bool {
+    let desired = &*drift.desired;
+    // A new file may have moved away with its directory.
+    let Some(parent) = ParentDir::open(desired).ok().filter(|parent| parent.directory(desired).is_ok()) else {
+        return false;
+    };
+    let stat = parent.entry_or_fault(desired).ok().and_then(|entry| entry.stat().ok());
+    drift.steps.is_empty() && !drift.removes_directory() && is_same_version(stat.as_ref(), drift.present.as_ref())
 }
 
 /// The size of the contents that a repair writes.
@@ -223,7 +234,9 @@ fn warn_of_open_copy(drift: &FileDrift) {
 
 /// Whether nothing has written or replaced the entry in between.
 fn is_same_version(now: Option<&Stat>, before: Option<&Stat>) -> bool {
-    let version = |stat: &Stat| (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec);
+    let version = |stat: &Stat| {
+        (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec, stat.st_mode, stat.st_uid, stat.st_gid)
+    };
     now.map(version) == before.map(version)
 }
 

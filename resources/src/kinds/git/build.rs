@@ -42,6 +42,10 @@ untracked or ignored files in the way. With `force`, all of these are discarded.
 always stay. An edit that `--skip-worktree` or `--assume-unchanged` hides is never discarded: a move that changes its
 file fails.
 
+A checkout that could not replace or remove some files, as in a directory of another user, fails and stays failed.
+Remove the cause, and run `git reset --hard` in the clone as its owner; with `force`, mgmt does that itself. The
+notifications follow when the checkout is whole.
+
 An existing clone is adopted if its origin has the same host and path as `url`, in any protocol. A clone of another
 repository, or a directory with other files, needs `force`. A directory that does not belong to `owner` is refused. A
 new clone appears when it is complete, and the next run clears up an interrupted one.

@@ -108,10 +108,15 @@ impl GitProgram<'_> {
         if output.status.success() {
             return Ok(output.stdout.trim_end_matches('\n').to_owned());
         }
+        Err(self.failure(verb, output))
+    }
+
+    /// The fault with the words of git.
+    pub(super) fn failure(&self, verb: &str, output: &ToolOutput) -> Fault {
         let words: Vec<_> = output.stderr.split_whitespace().map(without_credentials).collect();
         let reason = if words.is_empty() { format_status(output.status) } else { words.join(" ") };
         let reason: String = blank_secrets(&reason).chars().filter(|c| !c.is_control()).take(SHOWN_CHARS_MAX).collect();
-        Err(Fault::new(format!("git {verb} failed in {}: {reason}", self.directory.display())))
+        Fault::new(format!("git {verb} failed in {}: {reason}", self.directory.display()))
     }
 }
 

@@ -40,18 +40,20 @@ pub(super) async fn difference(top: &GitProgram<'_>, local_work: LocalWork) -> R
 }
 
 pub(super) async fn update(top: &GitProgram<'_>, local_work: LocalWork) -> Result<(), Fault> {
-    let mut parents = vec![top.clone()];
+    let (mut parents, mut has_changed) = (vec![top.clone()], false);
     while let Some(parent) = parents.pop() {
         for (path, target) in list(&parent).await? {
             let git = parent.in_directory(parent.directory.join(&path));
             let is_new = !git.directory.join(".git").exists();
             if is_new {
                 create(&parent, &path, local_work).await?;
+                has_changed = true;
             }
             let tree = WorkTree::open(git).await?;
             if tree.difference(&target, local_work).await?.is_some() {
                 parent.run(&["submodule", "--quiet", "sync", "--", &path]).await?;
-                tree.update("origin", &target, local_work).await?;
+                tree.update("origin", &target, local_work).await.map_err(|fault| fault.after_change(has_changed))?;
+                has_changed = true;
             } else if is_new {
                 tree.record_applied(&target).await?;
             }

@@ -189,22 +189,73 @@ impl<'a> WorkTree<'a> {
 
     /// Fetches the target and checks it out, if it differs.
     pub(super) async fn update(&self, remote: &str, target: &Target, local_work: LocalWork) -> Result<(), Fault> {
-        remote::fetch(&self.git, remote, target).await?;
-        // A user may have worked here during the fetch.
-        if Self::open(self.git.clone()).await?.difference(target, local_work).await?.is_none() {
-            return Ok(());
+        let fetch = async {
+            remote::fetch(&self.git, remote, target).await?;
+            // A user may have worked here during the fetch.
+            let tree = Self::open(self.git.clone()).await?;
+            Ok(tree.difference(target, local_work).await?.map(|_| tree))
+        };
+        match fetch.await.map_err(Fault::untouched)? {
+            Some(tree) => Box::pin(tree.check_out(target, local_work)).await,
+            None => Ok(()),
         }
+    }
+
+    /// After half a checkout, HEAD is at the target, and all that is missing shows as local changes.
+    async fn check_out(&self, target: &Target, local_work: LocalWork) -> Result<(), Fault> {
+        let listing = ["diff-index", "--cached", "-z", "--name-only", "--diff-filter=A", &target.commit, "--"];
+        let dropped = self.git.run(&listing).await.map_err(Fault::untouched)?;
         let overwrite = if local_work == LocalWork::Discard { "--force" } else { "--no-overwrite-ignore" };
         let tool = match target.branch() {
             Some(branch) => self.git.tool(&["checkout", "--quiet", overwrite, "-B", branch, &target.commit, "--"]),
             None => self.git.tool(&["checkout", "--quiet", overwrite, "--detach", &target.commit, "--"]),
         };
         // Half of a checkout would look like local changes.
-        self.git.run_tool("checkout", if self.head.is_some() { tool.uninterrupted() } else { tool }).await?;
+        let output = if self.head.is_some() { tool.uninterrupted() } else { tool }.run().await?;
+        let fault = self.git.failure("checkout", &output);
+        let is_half = if output.status.success() {
+            // Git only complains of a file that it cannot replace or remove. Changes without a complaint are no damage:
+            // `.gitattributes` can make a file look changed for ever.
+            !output.stderr.is_empty() && self.has_remains(&dropped).await?
+        } else if self.head.is_none() {
+            return Err(fault);
+        } else if Self::open(self.git.clone()).await?.edits.is_none() {
+            return Err(fault.untouched_if(self.edits.is_none() && self.untracked_in_the_way(target).await?.is_none()));
+        } else if self.edits.is_some() {
+            return Err(fault);
+        } else {
+            // Otherwise the mixed files would count as right for the old commit.
+            if self.git.run(&["update-ref", "--no-deref", "HEAD", &target.commit]).await.is_err() {
+                return Err(fault);
+            }
+            true
+        };
         if let Some(branch) = target.branch() {
             self.git.run(&["update-ref", &format!("refs/remotes/origin/{branch}"), &target.commit]).await?;
         }
-        self.record_applied(target).await
+        self.record_applied(target).await?;
+        if is_half {
+            return Err(Fault::new(format!(
+                "{fault}. Only a part of {target} is checked out. Remove the cause, such as a directory of another \
+                 user, and run `git reset --hard` there as the owner of the clone"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether files of the earlier commit remain. Those among `dropped` return to the index, or they would pass as
+    /// untracked files.
+    async fn has_remains(&self, dropped: &str) -> Result<bool, Fault> {
+        let top = &self.git.directory;
+        let remains = |path: &&str| {
+            let mut parents = Path::new(path).ancestors().skip(1);
+            top.join(path).symlink_metadata().is_ok_and(|entry| !entry.is_dir())
+                && !parents.any(|parent| top.join(parent).is_symlink())
+        };
+        let paths: String = dropped.split_terminator('\0').filter(remains).flat_map(|path| [path, "\0"]).collect();
+        let tool = self.git.tool(&["update-index", "--add", "--replace", "-z", "--stdin"]).input(paths);
+        self.git.run_tool("update-index", tool).await?;
+        Ok(Self::open(self.git.clone()).await?.edits.is_some())
     }
 
     pub(super) async fn record_applied(&self, target: &Target) -> Result<(), Fault> {

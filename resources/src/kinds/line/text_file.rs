@@ -50,7 +50,7 @@ impl<E: FileEdit> Resource for TextPartResource<E> {
         let result = self.0.check(context).await;
         let Some(package) = context.planned_effects.package() else { return result };
         let words = match &result {
-            Err(fault) if *fault == Fault::missing(MISSING_FILE) => {
+            Err(fault) if fault.is_missing() && fault.directory().is_none() => {
                 format!("would be edited if {package} brings the file, unless that is as wanted")
             }
             Ok(CheckResult::Converged) if package.is_predecessor && !self.0.edited_file().path.exists() => {

@@ -202,7 +202,7 @@ impl Resource for PkgSource {
     type Drift = SourceDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::DEFAULT }
+        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::PROVABLE }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
@@ -322,34 +322,40 @@ impl PkgSource {
     /// Verifies the source, and then writes its files. Returns what was done.
     async fn write_files(&self, context: &ApplyContext) -> Result<Vec<String>, Fault> {
         let _writing = WRITING.lock().await;
-        let (source, others) = (&*self.source, self.other_sources(|_| false)?);
-        let key = match (self.wanted_key(&others)?, &self.key) {
-            (WantedFile::Contents(key), _) => Some(key),
-            (WantedFile::Unread, Some(key)) => Some(key.fetch(&context.stop).await?),
-            _ => None,
-        };
-        let text = source.text(&source.key_path());
-        if let Some(text) = &text {
-            let key = key.as_deref().unwrap_or_default();
-            let record = format!("{} {}", short_digest(key), short_digest(text));
-            // Damaged files are repaired also while the server is down.
-            if self.verified()?.as_ref() != Some(&record) {
-                until_stopped(context, dry_run::read_source(source, key)).await?;
+        let source = &*self.source;
+        let verify = async {
+            let others = self.other_sources(|_| false)?;
+            let key = match (self.wanted_key(&others)?, &self.key) {
+                (WantedFile::Contents(key), _) => Some(key),
+                (WantedFile::Unread, Some(key)) => Some(key.fetch(&context.stop).await?),
+                _ => None,
+            };
+            let text = source.text(&source.key_path());
+            if let Some(text) = &text {
+                let key = key.as_deref().unwrap_or_default();
+                let record = format!("{} {}", short_digest(key), short_digest(text));
+                // Damaged files are repaired also while the server is down.
+                if self.verified()?.as_ref() != Some(&record) {
+                    until_stopped(context, dry_run::read_source(source, key)).await?;
+                }
+                dry_run::check_together(source, text, &others.contents).await?;
+                let saved = self.host.saved_state.save(INFO.name, &source.name, record.as_bytes());
+                saved.map_err(|error| Fault::new(format!("cannot save the state: {error}")))?;
+            } else {
+                let removed = self.host.saved_state.remove(INFO.name, &source.name);
+                removed.map_err(|error| Fault::new(format!("cannot remove the saved state: {error}")))?;
             }
-            dry_run::check_together(source, text, &others.contents).await?;
-            let saved = self.host.saved_state.save(INFO.name, &source.name, record.as_bytes());
-            saved.map_err(|error| Fault::new(format!("cannot save the state: {error}")))?;
-        } else {
-            let removed = self.host.saved_state.remove(INFO.name, &source.name);
-            removed.map_err(|error| Fault::new(format!("cannot remove the saved state: {error}")))?;
-        }
+            Ok((others, key, text))
+        };
+        let (others, key, text) = verify.await.map_err(Fault::untouched)?;
         // In this order, the tool never finds a source twice, or without its key or pin.
         let mut parts = vec![("key", source.key_path(), key)];
         parts.extend(source.pin_path().map(|path| ("pin", path, source.pin.clone().map(String::into_bytes))));
         let (written, removed): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(_, _, contents)| contents.is_some());
         let mut done = Vec::new();
         for (part, path, contents) in written {
-            done.extend(self.write(part, &path, contents, context).await?);
+            let result = self.write(part, &path, contents, context).await;
+            done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
         }
         for file in others.duplicates {
             done.push(format!("disabled in {}", file.path.display()));
@@ -357,9 +363,11 @@ impl PkgSource {
             let file = PartlyManagedFile::new(&path, file, &BuildContext::new(&self.host.0, &source.name));
             file.edit_now(context).await?;
         }
-        done.extend(self.write("source", &source.path(), text.map(String::into_bytes), context).await?);
+        let result = self.write("source", &source.path(), text.map(String::into_bytes), context).await;
+        done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
         for (part, path, _) in removed {
-            done.extend(self.write(part, &path, None, context).await?);
+            let result = self.write(part, &path, None, context).await;
+            done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
         }
         Ok(done)
     }

@@ -40,7 +40,10 @@ This resource comes after all `pkg` resources, and never works against them. A p
 gives a version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and
 one that it wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
 
-The plan and the log name the packages. The limit on removals applies, and nothing is purged.",
+The plan and the log name the packages. The limit on removals applies, and nothing is purged.
+
+With apt, the resource is not right while dpkg has a package that is half installed or half configured. An upgrade that
+has failed halfway sends its notifications when that is mended, by mgmt or by hand.",
     watches: "Watches the package lists. A refresh does nothing.",
     undo: "",
     example: "\
@@ -128,6 +131,9 @@ impl Resource for PkgUpgrade {
             }
             parts.push("refreshed lists may have other versions".to_owned());
         }
+        if parts.is_empty() {
+            parts.extend(self.unfinished().await?);
+        }
         if !parts.is_empty() {
             return drifted(UpgradeDrift(parts.join("; ")));
         }
@@ -140,7 +146,7 @@ impl Resource for PkgUpgrade {
     async fn apply(&self, _: UpgradeDrift, context: &ApplyContext) -> Result<Applied, Fault> {
         let tool = self.host.packages.maintenance(self.provider);
         if tool.lacks_lists() {
-            until_stopped(context, tool.refresh_lists()).await?;
+            until_stopped(context, tool.refresh_lists()).await.map_err(Fault::untouched)?;
         }
         let mut parts = Vec::new();
         for step in &self.steps {
@@ -158,11 +164,20 @@ impl Resource for PkgUpgrade {
                 (Err(fault), None, None) => return Err(fault),
             }
         }
+        if let Some(unfinished) = self.unfinished().await? {
+            let fault = Fault::new(format!("{unfinished}, which apt does not mend: see `dpkg --audit`"));
+            return Err(fault.untouched_if(parts.is_empty()));
+        }
         Ok(if parts.is_empty() { Applied::Unchanged } else { Applied::changed(parts.join("; ")) })
     }
 }
 
 impl PkgUpgrade {
+    async fn unfinished(&self) -> Result<Option<String>, Fault> {
+        let names = self.host.packages.maintenance(self.provider).unfinished().await?;
+        Ok((!names.is_empty()).then(|| format!("dpkg has not finished {}", list_packages(&names))))
+    }
+
     fn hold_removal(&self, items: BTreeSet<String>) -> Option<Deferral> {
         let (Some(guard), owner) = (&self.host.safety.removals, &self.removal_owner) else { return None };
         let (limit, accepted) = (guard.limit_for(owner), guard.accepted(&owner.resource));

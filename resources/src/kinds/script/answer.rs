@@ -4,12 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::resource::{Fault, LeftAlone};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{ABSENT, Comparison, ValueType};
 
 /// How much of a value a message shows.
 const SHOWN_CHARS_MAX: usize = 200;
+/// The same for the reason to leave a thing alone, which has paths and a remedy.
+const REASON_CHARS_MAX: usize = 1000;
+
+/// The lines that say "wrong, and left alone". The last one says so only if a value differs.
+const ERROR: &str = "!error";
+const WARNING: &str = "!warning";
+const WARNING_IF_DIFFERS: &str = "!warning_if_differs";
 
 /// A parameter of one resource.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,11 +63,20 @@ pub struct Differences {
     fragments: Vec<String>,
     /// What a `set` has done about each.
     changes: Vec<String>,
+    /// With it, `set` must not be called, and the fragments begin with the reason.
+    pub(super) left_alone: Option<LeftAlone>,
+    /// Whether each value was reported as wanted. The thing may be left alone all the same.
+    pub(super) has_wanted_values: bool,
 }
 
 impl Differences {
     pub(super) fn is_empty(&self) -> bool {
         self.fragments.is_empty()
+    }
+
+    /// For callers that only have to bring the values about: going back, and a test.
+    pub(super) fn require_wanted_values(&self) -> Result<(), Fault> {
+        if self.has_wanted_values { Ok(()) } else { Err(Fault::new(format!("it is left alone: {self}"))) }
     }
 
     pub(super) fn summary(&self) -> String {
@@ -78,10 +95,14 @@ impl fmt::Display for Differences {
 pub struct Answer(BTreeMap<String, BTreeSet<String>>);
 
 fn shown(text: &str) -> String {
+    shortened(text, SHOWN_CHARS_MAX)
+}
+
+fn shortened(text: &str, chars_max: usize) -> String {
     let text = blank_secrets(text);
     let escaped = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    let mut start: String = text.chars().take(SHOWN_CHARS_MAX).map(escaped).collect();
-    start.extend(text.chars().nth(SHOWN_CHARS_MAX).map(|_| '…'));
+    let mut start: String = text.chars().take(chars_max).map(escaped).collect();
+    start.extend(text.chars().nth(chars_max).map(|_| '…'));
     if text.is_empty() || text.trim() != text { format!("'{start}'") } else { start }
 }
 
@@ -97,7 +118,13 @@ impl Answer {
                     shown(line)
                 ));
             };
-            if !arguments.iter().any(|argument| argument.name == name) {
+            if [ERROR, WARNING, WARNING_IF_DIFFERS].contains(&name) {
+                if value.trim().is_empty() {
+                    return Err(format!(
+                        "printed `{name}=` without a reason: say what is wrong, or leave the line out"
+                    ));
+                }
+            } else if !arguments.iter().any(|argument| argument.name == name) {
                 // A secret may contain `=`, and is only recognised in the whole line.
                 let line = shown(line);
                 let name = line.split('=').next().unwrap_or_default();
@@ -119,6 +146,21 @@ impl Answer {
     /// # Errors
     /// The answer does not say whether the host is as wanted. The message follows the name of the call.
     pub fn compare(&self, arguments: &[Argument]) -> Result<Differences, String> {
+        let values = self.compare_values(arguments);
+        let differs = values.as_ref().is_ok_and(|found| !found.is_empty());
+        let names = [ERROR, WARNING].into_iter().chain(differs.then_some(WARNING_IF_DIFFERS));
+        let reasons: Vec<_> = names.filter_map(|name| self.0.get(name)).flatten().map(String::as_str).collect();
+        if reasons.is_empty() {
+            return values;
+        }
+        // Beside a reason, the values are optional.
+        let mut found = values.unwrap_or_default();
+        found.fragments.insert(0, shortened(&reasons.join("; "), REASON_CHARS_MAX));
+        found.left_alone = Some(if self.0.contains_key(ERROR) { LeftAlone::Error } else { LeftAlone::Warning });
+        Ok(found)
+    }
+
+    fn compare_values(&self, arguments: &[Argument]) -> Result<Differences, String> {
         let compared = || arguments.iter().filter(|argument| argument.is_compared());
         if compared().next().is_none() {
             return Err("has nothing to report, because no parameter is given that is compared".to_owned());
@@ -135,6 +177,7 @@ impl Answer {
         if deciding.is_some_and(|argument| !argument.wants_absence()) {
             found.names = compared().map(|argument| argument.name.clone()).collect();
         }
+        found.has_wanted_values = found.is_empty();
         Ok(found)
     }
 
@@ -268,6 +311,24 @@ mod tests {
         ] {
             let result = answer(lines).and_then(|answer| answer.compare(&arguments(state)));
             assert_eq!(result.map_or_else(|why| why, |found| format!("{found} [{}]", found.names.join(" "))), expected);
+        }
+    }
+
+    #[test]
+    fn a_reason_leaves_the_whole_thing_alone() {
+        let (error, warning) = (Some(LeftAlone::Error), Some(LeftAlone::Warning));
+        for (lines, expected) in [
+            ("!error=a=b", (error, "a=b", false)),
+            ("!warning=a|state=absent|!error=b", (error, "b; a", true)),
+            ("state=on|!warning=a", (warning, "a; state is on, wanted absent", false)),
+            ("state=on|!warning_if_differs=a", (warning, "a; state is on, wanted absent", false)),
+            ("state=absent|!warning_if_differs=a", (None, "", true)),
+        ] {
+            let found = answer(lines).unwrap().compare(&arguments("absent")).unwrap();
+            assert_eq!((found.left_alone, &*found.to_string(), found.has_wanted_values), expected);
+        }
+        for lines in ["!error= ", "!warn=a", "!warning_if_differs=a"] {
+            assert!(answer(lines).and_then(|answer| answer.compare(&arguments("on"))).is_err(), "{lines}");
         }
     }
 

@@ -18,15 +18,17 @@ fn script_of(resource: &AnyResource) -> Result<&ScriptResource, Fault> {
 
 async fn expect_right(call: ScriptCall<'_>, advice: &str) -> Result<(), Fault> {
     match call.get_when_ready().await?.1 {
-        differences if differences.is_empty() => Ok(()),
+        differences if differences.has_wanted_values => Ok(()),
         differences => Err(Fault::new(format!("{differences}. {advice}"))),
     }
 }
 
 async fn converge(call: ScriptCall<'_>) -> Result<(), Fault> {
     match call.get_when_ready().await?.1 {
-        differences if differences.is_empty() => Ok(()),
-        differences => call.set(&differences.names, &ApplyContext::for_cause(Cause::First)).await,
+        rest if rest.is_empty() || rest.left_alone.is_some() => rest.require_wanted_values(),
+        differences => {
+            call.set(&differences.names, &ApplyContext::for_cause(Cause::First)).await?.require_wanted_values()
+        }
     }
 }
 
@@ -43,6 +45,9 @@ pub async fn exercise(
     resource.require_needs()?;
     let (call, context) = (resource.call(), ApplyContext::for_cause(Cause::First));
     let (before, differences) = call.get_when_ready().await?;
+    if differences.left_alone.is_some() {
+        return Err(Fault::new(format!("`get` leaves it alone ({differences}): choose a thing that `set` may change")));
+    }
     let is_removable = call.arguments.iter().any(Argument::tells_absence);
     let (earlier, unknown) = before.as_wanted(call.arguments);
     let mut others = Vec::new();
@@ -68,8 +73,11 @@ pub async fn exercise(
         report(name, &result);
         result.is_ok()
     };
-    if step("set, and get", call.set(&differences.names, &context).await) {
-        step("set again, and get", call.set(&differences.names, &context).await);
+    let set = async || call.set(&differences.names, &context).await;
+    let first = set().await;
+    let may_repeat = first.as_ref().is_ok_and(|rest| rest.left_alone.is_none());
+    if step("set, and get", first.and_then(|rest| rest.require_wanted_values())) && may_repeat {
+        step("set again, and get", set().await.and_then(|rest| rest.require_wanted_values()));
         for (words, other) in others {
             let advice = "The script has to bring its keys into the form that the host uses";
             if step(&format!("get with {words}"), expect_right(other, advice).await) && is_removable {

@@ -14,6 +14,7 @@ use mgmt_engine::resource::{ApplyContext, Fault, Signal};
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
 use mgmt_host::system::files::create_private_directories;
+use mgmt_host::system::process::RunError;
 use rustix::fs::{MemfdFlags, StatVfsMountFlags, memfd_create, statvfs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -179,8 +180,8 @@ impl ScriptCall<'_> {
     }
 
     async fn run(&self, verb: &str, differs: &[String], mode: RunMode<'_>) -> Result<CapturedOutput, Fault> {
-        let mut words = self.folder.interpreter().map_err(Fault::new)?;
-        let (files, mut env) = self.prepare()?;
+        let mut words = self.folder.interpreter().map_err(|why| Fault::new(why).untouched())?;
+        let (files, mut env) = self.prepare().map_err(Fault::untouched)?;
         let copy = files.directory.path().display().to_string();
         words.extend([format!("{copy}/{RUN_FILE}"), verb.to_owned()]);
         env.insert("MGMT_DIFFERS".to_owned(), differs.join(" "));
@@ -199,7 +200,8 @@ impl ScriptCall<'_> {
                 ))
             }
             Ok(output) => Fault::new(output.ending + &output.last_lines),
-            Err(error) => error.into(),
+            Err(RunError::NotStarted(fault)) => fault.untouched(),
+            Err(RunError::Failed(fault)) => fault,
         };
         let message = self.message(verb, &fault).replace(&copy, &self.folder.shown());
         Err(fault.with_message(message))
@@ -248,18 +250,18 @@ impl ScriptCall<'_> {
         answer.map(|answer| self.compare("predict", answer)).transpose()
     }
 
-    /// Calls `set`, and fails unless `get` confirms it.
-    pub(super) async fn set(&self, differs: &[String], context: &ApplyContext) -> Result<(), Fault> {
+    /// Calls `set`, and fails unless `get` confirms it or leaves the rest alone. Returns that rest.
+    pub(super) async fn set(&self, differs: &[String], context: &ApplyContext) -> Result<Differences, Fault> {
         let output = self.run("set", differs, RunMode::Change(context)).await?;
         let (answer, remaining) = tokio::select! {
             biased;
             () = context.stop.wait_for(mgmt_engine::resource::Urgency::Cancel) => {
                 return Err(Fault::new(self.message("set", "was cancelled before its result was checked")));
             }
-            state = self.get_when_ready() => state?,
+            state = self.get_when_ready() => state.map_err(|fault| fault.after_change(true))?,
         };
-        if remaining.is_empty() {
-            return Ok(());
+        if remaining.is_empty() || remaining.left_alone.is_some() {
+            return Ok(remaining);
         }
         let remark = answer.type_remark(self.arguments).unwrap_or_default();
         let said = if output.last_lines.is_empty() { "" } else { ". It printed" };

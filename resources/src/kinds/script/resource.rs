@@ -150,6 +150,8 @@ impl ScriptResource {
     fn result(&self, answer: Answer, differences: Differences) -> CheckResult<ScriptDrift> {
         if differences.is_empty() {
             return CheckResult::Converged;
+        } else if let Some(severity) = differences.left_alone {
+            return CheckResult::left_alone(severity, differences.to_string());
         }
         let paths = if self.kind.manifest.writes.is_some() { self.changed_paths() } else { vec!["/".into()] };
         let overlap =
@@ -342,18 +344,23 @@ impl Resource for ScriptResource {
         };
         let (_turn, (answer, differences)) = tokio::select! {
             biased;
-            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started")),
-            state = present_state => state?,
+            () = context.stop.wait_for(Urgency::Cancel) => return Err(Fault::new("cancelled before it started").untouched()),
+            state = present_state => state.map_err(Fault::untouched)?,
         };
         if differences.is_empty() {
             return Ok(Applied::Unchanged);
+        } else if let Some(severity) = differences.left_alone {
+            return Ok(Applied::left_alone(severity, differences.to_string(), None));
         }
         if self.kind.manifest.undo {
-            undo::record(call, &answer, self.changed_paths())?;
+            undo::record(call, &answer, self.changed_paths()).map_err(Fault::untouched)?;
         }
         let owned = self.paths(&self.kind.manifest.owns);
         let set = Box::pin(call.set(&differences.names, context));
-        undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await?;
-        Ok(Applied::changed(differences.summary()))
+        let rest = undo::recording(call, owned, context.cause, self.kind.manifest.undo, set).await?;
+        Ok(match rest.left_alone {
+            Some(severity) => Applied::left_alone(severity, rest.to_string(), Some(differences.summary())),
+            None => Applied::changed(differences.summary()),
+        })
     }
 }

@@ -20,7 +20,7 @@ use mgmt_host::{HostRef, HostServices};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::answer::{Answer, Argument};
+use super::answer::{Answer, Argument, Differences};
 use super::manifest::{CallRules, Comparison, ValueType};
 use super::program::{ScriptCall, ScriptFolder};
 
@@ -79,15 +79,16 @@ pub(super) async fn recording(
     mut paths: Vec<PathBuf>,
     cause: Cause,
     for_deploy: bool,
-    set: impl Future<Output = Result<(), Fault>>,
-) -> Result<(), Fault> {
+    set: impl Future<Output = Result<Differences, Fault>>,
+) -> Result<Differences, Fault> {
     paths.retain(|path| path.is_symlink() || !path.is_dir());
     // A script may make secrets of its own, such as a password or a key.
     let has_secret = call.is_sensitive
         || call.arguments.iter().any(|argument| argument.value_type == ValueType::Secret)
         || paths.iter().any(|path| path.symlink_metadata().is_ok_and(|file| file.mode() & 0o004 == 0));
     let paths: Vec<_> = paths.into_iter().map(|path| (path, PathChange::ByProgram)).collect();
-    let mut change = call.host.safety.change(&paths, cause, Keep { for_undo: !has_secret, for_deploy })?;
+    let keep = Keep { for_undo: !has_secret, for_deploy };
+    let mut change = call.host.safety.change(&paths, cause, keep).map_err(Fault::untouched)?;
     change.sync(&call.host.fsync).await;
     let result = set.await;
     change.done(None);
@@ -105,7 +106,7 @@ impl EarlierAnswer {
         let folder: ScriptFolder = read(&directory.join(&self.folder))?;
         let call = ScriptCall { folder: &folder, rules: *rules, arguments, id, is_sensitive: *is_sensitive, host };
         let result = match call.get_when_ready().await {
-            Ok((_, differences)) if differences.is_empty() => Ok(()),
+            Ok((_, differences)) if differences.is_empty() || differences.left_alone.is_some() => Ok(differences),
             Ok((_, differences)) => {
                 // Otherwise, what the script writes now would be kept as the work of another program.
                 let recorded =
@@ -115,6 +116,7 @@ impl EarlierAnswer {
             }
             Err(fault) => Err(fault),
         };
+        let result = result.and_then(|rest| rest.require_wanted_values());
         result.map_err(|fault| Fault::new(if *is_sensitive { id.clone() } else { format!("{id}: {fault}") }))
     }
 }

@@ -55,7 +55,7 @@ impl Svc {
             }
             drift = match self.decide(&unit) {
                 Ok(UnitDecision::Drifted(drift)) => drift,
-                Err(fault) if drift.is_missing => return Err(fault),
+                Err(fault) if drift.is_missing => return Err(fault.untouched()),
                 // An impossible state is reported by the next check.
                 Ok(UnitDecision::Converged | UnitDecision::Wait(_)) | Err(_) => UnitDrift::default(),
             };
@@ -73,7 +73,9 @@ impl Svc {
         }
         summaries.extend(self.set_startup(&drift).await?.map(str::to_owned));
         let mut refreshed = false;
-        if drift.start && self.start(&drift, context).await? {
+        if drift.start
+            && self.start(&drift, context).await.map_err(|fault| fault.after_change(!summaries.is_empty()))?
+        {
             summaries.push("started".to_owned());
             refreshed = true;
         }
@@ -333,7 +335,7 @@ impl Svc {
         match self.on_refresh {
             Some(RefreshAction::Restart) => Ok(false),
             Some(RefreshAction::Reload) if !unit.can_reload => {
-                Err(Fault::new(format!("{} does not support a reload; use `refresh: restart`", self.unit)))
+                Err(Fault::new(format!("{} does not support a reload; use `refresh: restart`", self.unit)).untouched())
             }
             Some(RefreshAction::Reload) => Ok(true),
             None => Ok(unit.can_reload && !self.history.is_outdated(unit)),

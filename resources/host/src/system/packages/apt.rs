@@ -61,7 +61,7 @@ const SOURCES: [&str; 6] = [
 /// The tools, and cached results.
 #[derive(Debug)]
 pub(super) struct AptBackend {
-    dpkg: Dpkg,
+    pub(super) dpkg: Dpkg,
     units: PackageUnits,
     version_cache: VersionCache,
     pub(super) refresh_limit: ListRefreshLimit,

@@ -32,6 +32,13 @@ pub(super) enum PackageBackend {
 }
 
 impl PackageBackend {
+    /// Awaits a run of the tool. Also returns whether it is known to have reached no package, as after a failed download.
+    pub(super) async fn observe<T>(&self, run: impl Future<Output = T>) -> (T, bool) {
+        let version = || if let Self::Apt(apt) = self { Some(apt.dpkg.version()) } else { None };
+        let before = version();
+        (run.await, before.is_some() && before == version())
+    }
+
     pub(super) fn of(
         provider: Provider,
         machine: &Machine,

@@ -306,7 +306,7 @@ impl DnfBackend {
                 continue;
             }
             let status = format_status(output.status);
-            if status.starts_with("signal") && std::mem::take(&mut may_retry) {
+            if output.status.code().is_none() && std::mem::take(&mut may_retry) {
                 tracing::warn!("dnf was killed ({status}); trying once more");
                 continue;
             }
@@ -478,7 +478,7 @@ fn explain_failure(output: &ToolOutput, status: &str, specs: &BTreeMap<String, &
         None if messages.is_empty() => format!("dnf ended with {status}"),
         None => messages,
     };
-    TransactionError { general: hint.is_some() || status.starts_with("signal"), message, by_package }
+    TransactionError { general: hint.is_some() || output.status.code().is_none(), is_lost: false, message, by_package }
 }
 
 /// The names of installed packages that need one that is to be removed, from the messages of rpm.

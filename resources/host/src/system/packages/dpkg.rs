@@ -16,7 +16,7 @@ use crate::machine::Machine;
 use crate::system::files::writers::OtherProcess;
 use crate::system::files::writers::lock_holder;
 use crate::system::packages::command;
-use crate::system::packages::file_cache::FileCache;
+use crate::system::packages::file_cache::{FileCache, FileSetVersion};
 use crate::system::packages::model::CurrentPackageState;
 use crate::system::tools::{Tool, format_status};
 
@@ -90,6 +90,11 @@ impl Dpkg {
     /// The file that changes with every package.
     pub(super) fn status_file(&self) -> PathBuf {
         self.directory.join("status")
+    }
+
+    /// Differs after dpkg has begun to work on any package.
+    pub(super) fn version(&self) -> FileSetVersion {
+        FileSetVersion::of(&[self.status_file(), self.directory.join("updates")])
     }
 
     /// The current contents. Cancel safe.

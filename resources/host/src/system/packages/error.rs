@@ -13,6 +13,8 @@ const CHARS_MAX: usize = 300;
 pub(super) struct TransactionError {
     /// The error concerns no single package, so trying again with fewer packages does not help.
     pub(super) general: bool,
+    /// Its end was not reported, so its result is unknown.
+    pub(super) is_lost: bool,
     /// The error message, in one line.
     pub(super) message: String,
     /// Messages about single packages, by name.
@@ -22,12 +24,13 @@ pub(super) struct TransactionError {
 impl TransactionError {
     /// An error that concerns all packages.
     pub(super) fn general(message: impl Into<String>) -> Self {
-        Self { general: true, message: message.into(), by_package: BTreeMap::new() }
+        Self { general: true, message: message.into(), ..Self::default() }
     }
 
     /// Adds the errors of another part of the transaction.
     pub(super) fn add(&mut self, other: Self) {
         self.general |= other.general;
+        self.is_lost |= other.is_lost;
         self.message = join_lines([self.message.as_str(), other.message.as_str()]);
         self.by_package.extend(other.by_package);
     }

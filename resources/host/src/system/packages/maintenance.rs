@@ -87,6 +87,12 @@ impl<'a> PackageMaintenance<'a> {
         debconf::reconfigure(&package.name).await
     }
 
+    /// The packages that dpkg has left half done. apt passes over some of them.
+    pub async fn unfinished(&self) -> Result<Vec<String>, Fault> {
+        let PackageBackend::Apt(apt) = &*self.active.backend else { return Ok(Vec::new()) };
+        Ok(apt.dpkg.read().await?.unfinished())
+    }
+
     /// What a step would do, without the changes that other resources would undo. Cancel safe.
     pub async fn preview(&self, step: UpgradeStep) -> Result<UpgradePreview, Fault> {
         let mut kept = StatesByPackage::new();
@@ -138,20 +144,21 @@ impl<'a> PackageMaintenance<'a> {
         allow: impl FnOnce(BTreeSet<String>) -> Result<(), Fault>,
     ) -> Result<UpgradePreview, Fault> {
         let _tool = self.tool.lock().await;
-        let preview = self.preview(step).await?;
+        let preview = self.preview(step).await.map_err(Fault::untouched)?;
         if preview.is_empty() {
             return Ok(preview);
         }
         allow(preview.removed.iter().filter(|name| !self.active.wanted.is_named(name)).cloned().collect())?;
-        let result = match &*self.active.backend {
-            PackageBackend::Apt(apt) => apt.run_upgrade(&preview).await,
-            _ => DnfBackend::run_upgrade(&preview).await,
+        let run = async {
+            match &*self.active.backend {
+                PackageBackend::Apt(apt) => apt.run_upgrade(&preview).await,
+                _ => DnfBackend::run_upgrade(&preview).await,
+            }
         };
-        result.map_err(|error| match error.by_package.first_key_value() {
-            Some((name, why)) => Fault::new(format!("{name}: {why}")),
-            None => Fault::new(error.message),
-        })?;
-        Ok(preview)
+        let (result, is_untouched) = self.active.backend.observe(Box::pin(run)).await;
+        let Err(error) = result else { return Ok(preview) };
+        let about_package = error.by_package.first_key_value().map(|(name, why)| format!("{name}: {why}"));
+        Err(Fault::new(about_package.unwrap_or(error.message)).untouched_if(is_untouched))
     }
 }
 

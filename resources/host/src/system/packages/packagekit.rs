@@ -23,7 +23,6 @@ use crate::system::packages::model::{
     AvailableVersions, CurrentPackageState, DesiredPackageState, VersionsByPackage, WatchedPath, same_version,
 };
 use crate::system::packages::notifier::PackageChangeNotifier;
-use crate::system::packages::packagekit::daemon::LOST_TRANSACTION;
 use crate::system::packages::refresh_limit::ListRefreshLimit;
 use crate::system::tools;
 
@@ -249,7 +248,7 @@ impl PackageKitBackend {
             let result = self.run_transaction_once(action, members).await;
             self.notifier.notify();
             match result {
-                Err(error) if error.message.starts_with(LOST_TRANSACTION) && std::mem::take(&mut may_retry) => {
+                Err(error) if error.is_lost && std::mem::take(&mut may_retry) => {
                     tracing::warn!("{}; trying once more", error.message);
                 }
                 result => return result,

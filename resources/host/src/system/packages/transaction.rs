@@ -8,7 +8,7 @@
 //! Before each run the tool is asked what it would do. A transaction that would remove a package that the graph wants
 //! installed is refused: the two would replace each other forever. Other removed packages are reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_engine::resource::Fault;
 
@@ -51,6 +51,8 @@ struct PackageTransaction<'t> {
     /// The last known state of each package.
     after: StatesByPackage,
     runs: u32,
+    /// The members of the runs that may have changed something.
+    touched: BTreeSet<String>,
     outcomes: BTreeMap<String, PackageOutcome>,
 }
 
@@ -64,15 +66,18 @@ pub(super) async fn run_transaction(
 ) -> (Vec<PackageOutcome>, Vec<(String, KnownPackageState)>) {
     let begun = PackageTransaction::begin(backend, members, wanted, ListRefresh::Allowed).await;
     let mut transaction = match begun {
-        Err(fault) => return (members.iter().map(|_| Err(fault.clone())).collect(), Vec::new()),
+        Err(fault) => return (members.iter().map(|_| Err(fault.clone().untouched())).collect(), Vec::new()),
         Ok((mut transaction, possible)) => {
             transaction.run(possible, allowances).await;
             transaction
         }
     };
     let no_result = || Err(Fault::new("the transaction ended without a result for this package"));
-    let outcomes =
-        members.iter().map(|member| transaction.outcomes.remove(&member.name).unwrap_or_else(no_result)).collect();
+    let outcome = |PackageChange { name, .. }: &PackageChange| {
+        let outcome = transaction.outcomes.remove(name).unwrap_or_else(no_result);
+        outcome.map_err(|fault| fault.untouched_if(!transaction.touched.contains(name)))
+    };
+    let outcomes = members.iter().map(outcome).collect();
     let available = transaction.available;
     let states = transaction.after.into_iter().map(|(name, state)| {
         let newest = available.get(&name).and_then(|offer| offer.newest.clone());
@@ -102,6 +107,7 @@ impl<'t> PackageTransaction<'t> {
             providers: BTreeMap::new(),
             wanted,
             runs: 0,
+            touched: BTreeSet::new(),
             outcomes: BTreeMap::new(),
         };
         let mut refresh_error = None;
@@ -264,7 +270,12 @@ impl<'t> PackageTransaction<'t> {
                 }
             };
             let error = match self.backend.store_answers(self.action, &group, self.wanted).await {
-                Ok(()) => self.backend.run_transaction(self.action, &group).await.err(),
+                Ok(()) => {
+                    let run = Box::pin(self.backend.run_transaction(self.action, &group));
+                    let (result, is_untouched) = self.backend.observe(run).await;
+                    self.touched.extend(group.iter().filter(|_| !is_untouched).map(|member| member.name.clone()));
+                    result.err()
+                }
                 Err(fault) => Some(TransactionError { message: fault.to_string(), ..TransactionError::default() }),
             };
             let names: Vec<&str> = group.iter().map(|member| member.name.as_str()).collect();

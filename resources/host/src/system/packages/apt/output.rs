@@ -118,7 +118,7 @@ pub(super) fn explain_failure(output: &ToolOutput, status: &str) -> (Option<Repa
     }
     let hint =
         GENERAL_ERRORS.iter().find(|(part, _)| lines().any(|line| !line.starts_with("N: ") && line.contains(part)));
-    let killed = status.starts_with("signal");
+    let killed = output.status.code().is_none();
     let error_lines = lines().filter(|line| {
         line.starts_with("E: ") || line.contains("dpkg: error") || line.starts_with("dpkg: unrecoverable")
     });
@@ -144,7 +144,7 @@ pub(super) fn explain_failure(output: &ToolOutput, status: &str) -> (Option<Repa
             .any(|line| line.starts_with("E: Failed to fetch") && is_missing(line))
             .then_some(RepairableProblem::StaleLists)
     };
-    (problem, TransactionError { general: killed || hint.is_some(), message, by_package })
+    (problem, TransactionError { general: killed || hint.is_some(), is_lost: false, message, by_package })
 }
 
 /// What a failing script of a package printed: the last lines before the error of dpkg, or else those that follow the
@@ -312,7 +312,8 @@ E: Sub-process /usr/bin/dpkg returned an error code (1)
         assert_eq!((problem, error.general), (None, true));
         assert_eq!(error.message, "the disk is full: You don't have enough free space in /var/cache/apt/archives/.");
 
-        let (problem, error) = explain_failure(&output(0, ""), "signal 9");
+        let killed = ToolOutput { status: std::os::unix::process::ExitStatusExt::from_raw(9), ..output(0, "") };
+        let (problem, error) = explain_failure(&killed, "signal 9");
         assert_eq!(
             (problem, error.message.as_str()),
             (Some(RepairableProblem::Killed), "apt-get was killed (signal 9)")

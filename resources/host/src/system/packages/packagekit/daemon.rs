@@ -20,9 +20,6 @@ use crate::system::bus::{self, Bus};
 use crate::system::packages::error::{TransactionError, join_lines};
 use crate::system::packages::notifier::PackageChangeNotifier;
 
-/// The error of a transaction whose end was not reported.
-pub(crate) const LOST_TRANSACTION: &str = "PackageKit stopped during the transaction";
-
 /// Describes an error code of PackageKit, with the daemon's own message.
 pub(crate) fn describe_error(code: u32, details: &str) -> TransactionError {
     let (general, hint) = match code {
@@ -46,7 +43,7 @@ pub(crate) fn describe_error(code: u32, details: &str) -> TransactionError {
         (hint, true) => format!("{hint} (PackageKit error {code})"),
         (hint, false) => format!("{hint}: {details}"),
     };
-    TransactionError { general: general || disk_full, message, by_package: BTreeMap::new() }
+    TransactionError { general: general || disk_full, is_lost: false, message, by_package: BTreeMap::new() }
 }
 
 const NAME: &str = "org.freedesktop.PackageKit";
@@ -324,7 +321,8 @@ impl TransactionReport {
 
 /// The error of a transaction whose result is unknown.
 fn lost_transaction(why: &str) -> TransactionError {
-    TransactionError::general(format!("{}: {why}", LOST_TRANSACTION))
+    let message = format!("PackageKit stopped during the transaction: {why}");
+    TransactionError { is_lost: true, ..TransactionError::general(message) }
 }
 
 /// The error of a call that did not reach the daemon.

@@ -101,7 +101,7 @@ impl Scripted {
         if by_package.is_empty() {
             Ok(())
         } else {
-            Err(TransactionError { by_package, message: "failed".to_owned(), general: false })
+            Err(TransactionError { by_package, message: "failed".to_owned(), ..TransactionError::default() })
         }
     }
 }

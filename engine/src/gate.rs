@@ -79,7 +79,7 @@ impl FromIterator<Arc<dyn Gate>> for Gates {
 }
 
 impl Gates {
-    pub(crate) fn declared(&self) -> impl Iterator<Item = &str> {
+    pub fn declared(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|gate| gate.declared())
     }
 }

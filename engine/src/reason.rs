@@ -3,6 +3,7 @@
 //! What a reason means for the health of a host is decided outside of the engine.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,11 +142,13 @@ pub struct Deferral {
     pub text: Arc<str>,
     /// The time until the next check. `None`: a watch or a gate ends the wait.
     pub ask_again: Option<Duration>,
+    /// The file of [`Reason::HostFile`].
+    pub missing_file: Option<Arc<Path>>,
 }
 
 impl Deferral {
     pub fn new(reason: Reason, text: impl Into<Arc<str>>) -> Self {
-        Self { reason, text: text.into(), ask_again: None }
+        Self { reason, text: text.into(), ask_again: None, missing_file: None }
     }
 
     /// Without secrets. See [`Meta::hides_faults`](crate::Meta::hides_faults).

@@ -139,6 +139,11 @@ impl Params {
 
     /// 32 hexadecimal digits. They are stored: with other ones, an upgrade would run commands again.
     pub fn digest(&self) -> String {
+        self.digest_after_move(None)
+    }
+
+    /// The digest that they have when the paths below the first directory lie below the second.
+    pub fn digest_after_move(&self, directories: Option<&[String; 2]>) -> String {
         let to_json = |(name, value): (&str, &ParamValue)| match value {
             ParamValue::Text(text) => serde_json::json!([name, text]),
             ParamValue::Bytes(bytes) => serde_json::json!([name, bytes]),
@@ -148,7 +153,8 @@ impl Params {
             ParamValue::Texts(texts) => serde_json::json!([name, texts]),
             ParamValue::Map(map) => serde_json::json!([name, map]),
         };
-        short_digest(self.iter().map(to_json).collect::<serde_json::Value>().to_string())
+        let text = self.iter().map(to_json).collect::<serde_json::Value>().to_string();
+        short_digest(directories.map(|[from, to]| text.replace(from, to)).unwrap_or(text))
     }
 
     /// Whether the parameter is given.

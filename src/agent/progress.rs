@@ -129,6 +129,8 @@ mod tests {
             state,
             running_since: since.map(Moment::from_millis),
             waits_for: waits.iter().map(|w| Id::new("exec", w)).collect(),
+            reason: None,
+            is_tried: false,
             waiting_for: None,
             fault: None,
             deferred_drift: None,

@@ -37,6 +37,7 @@ use tokio::time::Instant;
 use mgmt_base::control::ControlSocket;
 use mgmt_base::failure::Failure;
 use mgmt_base::plural::counted;
+use mgmt_base::verdict::{Consumer, HealthFacts, Verdict, verdict};
 use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::runner::core::EngineState;
@@ -93,25 +94,25 @@ pub struct RunOutcome {
     pub outdated: bool,
     /// Why the exchange with other hosts was not complete at the end, as a sentence.
     pub exchange_problem: Option<String>,
-    /// Whether the graph had converged when the run ended.
+    /// Whether the engine had nothing left to do when the run ended.
     pub converged: bool,
     /// Duration of the run.
     pub duration: Duration,
-    /// Whether the pauses could not be read, so that nothing was changed.
-    pub checked_only: bool,
+    /// What the verdict on the run is made from.
+    pub health: HealthFacts,
     /// Whether the service has to start again in this process, and if so, whether the installed program is usable.
     pub restart: Option<bool>,
 }
 
 impl RunOutcome {
-    /// Whether a resource has failed or is blocked by a failure.
-    pub fn failed(&self) -> bool {
-        self.checked_only || self.snapshot.vertices.iter().any(|vertex| has_failed(vertex.state))
+    pub fn verdict(&self) -> Verdict<'_> {
+        verdict(&self.health, Consumer::Run)
     }
-}
 
-const fn has_failed(state: VertexState) -> bool {
-    matches!(state, VertexState::Failed | VertexState::Blocked | VertexState::Held)
+    /// Whether the run came to its end, and nothing stays wrong.
+    pub fn is_success(&self) -> bool {
+        self.converged && !self.verdict().is_stuck()
+    }
 }
 
 /// Creates the runtime for everything that waits: child processes, timers and sockets.
@@ -167,6 +168,7 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
                 agent.exchange.collection = graph.collection.take();
                 agent.start_mesh_if_needed(graph.needs_mesh)?;
                 agent.site_watch.edits.accept(&agent.site.paths());
+                agent.yield_like_the_service();
                 agent.warn_of_upgrade(&graph);
                 agent.apply_graph(graph);
                 agent.follow_site(true);
@@ -484,16 +486,20 @@ impl Agent {
 
     fn log_converged(&mut self) {
         self.engine.flush();
-        let has_failed = self.has_vertex(has_failed) || !self.exchange.report.graph_exchange().waiting.is_empty();
+        let health = self.control.health();
         self.graph_start.is_reported = true;
         self.notify_status();
         let GraphStart { changes, failures, started_at, .. } = self.graph_start;
         let mut took = started_at.elapsed();
         let mut remarks = String::new();
-        let counts = self.engine.counts();
-        let pending: u64 = counts.values().filter_map(|counts| counts.states.get(&VertexState::WouldChange)).sum();
-        if pending > 0 {
-            remarks += &format!("; {pending} would change without noop");
+        for (reason, words) in [
+            (Reason::Noop, "would change without noop"),
+            (Reason::LeftAloneWarning, "left alone"),
+            (Reason::Window, "waiting for a window"),
+        ] {
+            if let count @ 1.. = health.resources.iter().filter(|resource| resource.reason == Some(reason)).count() {
+                remarks += &format!("; {count} {words}");
+            }
         }
         // The graph was right when the work ended. The wait of `--converged-timeout` has only confirmed it.
         if !self.settings.idle_time.is_zero() {
@@ -503,7 +509,7 @@ impl Agent {
         let millis = took.as_secs_f64() * 1e3;
         tracing::info!(
             "{}converged after {millis:.1} ms: {}, {}, {}{remarks}",
-            if has_failed { "not " } else { "" },
+            if verdict(&health, Consumer::Run).is_stuck() { "not " } else { "" },
             counted(self.engine.graph_size().1 as u64, "resource"),
             counted(self.control.counters.changes() - changes, "change"),
             counted(self.control.counters.failures() - failures, "failure")

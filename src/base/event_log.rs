@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 
 use mgmt_engine::report::{Report, ReportKind};
+use mgmt_engine::resource::Cause;
 
 use crate::time::{as_millis_f64, rfc3339};
-use crate::wording::{cause_label, describe_drift, describe_fault, describe_planned, describe_repair};
+use crate::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
 
 /// Number of events in the history.
 const STORED_EVENTS_MAX: usize = 4096;
@@ -34,12 +35,10 @@ pub struct EventRecord {
     pub time: String,
     /// The resource, as `kind[name]`; for an event of the mesh, `host[name]`.
     pub resource: String,
-    /// The type: `changed`, `refreshed`, `would-change`, `failed`, `retrying`, `recovered`, `contested`, `settled`,
-    /// `deferred`, `held`. Of the mesh: `down`, `up`, `joined`, `removed`, `leader`, `clock`.
-    pub event: String,
+    pub event: EventKind,
     /// Why the resource was checked.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub cause: Option<String>,
+    pub cause: Option<EventCause>,
     /// The difference to the desired state.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub drift: Option<String>,
@@ -56,12 +55,12 @@ pub struct EventRecord {
 
 impl EventRecord {
     /// Creates an event without details.
-    pub fn new(resource: String, event: &str, time: SystemTime) -> Self {
+    pub fn new(resource: String, event: EventKind, time: SystemTime) -> Self {
         Self {
             host: None,
             time: rfc3339(time),
             resource,
-            event: event.to_owned(),
+            event,
             cause: None,
             drift: None,
             text: None,
@@ -72,43 +71,42 @@ impl EventRecord {
 
     /// Creates an event from a report of the engine.
     pub fn from_report(report: &Report, time: SystemTime) -> Self {
-        let mut event = Self::new(report.id.to_string(), "", time);
-        let name = match &report.kind {
+        let mut event = Self::new(report.id.to_string(), EventKind::default(), time);
+        event.event = match &report.kind {
             ReportKind::Changed { cause, drift, summary, since_event, took } => {
-                event.cause = Some(cause.to_string());
+                event.cause = Some(EventCause::Local(*cause));
                 event.drift = Some(drift.clone());
                 event.text = Some(summary.clone());
                 event.since_event_ms = since_event.map(as_millis_f64);
                 event.took_ms = Some(as_millis_f64(*took));
-                "changed"
+                EventKind::Changed
             }
             ReportKind::Refreshed { summary } => {
                 event.text = Some(summary.clone());
-                "refreshed"
+                EventKind::Refreshed
             }
             ReportKind::WouldChange { cause, drift } => {
-                event.cause = Some(cause.to_string());
+                event.cause = Some(EventCause::Local(*cause));
                 event.drift = Some(drift.clone());
-                "would-change"
+                EventKind::WouldChange
             }
             ReportKind::Failed { fault, again } => {
                 event.text = Some(fault.clone());
                 event.took_ms = again.map(as_millis_f64);
-                if again.is_some() { "retrying" } else { "failed" }
+                if again.is_some() { EventKind::Retrying } else { EventKind::Failed }
             }
             ReportKind::Deferred { cause, drift } => {
-                (event.cause, event.drift) = (Some(cause.to_string()), Some(drift.clone()));
-                "deferred"
+                (event.cause, event.drift) = (Some(EventCause::Local(*cause)), Some(drift.clone()));
+                EventKind::Deferred
             }
             ReportKind::Held { reason } => {
                 event.text = Some(reason.clone());
-                "held"
+                EventKind::Held
             }
-            ReportKind::Recovered => "recovered",
-            ReportKind::Contested => "contested",
-            ReportKind::Settled => "settled",
+            ReportKind::Recovered => EventKind::Recovered,
+            ReportKind::Contested => EventKind::Contested,
+            ReportKind::Settled => EventKind::Settled,
         };
-        name.clone_into(&mut event.event);
         event
     }
 }
@@ -117,29 +115,29 @@ impl fmt::Display for EventRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.text.as_deref().unwrap_or_default();
         let drift = self.drift.as_deref().unwrap_or(text);
-        let cause = self.cause.as_deref().unwrap_or_default();
+        let cause = self.cause.as_ref().unwrap_or(const { &EventCause::Other(String::new()) });
         write!(f, "{}: ", self.resource)?;
-        match self.event.as_str() {
-            "changed" => {
-                let time = match self.since_event_ms.filter(|_| cause == "drift") {
+        match &self.event {
+            EventKind::Changed => {
+                let time = match self.since_event_ms.filter(|_| *cause == EventCause::Local(Cause::Drift)) {
                     Some(since) => Some(format!("{since:.1} ms after the event")),
                     None => self.took_ms.map(|took| format!("took {took:.1} ms")),
                 };
                 f.write_str(&describe_repair(drift, text, cause, time))
             }
-            "refreshed" => write!(f, "refreshed: {text}"),
-            "would-change" => write!(f, "{} ({})", describe_planned(drift), cause_label(cause)),
-            "deferred" => write!(f, "left alone while it is paused: {}", describe_drift(drift)),
-            "failed" => write!(f, "failed: {}", describe_fault(text)),
-            "retrying" => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
-            "recovered" => f.write_str("recovered"),
-            "contested" if !text.is_empty() => write!(f, "contested: {text}; repairs back off"),
-            "contested" => f.write_str(
+            EventKind::Refreshed => write!(f, "refreshed: {text}"),
+            EventKind::WouldChange => write!(f, "{} ({})", describe_planned(drift), cause.label()),
+            EventKind::Deferred => write!(f, "left alone while it is paused: {}", describe_drift(drift)),
+            EventKind::Failed => write!(f, "failed: {text}"),
+            EventKind::Retrying => write!(f, "failed: {text}; retrying in {:.0} ms", self.took_ms.unwrap_or_default()),
+            EventKind::Recovered => f.write_str("recovered"),
+            EventKind::Contested if !text.is_empty() => write!(f, "contested: {text}; repairs back off"),
+            EventKind::Contested => f.write_str(
                 "contested: repaired more than 20 times within 10 s; something else keeps changing it, so repairs back off",
             ),
-            "settled" => f.write_str("no longer contested: unchanged for a minute"),
-            other if text.is_empty() => f.write_str(other),
-            other => write!(f, "{other}: {text}"),
+            EventKind::Settled => f.write_str("no longer contested: unchanged for a minute"),
+            other if text.is_empty() => f.write_str(other.word()),
+            other => write!(f, "{}: {text}", other.word()),
         }
     }
 }
@@ -279,6 +277,7 @@ impl Default for EventHistory {
 impl EventRecord {
     fn bytes(&self) -> usize {
         let Self { resource, cause, drift, text, .. } = self;
+        let cause = cause.as_ref().map(ToString::to_string);
         let texts = [Some(resource), cause.as_ref(), drift.as_ref(), text.as_ref()];
         EVENT_BYTES + texts.into_iter().flatten().map(String::len).sum::<usize>()
     }
@@ -288,7 +287,10 @@ impl EventRecord {
     pub fn shortened(&self) -> Self {
         let mut event = self.clone();
         let Self { host: _, time, resource, event: name, cause, drift, text, .. } = &mut event;
-        let texts = [Some(time), Some(resource), Some(name), cause.as_mut(), drift.as_mut(), text.as_mut()];
+        let name = if let EventKind::Other(word) = name { Some(word) } else { None };
+        let cause =
+            if let Some(EventCause::Collected(word) | EventCause::Other(word)) = cause { Some(word) } else { None };
+        let texts = [Some(time), Some(resource), name, cause, drift.as_mut(), text.as_mut()];
         for text in texts.into_iter().flatten() {
             if text.len() > TEXT_BYTES_MAX {
                 text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));

@@ -15,5 +15,6 @@ pub mod plural;
 pub mod time;
 pub mod time_window;
 pub mod timer_divisor;
+pub mod verdict;
 pub mod wait_group;
 pub mod wording;

@@ -1,22 +1,15 @@
 //! Turns the words of events and states into text for people.
 //!
 //! JSON, the metrics and the stored history keep the words as they were recorded, because programs read them. They
-//! also arrive from other hosts and from old files, so everything here starts from text, and passes unknown text on.
+//! also arrive from other hosts and from old files, so a drift is reworded from its text. Nothing is decided by that.
+
+mod events;
+
+pub use events::{EventCause, EventKind};
 
 /// The name of a state for people, from its word in JSON.
 pub fn state_label(word: &str) -> &str {
     if word == "held back" { "blocked" } else { word }
-}
-
-/// Why a resource was checked.
-pub fn cause_label(cause: &str) -> &str {
-    match cause {
-        "first" => "first check",
-        "reload" => "new graph",
-        "refresh" => "notified",
-        "tick" => "timer",
-        other => other,
-    }
 }
 
 /// Describes a difference that is still there.
@@ -33,28 +26,14 @@ pub fn describe_planned(drift: &str) -> String {
     }
 }
 
-/// Describes a failure, with the remedy for two frequent mistakes.
-pub fn describe_fault(fault: &str) -> String {
-    if fault.starts_with("cannot create ") && fault.contains(": its directory ") && fault.contains(" does not exist") {
-        format!(
-            "{fault}. To create that directory, declare a file with `state: exists` and a path that ends in a slash; \
-             a file can also have `parents: true`"
-        )
-    } else if fault.starts_with("schedule: ") {
-        format!("{fault}. Schedules look like `daily`, `Mon *-*-* 02:30` or `30 2 * * 1`")
-    } else {
-        fault.to_owned()
-    }
-}
-
 /// Describes a repair: what was wrong, what was done, and in brackets the cause and `time`.
-pub fn describe_repair(drift: &str, summary: &str, cause: &str, time: Option<String>) -> String {
+pub fn describe_repair(drift: &str, summary: &str, cause: &EventCause, time: Option<String>) -> String {
     let Some(reason) = command_reason(drift, "was") else {
         let time = time.map(|time| format!(", {time}")).unwrap_or_default();
-        return format!("{drift}: {summary} ({}{time})", cause_label(cause));
+        return format!("{drift}: {summary} ({}{time})", cause.label());
     };
     // The sentence has the cause and the time already. It lacks only the host that has exported the command.
-    let origin = if cause.starts_with("collected") { format!(" ({cause})") } else { String::new() };
+    let origin = if matches!(cause, EventCause::Collected(_)) { format!(" ({cause})") } else { String::new() };
     format!("ran{reason}: {}{origin}", summary.replacen(", ", " after ", 1))
 }
 
@@ -93,13 +72,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_faults_get_a_remedy() {
-        assert!(describe_fault("cannot create /a/b: its directory /a does not exist").contains(". To create that"));
-        assert!(describe_fault("schedule: Failed to parse 'every day'").contains(". Schedules look like `daily`"));
-        assert_eq!(describe_fault("user a does not exist"), "user a does not exist");
-    }
-
-    #[test]
     fn commands_and_other_resources_are_described_in_each_tense() {
         let cases = [
             ("missing", "created", "first"),
@@ -113,7 +85,7 @@ mod tests {
             ("runs again: its timer ticked", "exit 2, 1.5 s", "tick"),
         ];
         let lines = cases.map(|(drift, summary, cause)| {
-            let repair = describe_repair(drift, summary, cause, Some("took 3.1 ms".to_owned()));
+            let repair = describe_repair(drift, summary, &cause.to_owned().into(), Some("took 3.1 ms".to_owned()));
             format!("{} | {} | {repair}\n", describe_drift(drift), describe_planned(drift))
         });
         expect_test::expect![[r#"

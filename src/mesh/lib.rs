@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::wording::EventKind;
 use mgmt_consensus::identity;
 use mgmt_engine::Clock;
 use mgmt_store::{StoreHandle, StoreMachine};
@@ -199,7 +200,7 @@ impl Mesh {
         };
         match end {
             NodeEnd::Failed(why) => {
-                let event = EventRecord::new(format!("host[{}]", node.host.name), "reset", Clock::wall());
+                let event = EventRecord::new(format!("host[{}]", node.host.name), EventKind::Reset, Clock::wall());
                 self.0.query_server.record_event(EventRecord { text: Some(why.clone()), ..event });
                 let why = format!("the member has failed: {why}; this host joins again under a new id");
                 self.unsupported_level_attempt().unwrap_or(MembershipAttempt::Retry(why))

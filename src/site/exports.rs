@@ -36,9 +36,12 @@ pub struct GraphExchange {
 }
 
 impl GraphExchange {
-    /// Names a vertex that waits for a secret. Unlike the value of another host, that does not come by itself.
-    pub fn lacking_secret(&self) -> Option<String> {
-        let (id, reason) = self.waiting.iter().find(|(_, it)| it.reason == Reason::Secret)?;
+    /// Names a vertex that waits for a secret, or one of `readers` that waits for a file. Unlike the value of another
+    /// host, these do not come by themselves.
+    pub fn lack(&self, readers: &BTreeSet<String>) -> Option<String> {
+        let (id, reason) = self.waiting.iter().find(|(id, it)| {
+            it.reason == Reason::Secret || (it.reason == Reason::HostFile && readers.contains(&id.to_string()))
+        })?;
         Some(format!("{id} needs {reason}"))
     }
 }

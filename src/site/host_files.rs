@@ -83,7 +83,8 @@ fn exists(path: &Path) -> Result<bool, String> {
 }
 
 fn read(path: &Path, site: &Path) -> HostFileResult {
-    let bytes = document::read(path).map_err(|problem| problem.message.replace(", not a graph file", ""))?;
+    let bytes = document::read(path)
+        .map_err(|problem| if path.is_dir() { "is a directory".to_owned() } else { problem.message })?;
     let text = document::decode(&bytes).map_err(|problem| problem.message)?;
     let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);
     let is_public = |real: PathBuf| {

@@ -15,3 +15,4 @@ mod simulated_host;
 mod simulation;
 mod stories;
 mod strictness;
+mod verdicts;

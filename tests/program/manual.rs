@@ -3,6 +3,7 @@
 //! `UPDATE_EXPECT=1 cargo test --test program manual` writes the generated parts again.
 
 mod kind_pages;
+mod reasons;
 mod yaml_examples;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -148,6 +149,7 @@ fn the_tables_in_other_pages_are_current() {
         ("automatic edges", table(["resource", "waits for"], automatic)),
         ("first format keys", keys(&first_format)),
         ("verbs", verbs()),
+        ("reasons", reasons::table()),
         ("exit codes", exit_codes()),
         ("collect keys", keys(&collect::ITEM_KEY_DOCS)),
         ("kv pipe", pipe_protocol()),

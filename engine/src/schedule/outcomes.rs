@@ -85,7 +85,9 @@ impl Schedule {
 
     /// What keeps the repair of a drift from running, besides the gates.
     fn obstacle_to_repair(&mut self, ticket: VertexTicket, now: Moment) -> Option<FollowUp> {
-        if let Some(next) = self.apply_brake(ticket.slot, now) {
+        if !self.vertices[ticket.slot as usize].asks_change_gates {
+            return Some(self.check_again(ticket.slot, now));
+        } else if let Some(next) = self.apply_brake(ticket.slot, now) {
             return Some(next);
         } else if self.awaits_all_others(ticket) {
             return Some(FollowUp::AwaitWatch);
@@ -154,7 +156,12 @@ impl Schedule {
                 vertex.may_have_changed = true;
                 self.check_again(slot, now)
             }
-            Err(fault) if vertex.blockers > 0 && !vertex.has_lost_semaphores() => {
+            // A command may have woken its predecessor itself, so it runs again only if that one changes something.
+            Err(fault)
+                if vertex.blockers > 0
+                    && !vertex.has_lost_semaphores()
+                    && (vertex.traits.check_is_proof || fault.effect() == FaultEffect::Untouched) =>
+            {
                 // As with a check. The repair may have changed something, so its failure is reported.
                 let report = ReportKind::Failed { fault: fault.to_string(), again: Some(Duration::ZERO) };
                 self.push_reports(slot, vec![report], now);
@@ -251,6 +258,7 @@ impl Schedule {
 
     fn action_failed(&mut self, slot: u32, fault: &Fault, now: Moment) -> FollowUp {
         let mut reports = Vec::new();
+        let remedy = fault.directory().map_or("", |_| crate::resource::DIRECTORY_REMEDY);
         let outcome =
             if fault.is_missing() { self.judge_missing(slot, fault) } else { MissingOutcome::Fail(fault.clone()) };
         let vertex = &mut self.vertices[slot as usize];
@@ -261,6 +269,7 @@ impl Schedule {
                 vertex.check_succeeded(summary, true, now, &mut |report| reports.push(report))
             }
             MissingOutcome::Fail(fault) => {
+                let fault = fault.clone().with_message(format!("{fault}{remedy}"));
                 if !vertex.has_failed() {
                     self.convergence.restart();
                 }

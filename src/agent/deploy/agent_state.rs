@@ -6,6 +6,7 @@ pub(crate) mod graph_choice;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use mgmt_base::control::status::DeployStatus;
 use mgmt_base::failure::{Exit, Failure};
@@ -13,6 +14,7 @@ use mgmt_base::host_dir::HostDir;
 use mgmt_base::json::to_json;
 use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
+use mgmt_base::verdict::HostCondition;
 use mgmt_host::HostServices;
 use mgmt_mesh::control::handle::MeshHandle;
 use mgmt_site::assemble::GraphSite;
@@ -35,6 +37,15 @@ use crate::settings::{GraphSource, RunSettings};
 use command_results::CommandResults;
 use graph_choice::{GraphChoice, SiteSwitch, SiteSwitchRequest};
 
+const RETRY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How far the request of an operator is to try the version that is done again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetryRequest {
+    Made,
+    Begun,
+}
+
 /// The deploys of one host.
 pub(crate) struct HostDeploys {
     pub(crate) directory: DeployDirectory,
@@ -51,6 +62,7 @@ pub(crate) struct HostDeploys {
     pub(crate) switches: mpsc::Sender<SiteSwitchRequest>,
     pub(crate) obedience: Mutex<Option<ObeyedSite>>,
     pub(crate) obedience_changed: Notify,
+    pub(crate) retry: Mutex<Option<RetryRequest>>,
     /// Locked while it is saved.
     pub(crate) state: Mutex<HostDeployState>,
     /// The report on a version that the host has not tried.
@@ -94,6 +106,7 @@ impl HostDeploys {
             switches,
             obedience: Mutex::default(),
             obedience_changed: Notify::new(),
+            retry: Mutex::default(),
             state: Mutex::default(),
             offer: Mutex::default(),
             damage: Mutex::default(),
@@ -204,6 +217,34 @@ impl HostDeploys {
         (remark("going back has not restored", unrestored), remark("going back has kept", kept))
     }
 
+    /// Says so if the host lacks the version that is done.
+    pub(crate) fn condition(&self) -> Option<HostCondition> {
+        let state = locked(&self.state);
+        let done = state.lacks().filter(|_| self.takes_versions)?;
+        Some(HostCondition::lacks_version(done, state.runs.as_ref().map(|runs| runs.number)))
+    }
+
+    /// Has a lacking version tried again, and waits for the end of that trial as long as it can end.
+    pub(crate) async fn retry_failed_version(&self, is_unpaused: impl Fn() -> bool) {
+        if self.condition().is_none() {
+            return;
+        }
+        *locked(&self.retry) = Some(RetryRequest::Made);
+        self.obedience_changed.notify_one();
+        let is_open = || locked(&self.retry).is_some();
+        while is_open() && self.condition().is_some() && self.mesh.node().is_some() && is_unpaused() {
+            tokio::time::sleep(RETRY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The paths in which a version differs from the last good one. Blocks. Unpacking reports a damaged list.
+    pub(crate) fn changed_files(&self, bundle: BundleId) -> Vec<PathBuf> {
+        let entries = |bundle: Option<BundleId>| Some(self.blobs.list(bundle?).ok()?.entries);
+        let [old, new] =
+            [self.state().runs.map(|runs| runs.files), Some(bundle)].map(|it| entries(it).unwrap_or_default());
+        old.keys().chain(new.keys()).filter(|path| old.get(*path) != new.get(*path)).map(PathBuf::from).collect()
+    }
+
     /// The part of `mgmt status`; `None` on a host that obeys no site.
     pub(crate) fn status(&self) -> Option<DeployStatus> {
         let (site, state, offer) = (self.obedience(), self.state(), locked(&self.offer).clone());
@@ -219,6 +260,8 @@ impl HostDeploys {
             site: site.map(String::from),
             takes_versions: self.takes_versions,
             runs: state.runs.as_ref().map(|manifest| manifest.number),
+            done: state.done,
+            lacks: state.lacks().filter(|_| self.takes_versions),
             offer: offer.or(state.tried).map(to_json),
             unread_files: unread.iter().flatten().map(|path| path.to_string_lossy().into_owned()).collect(),
         })

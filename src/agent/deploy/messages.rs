@@ -9,7 +9,7 @@ use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::plural::{counted, some_of};
 
 use super::files::blobs::BlobPart;
-use super::records::{DeployTurn, HostPermit, HostReport};
+use super::records::{DeployTurn, HostPermit, HostReport, Untried};
 use super::signed::command::OperatorCommand;
 use super::signed::keys::KeyList;
 use super::signed::manifest::{BundleId, DeployManifest};
@@ -258,9 +258,12 @@ pub struct HostPlan {
     pub shares: BTreeSet<String>,
     /// The kinds of exports and the keys that it reads from the mesh.
     pub collects: BTreeSet<String>,
-    /// A resource that would wait for a secret which the host cannot open.
+    /// A resource that would wait for a secret which the host cannot open, or for a file that nothing makes.
     #[serde(default)]
     pub lacks_secret: Option<String>,
+    /// What the trial would not try.
+    #[serde(flatten)]
+    pub untried: Untried,
     /// The first resources that would no longer be managed, and stay as they are.
     #[serde(default)]
     pub released: BTreeSet<String>,

@@ -27,6 +27,8 @@ use crate::content_hash::ContentHash;
 
 /// A longer report is ignored.
 const REPORT_BYTES_MAX: usize = 8 << 10;
+/// The names of untried resources in a report end after this many bytes.
+const UNTRIED_BYTES_MAX: usize = 1 << 10;
 
 /// The state of a deploy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +134,36 @@ pub struct OfferReport {
     pub group: String,
     /// Why it waits, or has gone back.
     pub why: String,
+    /// What the host is good without.
+    #[serde(flatten)]
+    pub untried: Untried,
+}
+
+/// The resources of a version that run after its trial, when there is no way back. Older hosts name none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Untried {
+    /// The first ones.
+    #[serde(rename = "untried", skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
+    /// The number of further ones.
+    #[serde(rename = "more_untried", skip_serializing_if = "Option::is_none")]
+    pub more: Option<usize>,
+}
+
+impl<'n> FromIterator<&'n String> for Untried {
+    fn from_iter<I: IntoIterator<Item = &'n String>>(all: I) -> Self {
+        let (mut untried, mut bytes) = (Self::default(), 0);
+        for name in all {
+            if bytes < UNTRIED_BYTES_MAX {
+                untried.names.push(mgmt_mesh::messages::printable(name));
+            } else {
+                *untried.more.get_or_insert(0) += 1;
+            }
+            bytes += name.len();
+        }
+        untried
+    }
 }
 
 impl OfferReport {
@@ -143,6 +175,7 @@ impl OfferReport {
             changes: 0,
             group: String::new(),
             why: mgmt_mesh::messages::printable(why),
+            untried: Untried::default(),
         }
     }
 }

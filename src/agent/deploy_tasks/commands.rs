@@ -80,7 +80,7 @@ impl AgentControlHandler {
             deployed: self.deploys.status().and_then(|deploy| deploy.runs),
             converged: status.converged,
             resources: status.vertices,
-            error: self.refusal().as_deref().map(printable),
+            error: self.conditions().first().map(|condition| printable(&condition.to_string())),
             problems: status.troubles,
             more_problems: status.more_troubles,
             pauses,

@@ -14,14 +14,15 @@ use tokio::time::sleep;
 
 use crate::content_hash::ContentHash;
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::deploy::agent_state::{HostDeploys, locked};
+use crate::deploy::agent_state::{HostDeploys, RetryRequest, locked};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::labels::PinnedLabels;
 use crate::deploy::host::machine::{DeployEvent, WAIT_DELAY};
 use crate::deploy::host::state::{HostDeployState, HostStanding};
 use crate::deploy::peers::{changed_below, fetch_bundle};
 use crate::deploy::records::{
-    HostReport, HostStage, OfferReport, SiteRecords, all_sites, follow_key_lists, put_record, site_key, token_labels,
+    HostReport, HostStage, OfferReport, SiteRecords, Untried, all_sites, follow_key_lists, put_record, site_key,
+    token_labels,
 };
 use crate::deploy::signed::manifest::DeployManifest;
 use crate::deploy::signed::selector::label_list;
@@ -31,7 +32,7 @@ use crate::run::control_handler::AgentControlHandler;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// The delay before the host looks again at a secret that it lacks, and at paths that it could not restore.
+/// The delay before the host looks again at a secret or file that it lacks, and at paths that it could not restore.
 const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The host's side of the store.
@@ -57,6 +58,8 @@ impl HostDeploys {
         let trust = follow_key_lists(state.trust, site.id, lists);
         self.update(|state| {
             state.obey(site.id);
+            // A copy of the store that is still being filled has no deploy.
+            state.done = offer.turn.done.or(state.done.filter(|_| offer.turn.number == 0));
             let version = |trust: &Option<crate::deploy::signed::trust::SiteTrust>| {
                 trust.as_ref().map(|trust| trust.list().version)
             };
@@ -75,6 +78,11 @@ impl SiteFollower {
         Self { control, read_at: None, retry_after: None, pinned }
     }
 
+    /// What keeps the host from being good with the version that it runs.
+    pub(super) fn lack(&self) -> Option<String> {
+        self.control.exchange_report.graph_exchange().lack(&self.control.deploys.state().lacking)
+    }
+
     fn retry_within(&mut self, delay: Option<Duration>) {
         self.retry_after = self.retry_after.into_iter().chain(delay).min();
     }
@@ -86,6 +94,10 @@ impl SiteFollower {
         loop {
             self.retry_within(delay.take());
             self.wait_for_change().await;
+            if let Some(request @ RetryRequest::Made) = &mut *locked(&deploys.retry) {
+                *request = RetryRequest::Begun;
+                return Ok(DeployEvent::Recheck);
+            }
             let site = deploys.obedience().filter(|_| deploys.takes_versions);
             if deploys.takes_versions && site.is_none() && deploys.state() != HostDeployState::default() {
                 *locked(&deploys.offer) = None;
@@ -231,9 +243,9 @@ impl SiteFollower {
             tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
         }
         let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
-        let lacks_secret = self.control.exchange_report.graph_exchange().lacking_secret().is_some();
+        let has_lack = self.lack().is_some();
         let is_reported = self.report(&node, site.id, Vec::new()).await;
-        self.retry_within(if is_reported { lacks_secret.then_some(LEFTOVER_INTERVAL) } else { Some(WAIT_DELAY / 3) });
+        self.retry_within(if is_reported { has_lack.then_some(LEFTOVER_INTERVAL) } else { Some(WAIT_DELAY / 3) });
     }
 
     pub(super) async fn plan(&self, manifest: &DeployManifest) -> OfferReport {
@@ -253,6 +265,7 @@ impl SiteFollower {
                 changes: plan.changes,
                 group: plan.group,
                 why: String::new(),
+                untried: Untried::default(),
             },
             Err(why) => OfferReport::waiting(manifest.number, &why),
         }
@@ -264,7 +277,7 @@ impl SiteFollower {
         let standing = HostStanding {
             labels: self.control.options().site.facts.labels,
             pinned: PinnedLabels { peer: node.host.peer.to_string(), ..self.pinned.clone() },
-            lacks_secret: self.control.exchange_report.graph_exchange().lacking_secret(),
+            lack: self.lack(),
         };
         let report = deploys.state().report(site, locked(&deploys.offer).clone(), standing);
         let (stored, unchanged) = node.store.read(|keyspace| {

@@ -1,14 +1,18 @@
 //! Makes the plan of this host for a version, or for the graph that runs.
 
-use std::collections::BTreeSet;
+mod forecast;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use mgmt_base::diagnostic::Severity;
 use mgmt_base::failure::Failure;
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts, verdict};
 use mgmt_base::wording::without_word;
+use mgmt_engine::failed_repairs::DeclarationDigest;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
-use mgmt_engine::{Graph, Id};
-use mgmt_host::safety::undo::NO_UNDO;
+use mgmt_engine::reason::Reason;
+use mgmt_engine::{Graph, Id, Vertex};
 use mgmt_mesh::messages::printable;
 use mgmt_resources::traits::Subject;
 use mgmt_site::assemble::{self, AssembleOptions, GraphExchange};
@@ -29,6 +33,8 @@ use crate::service::index::{HostIndex, IndexedResource};
 use crate::service::pauses::paused_vertices;
 use crate::service::selector::ResourceSelector;
 
+use forecast::PlannedGraph;
+
 /// The items of each list in a plan. With them an answer stays within its limit.
 const LINES_MAX: usize = 60;
 const NAMES_MAX: usize = 10;
@@ -39,9 +45,9 @@ fn first_names(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     names.into_iter().take(NAMES_MAX).map(|name| printable(&name)).collect()
 }
 
-/// The restore point of a version keeps what is too large for the undo store.
-fn without_undo_remarks(drift: &str, has_restore_point: bool) -> String {
-    drift.split("; ").filter(|part| !has_restore_point || !part.contains(NO_UNDO)).collect::<Vec<_>>().join("; ")
+fn share_line(name: &str) -> PlannedLine {
+    let text = "other hosts get other values".to_owned();
+    PlannedLine { resource: format!("export[{name}]"), outcome: PlannedOutcome::Changes, text }
 }
 
 fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult]) -> Vec<(String, ClosedLogin)> {
@@ -64,19 +70,20 @@ fn closed_logins_of(graph: &Graph, index: &HostIndex, results: &[PlannedResult])
 
 impl PlannedOutcome {
     /// What a plan says about a result, with the difference or the reason. `None` if nothing would happen.
-    pub fn of(result: &PlannedResult) -> Option<(Self, &str)> {
-        match result {
-            PlannedResult::Ok | PlannedResult::WouldChange { noop: true, .. } => None,
-            PlannedResult::WouldChange { drift, .. } => Some((Self::Changes, drift)),
-            PlannedResult::Unknown { reason } => Some((Self::Unknown, reason)),
-            PlannedResult::WouldFail { fault } => Some((Self::Fails, fault)),
-            PlannedResult::Deferred(deferral) => match result.answer() {
-                _ if deferral.reason == mgmt_engine::reason::Reason::Removals => Some((Self::Held, &deferral.text)),
-                PlanAnswer::Ok => None,
-                PlanAnswer::WouldFail => Some((Self::Fails, &deferral.text)),
-                PlanAnswer::Unknown | PlanAnswer::WouldChange => Some((Self::Unknown, &deferral.text)),
-            },
-        }
+    pub fn of(result: &PlannedResult) -> Option<(Self, String)> {
+        let outcome = match (result, result.answer()) {
+            (_, PlanAnswer::Ok) | (PlannedResult::WouldChange { noop: true, .. }, _) => return None,
+            (PlannedResult::Deferred(it), _) if it.reason == Reason::Removals => {
+                return Some((Self::Held, it.to_string()));
+            }
+            (PlannedResult::Deferred(it), PlanAnswer::WouldChange) => {
+                return Some((Self::Unknown, format!("it is left alone: {it}")));
+            }
+            (_, PlanAnswer::WouldChange) => Self::Changes,
+            (_, PlanAnswer::Unknown) => Self::Unknown,
+            (_, PlanAnswer::WouldFail) => Self::Fails,
+        };
+        Some((outcome, result.text()))
     }
 }
 
@@ -107,7 +114,8 @@ impl AgentControlHandler {
     pub(super) async fn plan_present(&self) -> HostPlan {
         let _planning = self.deploys.planning.lock().await;
         let (index, exchange) = (self.records.index(), self.exchange_report.graph_exchange());
-        self.plan_graph(&self.engine.graph(), &index, &exchange, true, false).await
+        let graph = self.engine.graph();
+        self.plan_graph(&PlannedGraph { graph: &graph, index: &index, exchange: &exchange, changed: None }, true).await
     }
 
     /// The plan for a version whose files are here.
@@ -137,6 +145,8 @@ impl AgentControlHandler {
         let unpacked = bundle.map(|bundle| block_in_place(|| self.deploys.blobs.unpack(bundle, &top))).transpose();
         let choice = unpacked.map_err(unusable)?.map_or_else(|| self.deploys.own_graph.clone(), GraphChoice::unpacked);
         choice.point(&mut options);
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
+        options.site.later_move = Some([absolute(&top), absolute(&directory.path("site"))]);
         let known = self.deploys.exchange.status().exports.known;
         let assembled =
             block_in_place(|| assemble::assemble(&mut open_site(&choice.source), &options, &known, KINDS, &self.host));
@@ -147,7 +157,10 @@ impl AgentControlHandler {
                     assembled.relations.into_iter().zip(std::iter::repeat(String::new())),
                     &assembled.exchange,
                 );
-                self.plan_graph(graph, &index, &assembled.exchange, guards, true).await
+                let files = || bundle.map_or_else(Vec::new, |it| block_in_place(|| self.deploys.changed_files(it)));
+                let changed = Some(&self.redeclared(graph) | &index.inputs.readers_of(&top, files));
+                self.plan_graph(&PlannedGraph { graph, index: &index, exchange: &assembled.exchange, changed }, guards)
+                    .await
             }
             None => {
                 let errors = assembled.problems.shown().iter().filter(|problem| problem.severity == Severity::Error);
@@ -160,7 +173,7 @@ impl AgentControlHandler {
                 }
             }
         };
-        let prefix = format!("{}/", std::path::absolute(&top).unwrap_or_default().display());
+        let prefix = format!("{}/", absolute(&top));
         plan.errors
             .iter_mut()
             .chain(plan.lines.iter_mut().map(|line| &mut line.text))
@@ -169,25 +182,43 @@ impl AgentControlHandler {
         Ok(plan)
     }
 
-    async fn plan_graph(
-        &self,
-        graph: &Graph,
-        index: &HostIndex,
-        exchange: &GraphExchange,
-        guards: bool,
-        is_new: bool,
-    ) -> HostPlan {
+    /// The resources that are new or declared differently. Their built forms would differ by the place of the site.
+    fn redeclared(&self, graph: &Graph) -> BTreeSet<Id> {
+        let running = self.engine.graph();
+        let is_known = |new: &Vertex| {
+            running.number(&new.id).map(|number| &running.vertices()[number]).is_some_and(|old| {
+                let has_digest = new.declaration != DeclarationDigest::default();
+                let is_same = if has_digest { old.declaration == new.declaration } else { old.equals(new) };
+                is_same && old.gates.declared().eq(new.gates.declared()) && old.meta == new.meta
+            })
+        };
+        graph.vertices().iter().filter(|vertex| !is_known(vertex)).map(|vertex| vertex.id.clone()).collect()
+    }
+
+    async fn plan_graph(&self, planned: &PlannedGraph<'_>, guards: bool) -> HostPlan {
+        let (&PlannedGraph { graph, index, exchange, .. }, is_new) = (planned, planned.changed.is_some());
         let (difference, snapshot) = (diff_graphs(&self.engine.graph(), graph), self.engine.snapshot());
         let kept =
             graph.vertices().iter().zip(&difference.vertices).filter(|(_, diff)| matches!(diff, VertexDiff::Kept(_)));
         let kept: BTreeSet<Id> = kept.map(|(vertex, _)| vertex.id.clone()).collect();
-        let unwell: BTreeSet<_> =
-            snapshot.vertices.iter().filter(|vertex| !vertex.state.is_right()).map(|vertex| &vertex.id).collect();
+        let present = snapshot.vertices.iter().filter_map(|it| Some((&it.id, ResourceFacts::of_vertex(it)?)));
+        let present: BTreeMap<_, _> = present.collect();
+        let unwell: BTreeSet<_> = present.iter().filter(|(_, facts)| facts.is_wrong()).map(|(id, _)| *id).collect();
         let settled =
             kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
         let failures = self.engine.failed_repairs();
-        let earlier = EarlierRuns { failures, kept: Some(kept.clone()), settled, ..EarlierRuns::default() };
+        let earlier = EarlierRuns {
+            failures,
+            kept: Some(kept.clone()),
+            settled,
+            has_restore_point: is_new,
+            ..EarlierRuns::default()
+        };
         let results = plan_graph(graph, guards, &earlier).await;
+        let forecast = planned.forecast(&results, &present);
+        let verdict = verdict(&forecast, Consumer::Trial);
+        let [untried, lacking] = [Grade::Untried, Grade::Unmet]
+            .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
             let (outcome, text) = match result {
@@ -198,13 +229,11 @@ impl AgentControlHandler {
                 _ if let Some(reason) = exchange.waiting.get(id) => {
                     (PlannedOutcome::Unknown, format!("it waits for {reason}"))
                 }
-                _ => match PlannedOutcome::of(result) {
-                    None => continue,
-                    Some((PlannedOutcome::Changes, drift)) => {
-                        (PlannedOutcome::Changes, without_undo_remarks(drift, is_new))
-                    }
-                    Some((outcome, text)) => (outcome, text.to_owned()),
-                },
+                _ if let Some(line) = PlannedOutcome::of(result) => line,
+                PlannedResult::Deferred(_) if untried.contains(&id.to_string()) => {
+                    (PlannedOutcome::Unknown, result.text())
+                }
+                _ => continue,
             };
             lines.push((id, PlannedLine { resource: printable(&id.to_string()), outcome, text: printable(&text) }));
         }
@@ -215,28 +244,22 @@ impl AgentControlHandler {
             .or_else(|| self.lack_of_room(&changed, index));
         let irreversible =
             first_names(changed.iter().filter(|id| !index.traits(id).is_reversible).map(ToString::to_string));
-        let (shares, mut lines) =
-            (self.changed_shares(exchange), lines.into_iter().map(|(_, line)| line).collect::<Vec<_>>());
-        lines.extend(shares.iter().map(|name| PlannedLine {
-            resource: format!("export[{name}]"),
-            outcome: PlannedOutcome::Changes,
-            text: "other hosts get other values".to_owned(),
-        }));
-        let (is_quiet, collects) = (
-            snapshot.quiet_since.is_some() && unwell.is_empty(),
-            first_names(exchange.collected_kinds.iter().cloned()),
-        );
-        let plan = HostPlan {
+        let shares = self.changed_shares(exchange);
+        let lines = lines.into_iter().map(|(_, line)| line).chain(shares.iter().map(|name| share_line(name))).collect();
+        let released = self.released(index);
+        HostPlan {
             waits,
-            is_quiet,
+            is_quiet: snapshot.quiet_since.is_some() && unwell.is_empty(),
             irreversible,
             shares,
-            collects,
+            collects: first_names(exchange.collected_kinds.iter().cloned()),
+            released_count: released.len(),
+            released: first_names(released),
+            closed_logins: closed_logins_of(graph, index, &results),
+            lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
+            untried: untried.iter().collect(),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
-        };
-        let (released, closed_logins) = (self.released(index), closed_logins_of(graph, index, &results));
-        let (released_count, lacks_secret) = (released.len(), exchange.lacking_secret().as_deref().map(printable));
-        HostPlan { released: first_names(released), released_count, closed_logins, lacks_secret, ..plan }
+        }
     }
 
     /// The resources of the running graph whose paths, units, packages or accounts the new one does not manage.

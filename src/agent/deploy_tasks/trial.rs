@@ -1,22 +1,28 @@
 //! Runs the machine of this host's deploys, and carries out its actions on the disk and the engine.
 //! It also judges the health of the graph on trial.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::plural::some_of;
 use mgmt_base::time::unix_ms;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, TrialRole, verdict};
+use mgmt_base::wording::{EventCause, EventKind};
+use mgmt_engine::Id;
 use mgmt_engine::graph::diff::{VertexDiff, diff_graphs};
+use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
-use mgmt_engine::resource::CheckEffect;
+use mgmt_engine::resource::{Cause, CheckEffect};
 use mgmt_host::system::tools::Tool;
 use mgmt_resources::traits::Subject;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::deploy::agent_state::graph_choice::SiteSwitch;
-use crate::deploy::agent_state::locked;
+use crate::deploy::agent_state::{RetryRequest, locked};
 use crate::deploy::host::choice::SiteOffer;
 use crate::deploy::host::directory::RESTORE_POINT;
 use crate::deploy::host::machine::{DeployAction, DeployEvent, DeployMachine, DeployMoment, TrialSample};
@@ -50,6 +56,8 @@ struct TrialHost {
     follower: SiteFollower,
     /// The number of repairs before the trial, if this process has begun it.
     changes_before: Option<u64>,
+    /// The resources with a window or a period of which the version changes only a source file.
+    with_new_sources: BTreeSet<Id>,
     /// The events of the engine, during a trial.
     events: Option<tokio::sync::broadcast::Receiver<mgmt_base::event_log::EventRecord>>,
     report_at: Instant,
@@ -63,6 +71,7 @@ pub(super) async fn run_machine(control: Arc<AgentControlHandler>) {
         control: Arc::clone(&control),
         follower: SiteFollower::new(Arc::clone(&control)),
         changes_before: None,
+        with_new_sources: BTreeSet::new(),
         events: None,
         report_at: start,
         sample_cost: Duration::ZERO,
@@ -107,6 +116,7 @@ impl TrialHost {
         match action {
             DeployAction::AwaitOffer(delay) => {
                 self.events = None;
+                locked(&deploys.retry).take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
                 return self.follower.await_offer(delay).await;
             }
             DeployAction::Report(offer) => self.follower.report_offer(offer).await,
@@ -131,12 +141,7 @@ impl TrialHost {
             DeployAction::Sample(delay) => {
                 return Ok(DeployEvent::Sampled(Box::new(self.sample(&trial(), delay).await)));
             }
-            DeployAction::RetryFailed => {
-                let ignored = trial().baseline.ignored;
-                control.engine.recheck(|id, state| {
-                    matches!(state, VertexState::Failed | VertexState::Held) && !ignored.contains(&id.to_string())
-                });
-            }
+            DeployAction::RetryFailed => self.retry_failed(&trial()),
             DeployAction::RunChecks => {
                 self.repeat_health_checks();
                 return Ok(DeployEvent::Checked(self.run_checks(&trial().manifest, CheckTime::AfterChange).await));
@@ -168,7 +173,7 @@ impl TrialHost {
     /// Writes a step that was made into the log and the history.
     fn announce(&self, change: &StateChange) {
         let state = self.control.deploys.state();
-        let Some(OfferReport { number, why, .. }) = &state.tried else { return };
+        let Some(OfferReport { number, why, untried, .. }) = &state.tried else { return };
         let text = match change {
             StateChange::Begin(begun) => {
                 let by = state.trust.iter().flat_map(|trust| trust.list().signers(&begun.0, KeyRight::Deploy));
@@ -176,13 +181,14 @@ impl TrialHost {
                 let by = by.map_or(String::new(), |by| format!(" by {by}"));
                 format!("takes version {number}{by}: {}", begun.0.message).trim_end_matches(": ").to_owned()
             }
-            StateChange::Confirm => match self.control.exchange_report.graph_exchange().lacking_secret() {
+            StateChange::Confirm(_) => match self.follower.lack() {
                 Some(lack) => format!("version {number} stays, and waits: {lack}"),
-                None => format!("version {number} is good"),
+                None if untried.names.is_empty() => format!("version {number} is good"),
+                None => format!("version {number} is good; untried: {}", some_of(&untried.names)),
             },
             StateChange::FinishReturn => {
                 self.control.records.note_refusal("deploy", &format!("went back from version {number} {why}"));
-                return tracing::info!("deploy: version {number} is refused from now on");
+                return tracing::info!("deploy: version {number} is refused from now on, unless it is done");
             }
             _ => return,
         };
@@ -225,10 +231,11 @@ impl TrialHost {
         *locked(&deploys.offer) = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
         let is_claimed = self.follower.report(&node, manifest.site, conditions).await;
         *locked(&deploys.offer) = None;
-        let vertices = control.engine.snapshot().vertices.into_iter();
-        let unwell = vertices.filter(|vertex| !vertex.state.is_right() && vertex.state != VertexState::Busy);
-        Ok(is_claimed
-            .then(|| TrialBaseline { ignored: unwell.map(|vertex| vertex.id.to_string()).collect(), witnesses }))
+        let resources = control.health().resources;
+        let names =
+            |selects: fn(&&ResourceFacts) -> bool| resources.iter().filter(selects).map(|it| it.name.clone()).collect();
+        let (ignored, untried) = (names(|it| it.is_excused()), names(|it| !it.is_tried && !it.is_excused()));
+        Ok(is_claimed.then_some(TrialBaseline { ignored, untried, witnesses }))
     }
 
     async fn load_trial(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
@@ -237,11 +244,16 @@ impl TrialHost {
         let loaded = control.deploys.switch(SiteSwitch::Load(Some((manifest.files, manifest.number)))).await;
         let graph = control.engine.graph();
         let differences = graph.vertices().iter().zip(diff_graphs(&old_graph, &graph).vertices);
-        let changed = differences.filter(|(_, diff)| !matches!(diff, VertexDiff::Kept(_)));
-        DeployEvent::Loaded {
-            changed: changed.map(|(vertex, _)| vertex.id.to_string()).collect(),
-            problem: loaded.err(),
-        }
+        // The stand-ins of two declarations that wait for the same value are equal.
+        let declared = |id| old_graph.number(id).map(|number| old_graph.vertices()[number].declaration);
+        let changed = differences
+            .filter(|(new, diff)| !matches!(diff, VertexDiff::Kept(_)) || declared(&new.id) != Some(new.declaration));
+        let changed: BTreeSet<_> = changed.map(|(vertex, _)| vertex.id.to_string()).collect();
+        let files = || block_in_place(|| control.deploys.changed_files(manifest.files));
+        self.with_new_sources =
+            control.records.index().inputs.readers_of(&control.deploys.directory.path("site"), files);
+        self.with_new_sources.retain(|id| !changed.contains(&id.to_string()));
+        DeployEvent::Loaded { changed, problem: loaded.err() }
     }
 
     async fn sample(&mut self, trial: &VersionTrial, delay: Duration) -> TrialSample {
@@ -256,14 +268,21 @@ impl TrialHost {
                 self.report_at = Instant::now() + REPORT_INTERVAL;
             }
         }
-        sample.refusal = locked(&deploys.damage).clone().or_else(|| control.refusal());
-        sample.health = self.health(trial, self.changes_before);
+        let index = control.records.index();
+        let facts = self.facts(trial);
+        let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
+        sample.refusal = locked(&deploys.damage).clone().or(refusal);
+        sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.is_all_paused());
+        // The graph may just have made a file that it reads.
+        if let Some(health) = sample.health.as_mut().filter(|health| health.unsettled.is_none()) {
+            health.unsettled =
+                block_in_place(|| index.inputs.has_arrival()).then(|| "a new file is being read".to_owned());
+        }
         let events = self.events.get_or_insert_with(|| control.events.follow(0).1);
         while let Ok(event) = events.try_recv() {
-            let has_stopped = mgmt_engine::Id::parse(&event.resource)
-                .is_some_and(|id| subject_of(&id) == Subject::Unit)
-                && event.cause.as_deref() == Some("drift")
-                && event.event == "changed";
+            let has_stopped = Id::parse(&event.resource).is_some_and(|id| subject_of(&id) == Subject::Unit)
+                && event.cause == Some(EventCause::Local(Cause::Drift))
+                && event.event == EventKind::Changed;
             if has_stopped && !trial.baseline.ignored.contains(&event.resource) {
                 sample.stopped.push((event.resource, event.drift.unwrap_or_default()));
             }
@@ -283,38 +302,38 @@ impl TrialHost {
         })
     }
 
-    /// `None` while a pause keeps the version from being applied.
-    fn health(&self, trial: &VersionTrial, changes_before: Option<u64>) -> Option<ResourceHealth> {
-        let (control, exchange) = (&self.control, self.control.exchange_report.graph_exchange());
-        let mut health = ResourceHealth {
-            has_changed: changes_before != Some(control.counters.changes()),
-            ..ResourceHealth::default()
-        };
-        let mut vertices = control.engine.snapshot().vertices;
-        vertices.retain(|vertex| !vertex.state.is_right() && !trial.baseline.ignored.contains(&vertex.id.to_string()));
-        vertices.sort_by_key(|vertex| vertex.state);
-        for vertex in vertices {
-            let (id, word) = (vertex.id.to_string(), vertex.state.word());
-            match vertex.state {
-                VertexState::Paused if vertex.deferred_drift.is_some() || vertex.deferred_refresh => return None,
-                VertexState::Held if trial.manifest.removals.contains(&id) && self.accept_removal(&id) => {
-                    health.unsettled = Some(format!("{id} is held"))
-                }
-                VertexState::Failed | VertexState::Held => {
-                    health.failed.push((id, vertex.fault.unwrap_or_else(|| word.to_owned())))
-                }
-                VertexState::Blocked => health
-                    .failed
-                    .push((id, format!("it is blocked by {}", mgmt_base::plural::some_of(&vertex.waits_for)))),
-                // Values of other hosts may come only with later waves.
-                VertexState::Waiting if vertex.waiting_for.is_none() || exchange.waiting.contains_key(&vertex.id) => {}
-                VertexState::Waiting | VertexState::Busy | VertexState::Retrying | VertexState::Contested => {
-                    health.unsettled = Some(format!("{id} is {word}"))
-                }
-                VertexState::Paused | VertexState::WouldChange | VertexState::Clean | VertexState::Changed => {}
+    fn has_changed(&self) -> bool {
+        self.changes_before != Some(self.control.counters.changes())
+    }
+
+    /// Also gives the consent to removals that the version has.
+    fn facts(&self, trial: &VersionTrial) -> HealthFacts {
+        let (index, mut resources) = (self.control.records.index(), Vec::new());
+        for vertex in self.control.snapshot().vertices {
+            let Some(mut facts) = ResourceFacts::of_vertex(&vertex) else { continue };
+            let is_new = (!facts.is_tried && !trial.baseline.untried.contains(&facts.name))
+                || (facts.has_kept_refresh && self.has_changed())
+                || self.with_new_sources.contains(&vertex.id);
+            facts.makers = index.inputs.makers_for(&vertex.id);
+            facts.role = if is_new { TrialRole::New } else { TrialRole::Known };
+            if trial.baseline.ignored.contains(&facts.name) {
+                facts.role = TrialRole::Ignored;
+            } else if (facts.state, facts.reason) == (VertexState::Held, Some(Reason::Removals))
+                && trial.manifest.removals.contains(&facts.name)
+                && self.accept_removal(&facts.name)
+            {
+                facts.state = VertexState::Busy;
             }
+            resources.push(facts);
         }
-        (!self.is_all_paused()).then_some(health)
+        HealthFacts { conditions: self.control.conditions(), resources }
+    }
+
+    fn retry_failed(&self, trial: &VersionTrial) {
+        let facts = self.facts(trial);
+        let failed: BTreeSet<_> =
+            verdict(&facts, Consumer::Trial).resources_with(Grade::Critical).map(|it| &it.name).collect();
+        self.control.engine.recheck(|id, _| failed.contains(&id.to_string()));
     }
 
     fn is_all_paused(&self) -> bool {

@@ -13,14 +13,17 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 
+use mgmt_base::control::host_report::PlacedProblem;
 use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::control::status::{AgentStatus, GraphStatus, ResourceStatus, WatchStatus};
 use mgmt_base::control::{ControlConnection, ControlRequest};
 use mgmt_base::event_log::EventHistory;
 use mgmt_base::json::to_json;
 use mgmt_base::time::rfc3339;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, grade_of};
 use mgmt_engine::Clock;
-use mgmt_engine::report::{VertexDetails, VertexState};
+use mgmt_engine::reason::Reason;
+use mgmt_engine::report::VertexDetails;
 use mgmt_engine::runner::{Engine, EngineSnapshot};
 use mgmt_host::HostServices;
 use mgmt_mesh::messages::peer_query::{CollectedExports, HostStatus};
@@ -32,12 +35,12 @@ use mgmt_site::facts::HostFacts;
 use self::guards::GuardAnswers;
 use super::pauses::AgentPauses;
 use super::records::HostRecords;
-use crate::deploy::agent_state::HostDeploys;
+use crate::deploy::agent_state::{HostDeploys, locked};
 use crate::exchange::ExchangeReport;
 use crate::run::event_reporter::RunCounters;
 use crate::service::pauses::HostPause;
 
-/// Number of failed or contested resources that are reported to other hosts.
+/// Number of resources with problems that are reported to other hosts.
 const REPORTED_RESOURCES_MAX: usize = 10;
 
 /// The data for the answers.
@@ -110,30 +113,47 @@ impl AgentControlHandler {
         problem.or_else(|| self.graph_error.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
+    /// To the engine, unreadable settings are a pause. This has the true reason.
+    pub(crate) fn snapshot(&self) -> EngineSnapshot {
+        let mut snapshot = self.engine.snapshot();
+        if self.pauses.state().problem().is_some() {
+            let paused = snapshot.vertices.iter_mut().filter(|vertex| vertex.reason == Some(Reason::Pause));
+            paused.for_each(|vertex| vertex.reason = Some(Reason::Unreadable));
+        }
+        snapshot
+    }
+
+    /// Without the warnings, which read the disk.
+    pub(crate) fn conditions(&self) -> Vec<HostCondition> {
+        let unreadable = self.pauses.state().problem().map(HostCondition::Unreadable);
+        let refused = locked(&self.graph_error).clone().map(HostCondition::GraphRefused);
+        [unreadable, refused, self.deploys.condition()].into_iter().flatten().collect()
+    }
+
+    pub(crate) fn health(&self) -> HealthFacts {
+        HealthFacts::new(self.conditions(), &self.snapshot().vertices)
+    }
+
     /// The status of this host, without that of other members.
     fn host_status(&self, all: bool) -> AgentStatus {
-        let snapshot = self.engine.snapshot();
+        let snapshot = self.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
-        let waiting = &self.exchange_report.graph_exchange().waiting;
         let index = self.records.index();
-        let resources: Vec<_> = snapshot
-            .vertices
-            .iter()
-            .filter(|vertex| all || !vertex.state.is_right())
-            .map(|vertex| ResourceStatus {
-                resource: vertex.id.to_string(),
-                standing: vertex.state.word().to_owned(),
-                changes: vertex.changes,
-                fault: vertex.fault.clone(),
-                drift: vertex.deferred_drift.clone(),
-                at: index.get(&vertex.id).map(|resource| resource.at.to_string()),
-                awaits: waiting.get(&vertex.id).map(ToString::to_string).or_else(|| vertex.waiting_for.clone()),
-                waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),
-                running_ms: vertex
-                    .running_since
-                    .and_then(|moment| snapshot.now.since(moment).as_millis().try_into().ok()),
-            })
-            .collect();
+        let describe = |vertex: &VertexDetails| ResourceStatus {
+            resource: vertex.id.to_string(),
+            standing: vertex.state.word().to_owned(),
+            reason: vertex.reason.map(|reason| reason.word().to_owned()),
+            changes: vertex.changes,
+            fault: vertex.fault.clone(),
+            drift: vertex.deferred_drift.clone(),
+            at: index.get(&vertex.id).map(|resource| resource.at.to_string()),
+            awaits: vertex.waiting_for.clone(),
+            waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),
+            running_ms: vertex.running_since.and_then(|moment| snapshot.now.since(moment).as_millis().try_into().ok()),
+        };
+        let (listed, mut postponed): (Vec<_>, Vec<_>) =
+            snapshot.vertices.iter().partition(|vertex| all || !vertex.state.is_right());
+        postponed.retain(|vertex| vertex.reason.is_some_and(|reason| grade_of(reason, Consumer::Check) != Grade::Ok));
         let watches = self.host.watches.counts();
         let (warnings, notes) = self.remarks();
         let file = self.options().file;
@@ -151,13 +171,14 @@ impl AgentControlHandler {
             exchange: self.exchange_report.status(),
             deploy: self.deploys.status(),
             converged: snapshot.converged && !self.is_compiling.load(Ordering::Relaxed),
-            waiting_for_values: waiting.len() as u64,
+            waiting_for_values: self.exchange_report.graph_exchange().waiting.len() as u64,
             in_desired_state: snapshot.vertices.iter().all(|vertex| vertex.state.is_right()),
             quiet_since: snapshot.quiet_since.map(|moment| timestamp(&snapshot, moment)),
             changes: self.counters.changes(),
             failures: self.counters.failures(),
             counts: count_states(&snapshot),
-            resources,
+            resources: listed.into_iter().map(describe).collect(),
+            postponed: postponed.into_iter().map(describe).collect(),
             pauses: pauses.in_force.iter().map(HostPause::status).collect(),
             checks_only: pauses.problem(),
             warnings,
@@ -192,23 +213,8 @@ impl StatusProvider for AgentControlHandler {
         let snapshot = self.engine.snapshot();
         let (graph, vertices, edges) = self.engine.graph_size();
         let converged_since = snapshot.quiet_since.filter(|_| snapshot.converged);
-        let waiting = &self.exchange_report.graph_exchange().waiting;
-        let has_problem = |vertex: &&VertexDetails| {
-            matches!(vertex.state, VertexState::Failed | VertexState::Held | VertexState::Contested)
-                || waiting.contains_key(&vertex.id)
-        };
-        let mut problems: Vec<_> = snapshot.vertices.iter().filter(has_problem).collect();
-        problems.sort_by_key(|vertex| &vertex.id);
-        let more_problems = problems.len().saturating_sub(REPORTED_RESOURCES_MAX) as u64;
-        let to_problem = |vertex: &&VertexDetails| ResourceProblem {
-            resource: printable(&vertex.id.to_string()),
-            standing: vertex.state.word().to_owned(),
-            fault: vertex
-                .fault
-                .as_deref()
-                .map(printable)
-                .or_else(|| waiting.get(&vertex.id).map(|reason| printable(&format!("waits for {reason}")))),
-        };
+        let to_problem =
+            |PlacedProblem { resource, standing, fault, .. }| ResourceProblem { resource, standing, fault };
         let (role, leads, revision) = self.mesh.membership();
         // It takes the lock of `graph_error`, which the expression below holds until its end.
         let summary = self.summary(&snapshot);
@@ -228,8 +234,8 @@ impl StatusProvider for AgentControlHandler {
             changes: self.counters.changes(),
             failures: self.counters.failures(),
             counts: count_states(&snapshot),
-            troubles: problems.iter().take(REPORTED_RESOURCES_MAX).map(to_problem).collect(),
-            more_troubles: more_problems,
+            troubles: summary.problems.iter().cloned().map(to_problem).collect(),
+            more_troubles: summary.more_problems,
             summary: Some(summary),
         }
     }

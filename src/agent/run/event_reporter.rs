@@ -9,8 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::event_log::{EventHistory, EventRecord};
 use mgmt_base::journal::{Priority, send_to_journal};
+use mgmt_base::wording::{EventCause, EventKind};
 use mgmt_engine::Clock;
 use mgmt_engine::report::{Report, ReportKind};
+use mgmt_engine::resource::Cause;
 use mgmt_engine::runner::Observer;
 
 use super::records::HostRecords;
@@ -94,10 +96,10 @@ impl EventReporter {
     fn record(&self, report: &Report) {
         let mut event = EventRecord::from_report(report, Clock::wall());
         // For a collected resource, the exporting host says more than `first` or `reload`.
-        if matches!(event.cause.as_deref(), Some("first" | "reload"))
+        if matches!(event.cause, Some(EventCause::Local(Cause::First | Cause::Reload)))
             && let Some(host) = self.exchange_report.exporting_host(&report.id)
         {
-            event.cause = Some(format!("collected from {host}"));
+            event.cause = Some(EventCause::Collected(host));
         }
         match &self.listener {
             Some(listen) => listen(&event),
@@ -110,20 +112,22 @@ impl EventReporter {
     /// Logs an event on one line.
     fn log_event(&self, report: &Report, event: &EventRecord) {
         let text = Escaped(&event.to_string()).to_string();
-        let priority = match event.event.as_str() {
-            "failed" | "held" => Priority::Error,
-            "retrying" | "contested" => Priority::Warning,
+        let priority = match event.event {
+            EventKind::Failed | EventKind::Held => Priority::Error,
+            EventKind::Retrying | EventKind::Contested => Priority::Warning,
             _ => Priority::Info,
         };
         if self.uses_journal && (priority == Priority::Error || tracing::enabled!(tracing::Level::INFO)) {
             let index = self.records.index();
-            let (at, cause) =
-                (index.get(&report.id).map_or("", |resource| &resource.at), event.cause.as_deref().unwrap_or(""));
+            let (at, cause) = (
+                index.get(&report.id).map_or("", |resource| &resource.at),
+                event.cause.clone().map(String::from).unwrap_or_default(),
+            );
             let fields = [
                 ("MESSAGE", &*text),
                 ("MGMT_RESOURCE", &event.resource),
-                ("MGMT_EVENT", &event.event),
-                ("MGMT_CAUSE", cause),
+                ("MGMT_EVENT", event.event.word()),
+                ("MGMT_CAUSE", &cause),
                 ("MGMT_AT", at),
             ];
             if send_to_journal(priority, &fields).is_ok() {

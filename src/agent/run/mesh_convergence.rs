@@ -93,11 +93,13 @@ impl MeshWaitState {
         let converged = mesh_state == MeshConvergence::Converged;
         match &mesh_state {
             // The state of this host is already logged elsewhere.
-            MeshConvergence::NotConverged(why) if !self.reason_logged && !why.starts_with("this host") => {
+            MeshConvergence::NotConverged(why) if !self.reason_logged => {
                 self.reason_logged = true;
                 tracing::info!("converged here, waiting for the mesh: {why}");
             }
-            MeshConvergence::NotConverged(_) | MeshConvergence::ConvergedAfter(_) => {}
+            MeshConvergence::NotConvergedHere(_)
+            | MeshConvergence::NotConverged(_)
+            | MeshConvergence::ConvergedAfter(_) => {}
             MeshConvergence::NoLongerMember(why) => tracing::warn!("cannot wait for the mesh to converge: {why}"),
             MeshConvergence::Converged => {
                 self.reason_logged = false;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mgmt_engine::resource::{Cause, CheckContext, PlannedEffect, PlannedEffects, Purpose};
+use mgmt_engine::resource::{Cause, CheckContext, DIRECTORY_REMEDY, PlannedEffect, PlannedEffects, Purpose};
 use mgmt_engine::{Graph, Id};
 
 use packages::PlannedPackages;
@@ -35,7 +35,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
     }
     // The vertices that pass a refresh on.
     let mut passing = BTreeSet::new();
-    let mut lacking = BTreeSet::new();
+    let (mut lacking, mut without_directory) = (BTreeSet::new(), Vec::new());
     let mut results = vec![PlannedResult::Ok; graph.vertices().len()];
     let mut changes: Vec<PredictedChanges> = vec![None; graph.vertices().len()];
     let mut all_effects: BTreeMap<PathBuf, (PlannedEffect, String)> = BTreeMap::new();
@@ -58,6 +58,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
                 let is_owed = !context.refresh_pending && earlier.refreshes.contains(id);
                 context.refresh_pending |= is_owed;
                 context.is_unfinished = earlier.is_unfinished(vertex);
+                context.has_restore_point = earlier.has_restore_point;
                 let mut prediction = predict(graph, number, context.clone()).await;
                 let notifies = (context.refresh_pending && vertex.passes_refresh()) || earlier.owes_refreshes(vertex);
                 if notifies && !matches!(prediction.result, PlannedResult::Deferred(_)) {
@@ -72,6 +73,7 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
                 }
                 let prediction = packages.reconsider(graph, number, &incoming[number], context, prediction).await;
                 lacking.extend(prediction.lacks_something.then_some(number));
+                without_directory.extend(prediction.missing_directory.is_some().then_some(number));
                 packages.judge(graph, number, &incoming[number], prediction)
             }
         };
@@ -85,6 +87,11 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
         reconsider_failures(graph, &incoming, &mut results, &changes, &Arc::new(all_effects), &packages).await;
     }
     order::excuse_failures(graph, &mut results, &lacking);
+    for number in without_directory {
+        if let PlannedResult::WouldFail { fault } = &mut results[number] {
+            fault.push_str(DIRECTORY_REMEDY);
+        }
+    }
     results
 }
 
@@ -160,6 +167,7 @@ fn check_context(
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
         event_age: None,
         is_unfinished: false,
+        has_restore_point: false,
     }
 }
 

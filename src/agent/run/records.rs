@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
+use mgmt_base::wording::EventKind;
 use mgmt_engine::Clock;
 use mgmt_engine::report::Report;
 use mgmt_host::HostServices;
@@ -25,6 +26,7 @@ use crate::service::hooks::AgentHooks;
 use crate::service::index::HostIndex;
 use crate::service::limits::RetentionLimits;
 use crate::service::metrics::RepairMetrics;
+use crate::service::settings::yield_to::program_coverage;
 
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const STOP_PRUNE_TIME: Duration = Duration::from_millis(500);
@@ -110,7 +112,8 @@ impl HostRecords {
     }
 
     pub(super) fn set_index(&self, index: Arc<HostIndex>) {
-        self.index.send_replace(index);
+        self.index.send_replace(Arc::clone(&index));
+        self.host.safety.programs.set_graph(move |targets| program_coverage(&index, targets));
     }
 
     pub(super) fn problem_notes(&self) -> MutexGuard<'_, ProblemNotes> {
@@ -121,7 +124,9 @@ impl HostRecords {
     pub(super) fn last_change(&self) -> Option<String> {
         let search = || {
             let mut entries = self.history_files.latest(LAST_CHANGE_LINES_MAX).ok()?.into_iter();
-            entries.find(|entry| ["changed", "refreshed"].contains(&entry.event.as_str())).map(|entry| entry.time)
+            entries
+                .find(|entry| matches!(entry.event, EventKind::Changed | EventKind::Refreshed))
+                .map(|entry| entry.time)
         };
         let in_this_run = self.problem_notes().last_change.clone();
         in_this_run.or_else(|| self.earlier_change.get_or_init(search).clone())
@@ -144,7 +149,7 @@ impl HostRecords {
     pub(crate) fn note_refusal(&self, subject: &str, why: &str) {
         let event = EventRecord {
             text: Some(why.to_owned()),
-            ..EventRecord::new(subject.to_owned(), "refused", Clock::wall())
+            ..EventRecord::new(subject.to_owned(), EventKind::Refused, Clock::wall())
         };
         self.hooks.observe(&event);
         self.history.push(HistoryEntry::of_event(event, None));

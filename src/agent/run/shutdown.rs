@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mgmt_base::diagnostic::{Escaped, PROBLEMS_SHOWN_MAX};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, grade_of};
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::Urgency;
 use mgmt_engine::runner::EngineSnapshot;
@@ -43,11 +44,10 @@ impl Agent {
             server.stop().await;
         }
         self.stop_mesh().await;
-        let converged = converged && exchange.waiting.is_empty();
-        let snapshot = merge_snapshots(before, self.engine.snapshot(), converged);
+        let snapshot = merge_snapshots(before, self.control.snapshot(), converged);
         let counters = Arc::clone(&self.control.counters);
-        let (records, checked_only) =
-            (Arc::clone(&self.control.records), self.control.pauses.state().problem().is_some());
+        let records = Arc::clone(&self.control.records);
+        let health = HealthFacts::new(self.control.conditions(), &snapshot.vertices);
         let restarts = self.operator.restart.is_certain && !self.outdated;
         let Self { engine, control, socket, settings, mut signals, operator, upkeep, .. } = self;
         self.host.watches.stop_before_exit();
@@ -66,7 +66,7 @@ impl Agent {
         // Another run may use the state directory from now on.
         drop(settings.state);
         RunOutcome {
-            checked_only,
+            health,
             restart: restart.filter(|_| !signals.is_stopping()),
             graph,
             exchange,
@@ -174,6 +174,12 @@ async fn wait_for_children(signals: &mut ProcessSignals) {
 /// Combines the states before and after draining, because pending retries are no longer visible afterwards. If the
 /// graph had converged, pending checks were only caused by its own last repair and count as done.
 fn merge_snapshots(before: Option<EngineSnapshot>, mut after: EngineSnapshot, converged: bool) -> EngineSnapshot {
+    let converged = converged
+        && after
+            .vertices
+            .iter()
+            .filter_map(|vertex| vertex.reason)
+            .all(|reason| grade_of(reason, Consumer::Run) != Grade::Unmet);
     let mut earlier = before.into_iter().flat_map(|snapshot| snapshot.vertices);
     for vertex in &mut after.vertices {
         if let Some(retrying) = earlier.next().filter(|earlier| earlier.state == VertexState::Retrying) {

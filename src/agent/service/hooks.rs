@@ -4,6 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_base::event_log::EventRecord;
+use mgmt_base::wording::{EventCause, EventKind};
+use mgmt_engine::resource::Cause;
 use mgmt_engine::resource::Fault;
 use mgmt_host::HostServices;
 use mgmt_host::system::tools::{self, Tool};
@@ -112,9 +114,10 @@ impl AgentHooks {
 
     /// Gathers an event for the hook that it concerns.
     pub fn observe(&self, event: &EventRecord) {
-        let is_failure = matches!(&*event.event, "failed" | "held" | "contested" | "refused");
-        let is_drift =
-            matches!((&*event.event, event.cause.as_deref()), ("changed" | "would-change", Some("drift" | "poll")));
+        let is_failure =
+            matches!(event.event, EventKind::Failed | EventKind::Held | EventKind::Contested | EventKind::Refused);
+        let is_drift = matches!(event.event, EventKind::Changed | EventKind::WouldChange)
+            && matches!(event.cause, Some(EventCause::Local(Cause::Drift | Cause::Poll)));
         for (hook, is_concerned) in self.hooks().iter_mut().zip([is_failure, is_drift]) {
             hook.has_echo |= is_drift;
             if is_concerned && !hook.command.command.is_empty() {
@@ -207,8 +210,8 @@ mod tests {
         let command = HookCommand { command: vec!["tell".to_owned()], user: None };
         hooks.configure(&command, &command);
         let drift = EventRecord {
-            cause: Some("drift".to_owned()),
-            ..EventRecord::new("file[a]".to_owned(), "changed", std::time::UNIX_EPOCH)
+            cause: Some(EventCause::Local(Cause::Drift)),
+            ..EventRecord::new("file[a]".to_owned(), EventKind::Changed, std::time::UNIX_EPOCH)
         };
         (0..150).for_each(|_| hooks.observe(&drift));
         let serving = hooks.serve("web1", |_, report| {

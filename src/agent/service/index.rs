@@ -1,5 +1,7 @@
 //! The resources of the last graph, with their paths and places. Commands read it from disk while no agent runs.
 
+mod inputs;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -129,6 +131,9 @@ pub struct HostIndex {
     /// The rules by which it was read.
     #[serde(default)]
     pub rules: IndexRules,
+    /// Only the process that has loaded the graph knows them.
+    #[serde(skip)]
+    pub inputs: inputs::LateInputs,
     #[serde(skip)]
     numbers: OnceLock<HashMap<Id, usize>>,
 }
@@ -141,16 +146,19 @@ impl HostIndex {
         exchange: &GraphExchange,
     ) -> Self {
         let vertices = graph.vertices();
+        let mut inputs = inputs::LateInputs::new(exchange);
         let mut resources: Vec<_> = vertices
             .iter()
             .zip(details)
+            .inspect(|(vertex, (relations, _))| inputs.add(vertex, relations))
             .map(|(vertex, (relations, at))| IndexedResource::new(vertex, relations, at))
             .collect();
         for edge in graph.edges().iter().filter(|edge| edge.notify) {
             resources[edge.from].notifies.push(StoredId(vertices[edge.to].id.clone()));
         }
+        inputs.add_edges(graph, |number| !resources[number].traits.writes_contents());
         let exports = exchange.exports.iter().map(|export| StoredId(export.id.clone())).collect();
-        Self { resources, exports, rules: IndexRules::Current, numbers: OnceLock::new() }
+        Self { resources, exports, rules: IndexRules::Current, inputs, numbers: OnceLock::new() }
     }
 
     /// The resource with this id.

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use mgmt_base::control::status::DeployStatus;
 use mgmt_engine::Kind;
 use mgmt_engine::report::{KindCounts, Report, ReportKind, VertexState};
 use mgmt_engine::resource::Cause;
@@ -76,7 +77,8 @@ pub(crate) struct AgentFigures<'a> {
     pub(crate) repairs: &'a RepairMetrics,
     pub(crate) host: &'a HostServices,
     pub(crate) mesh: Option<MeshFigures>,
-    pub(crate) is_quiet: bool,
+    pub(crate) is_converged: bool,
+    pub(crate) deploy: DeployStatus,
     pub(crate) is_loaded: bool,
     pub(crate) started: SystemTime,
     pub(crate) graph_started: SystemTime,
@@ -132,13 +134,14 @@ impl AgentFigures<'_> {
         VertexState::ALL.into_iter().for_each(|state| states([&state.word().replace(' ', "_")], count(state)));
         series.0.register("mgmt_repairs", "Repairs and refreshes", self.repairs.repairs.clone());
         series.0.register("mgmt_repair_duration_seconds", "Duration of repairs", self.repairs.durations.clone());
-        let is_stuck =
-            [VertexState::Failed, VertexState::Held, VertexState::Waiting].into_iter().any(|state| count(state) > 0);
         series.gauge(
             "mgmt_converged",
-            "1 if no resource works, waits, has failed or is held",
-            (self.is_quiet && !is_stuck).into(),
+            "1 if no resource works, waits, has failed or is held, and no version is lacking",
+            self.is_converged.into(),
         );
+        let versions = series.gauges("mgmt_deploy_version", "Versions of the site; 0 for none", ["state"]);
+        versions(["running"], self.deploy.runs.unwrap_or(0));
+        versions(["done"], self.deploy.done.unwrap_or(0));
         series.time("mgmt_graph_start_time_seconds", "When the present graph started", self.graph_started);
         series.gauge(
             "mgmt_graph_last_reload_successful",

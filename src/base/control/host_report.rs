@@ -16,11 +16,11 @@ pub struct HostSummary {
     pub deployed: Option<u64>,
     /// The time of the last repair or refresh.
     pub last_change: Option<String>,
-    /// Why the settings, the pauses or the graph are refused.
+    /// Why the settings, the pauses or the graph are refused, or that the host runs no version.
     pub refusal: Option<String>,
     /// The number of resources that have failed, are retried, held or contested.
     pub failing: u64,
-    /// Those, and then the ones that wait for a value, up to a limit.
+    /// Those, and then the ones that wait or are left alone, up to a limit.
     pub problems: Vec<PlacedProblem>,
     pub more_problems: u64,
     /// Up to a limit.

@@ -119,7 +119,10 @@ impl PeerStatus {
     pub fn standstill(&self) -> Option<String> {
         let all = self.graph.as_ref().map_or(0, |graph| graph.vertices);
         let describe = |(state, words): (VertexState, &str)| {
-            self.counts.get(state.word()).map(|count| format!("{count} of {all} {words}"))
+            // Those that are left alone are listed, each with its reason.
+            let listed = self.resources.iter().filter(|problem| problem.standing == state.word()).count();
+            let count = self.counts.get(state.word())?.saturating_sub(listed as u64);
+            (count > 0).then(|| format!("{count} of {all} {words}"))
         };
         let parts = [(VertexState::Paused, "paused"), (VertexState::WouldChange, "would change without noop")];
         let parts: Vec<_> = parts.into_iter().filter_map(describe).collect();

@@ -41,6 +41,9 @@ pub struct AgentStatus {
     pub counts: BTreeMap<String, u64>,
     /// Those that are not in the desired state, unless all were requested.
     pub resources: Vec<ResourceStatus>,
+    /// Those that count as right because their window is closed, unless `resources` has all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub postponed: Vec<ResourceStatus>,
     pub pauses: Vec<PauseStatus>,
     /// Why the agent changes nothing.
     pub checks_only: Option<String>,
@@ -81,9 +84,11 @@ pub struct ResourceStatus {
     pub resource: String,
     /// The word of its [`VertexState`]. A newer agent may have further ones.
     pub standing: String,
+    /// The word of the reason why it is not repaired.
+    pub reason: Option<String>,
     pub changes: u64,
     pub fault: Option<String>,
-    /// The difference that a pause keeps from being repaired.
+    /// The difference that a pause keeps from being repaired, or that is left alone.
     pub drift: Option<String>,
     /// The file and line that declare it.
     pub at: Option<String>,
@@ -92,12 +97,6 @@ pub struct ResourceStatus {
     /// Some predecessors that are not clean.
     pub waits_for: Vec<String>,
     pub running_ms: Option<u64>,
-}
-
-impl ResourceStatus {
-    pub fn is(&self, state: VertexState) -> bool {
-        self.standing == state.word()
-    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +164,10 @@ pub struct DeployStatus {
     pub takes_versions: bool,
     /// The number of the last good version.
     pub runs: Option<u64>,
+    /// The newest version that is done, as far as the host knows.
+    pub done: Option<u64>,
+    /// The same, if the host has gone back from it or runs no version.
+    pub lacks: Option<u64>,
     /// The host's report on the newest version, as in the store. The agent's crate has its type, `OfferReport`.
     pub offer: Option<serde_json::Value>,
     /// The files of the host's own graph, which are not read while a version is deployed.

@@ -10,6 +10,7 @@ use mgmt_base::control::members::ResourceProblem;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::plural::{counted, some_of};
 use mgmt_base::time::time_after;
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::state_label;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
@@ -172,8 +173,9 @@ fn pause_lines(summary: String, kept: &[String]) -> Vec<String> {
 }
 
 fn status_lines(status: BriefStatus) -> Vec<String> {
+    let is_wrong = |it: &ResourceProblem| ResourceFacts::of_standing(&it.standing).grade(Consumer::Run) > Grade::Note;
     let state = match status.converged {
-        _ if !status.problems.is_empty() || status.error.is_some() => "not converged",
+        _ if status.problems.iter().any(is_wrong) || status.error.is_some() => "not converged",
         true => "converged",
         false => "working",
     };

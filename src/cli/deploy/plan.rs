@@ -15,7 +15,7 @@ use mgmt_base::wording::describe_drift;
 
 use super::asking::ask_hosts;
 use super::lockout::{login_lines, port_lines};
-use super::progress::is_off;
+use super::progress::{is_off, untried_line};
 use super::session::SiteSession;
 
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
@@ -118,7 +118,8 @@ impl FleetPlan {
         self.hosts.values().flat_map(|plan| plan.resources(PlannedOutcome::Held)).map(str::to_owned).collect()
     }
 
-    /// The host that proves the most and risks the least: it can begin, has changes, is well, and is no master.
+    /// The host that proves the most and risks the least: it can begin, has changes and tries them all, is well,
+    /// and is no master.
     pub(super) fn first_host(&self, session: &SiteSession, wanted: &HostSelector) -> Option<String> {
         let mut sizes = BTreeMap::<_, usize>::new();
         self.hosts.values().for_each(|plan| *sizes.entry(&plan.group).or_default() += 1);
@@ -130,6 +131,7 @@ impl FleetPlan {
             (
                 plan.waits.is_some() || plan.lacks_secret.is_some(),
                 plan.changes == 0,
+                !plan.untried.names.is_empty(),
                 !plan.is_quiet,
                 std::cmp::Reverse(sizes[&plan.group]),
                 known(name).is_some_and(|host| host.is_master),
@@ -205,6 +207,7 @@ impl FleetPlan {
         lines.extend((!collected.is_empty()).then(|| {
             format!("taken from the mesh, and not signed: {}", some_of(collected.into_iter().map(|key| name(key))))
         }));
+        lines.extend(untried_line(self.hosts.iter().map(|(host, plan)| (host, &plan.untried))));
         lines.extend((!irreversible.is_empty()).then(|| format!("cannot be undone: {}", some_of(irreversible))));
         lines
     }

@@ -1,11 +1,11 @@
 //! `mgmt deploy status`, and the decisions of a person about a deploy: `stop`, `continue` and `back`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_agent::deploy::leader::rollout::OFF_AFTER;
 use mgmt_agent::deploy::messages::{Publication, SiteHost, SiteSnapshot};
-use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState};
+use mgmt_agent::deploy::records::{DeployTurn, DeployWave, HostStage, OfferReport, TurnState, Untried};
 use mgmt_agent::deploy::signed::command::{DeployDecision, OperatorAction};
 use mgmt_agent::deploy::signed::manifest::DeployPolicy;
 use mgmt_agent::deploy::signed::selector::{HostLabels, HostSelector};
@@ -54,16 +54,27 @@ pub(super) fn good_hosts(snapshot: &SiteSnapshot) -> (usize, usize) {
     (snapshot.hosts.values().filter(|host| is_good(host, snapshot.turn.number)).count(), snapshot.hosts.len())
 }
 
-/// The last line of a deploy or a status: how many hosts do not run the newest version.
+/// Names what will run later without a way back.
+pub(super) fn untried_line<'u>(hosts: impl Iterator<Item = (&'u String, &'u Untried)>) -> Option<String> {
+    let hosts: BTreeMap<_, _> = hosts.filter(|(_, untried)| !untried.names.is_empty()).collect();
+    let names = some_of(hosts.values().flat_map(|untried| &untried.names).collect::<BTreeSet<_>>());
+    let more = if hosts.values().any(|untried| untried.more.is_some()) { ", and others" } else { "" };
+    (!hosts.is_empty())
+        .then(|| format!("untried on {}, and applied later without a way back: {names}{more}", some_of(hosts.keys())))
+}
+
+fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)> {
+    snapshot.hosts.iter().filter_map(|(name, host)| Some((name, &offer_of(host, snapshot.turn.number)?.untried)))
+}
+
+/// The last line of a deploy or a status: how many hosts do not run the newest version, and what was not tried.
 fn print_missing(snapshot: &SiteSnapshot) -> Result<(), Failure> {
     let ((good, hosts), number) = (good_hosts(snapshot), snapshot.turn.number);
     let (missing, hosts) = (hosts - good, counted(hosts as u64, "host"));
-    match missing {
-        _ if number == 0 => Ok(()),
-        0 => Ok(()),
-        1 => print_line(format!("1 of {hosts} does not run {number}")),
-        _ => print_line(format!("{missing} of {hosts} do not run {number}")),
-    }
+    let verb = if missing == 1 { "does" } else { "do" };
+    let missing = (number > 0 && missing > 0).then(|| format!("{missing} of {hosts} {verb} not run {number}"));
+    let parts: Vec<_> = missing.into_iter().chain(untried_line(untried(snapshot))).collect();
+    if parts.is_empty() { Ok(()) } else { print_line(parts.join("; ")) }
 }
 
 /// The exit code of `--require-all`.
@@ -111,6 +122,8 @@ struct DeployRecord<'a> {
     done: Option<u64>,
     /// The number of hosts that do not run it.
     missing: usize,
+    /// The resources that a host has not tried. Its `offer` has its own.
+    untried: BTreeSet<&'a String>,
     /// Whether a majority of the masters has confirmed this state.
     confirmed: bool,
     hosts: BTreeMap<&'a str, HostRecord<'a>>,
@@ -139,6 +152,7 @@ fn print_data(session: &SiteSession, output: OutputArgs) -> Result<(), Failure> 
         why: &turn.why,
         done: turn.done,
         missing: session.snapshot.hosts.len() - good_hosts(&session.snapshot).0,
+        untried: untried(&session.snapshot).flat_map(|(_, untried)| &untried.names).collect(),
         confirmed: !session.snapshot.is_unconfirmed,
         hosts: hosts.collect(),
     };
@@ -201,7 +215,11 @@ impl ShownProgress {
                 && ![HostStage::Has, HostStage::Returns].contains(&stage)
             {
                 changed
-                    .entry((stage == HostStage::Takes, describe_offer(&OfferReport { stage, ..offer.clone() })))
+                    .entry((
+                        stage == HostStage::Takes,
+                        describe_offer(&OfferReport { stage, ..offer.clone() }),
+                        stage == HostStage::Good,
+                    ))
                     .or_default()
                     .push(name);
             }
@@ -216,12 +234,12 @@ impl ShownProgress {
             (TurnState::Open, DeployWave::Rest) => Some("now the rest, a quarter at a time".to_owned()),
             _ => None,
         };
-        let (beginning, ended): (Vec<_>, Vec<_>) = changed.into_iter().partition(|((begins, _), _)| *begins);
-        let ended = ended.into_iter().map(|((_, text), names)| match text.starts_with("is good") {
+        let (beginning, ended): (Vec<_>, Vec<_>) = changed.into_iter().partition(|((begins, ..), _)| *begins);
+        let ended = ended.into_iter().map(|((_, text, is_good), names)| match is_good {
             true => format!("  {}: good ({good} of {hosts})", some_of(names)),
             false => format!("  {}: {text}", some_of(names)),
         });
-        let beginning = beginning.into_iter().map(|((_, text), names)| format!("  {}: {text}", some_of(names)));
+        let beginning = beginning.into_iter().map(|((_, text, _), names)| format!("  {}: {text}", some_of(names)));
         ended.chain(wave.filter(|_| is_new)).chain(beginning).try_for_each(print_line)
     }
 }

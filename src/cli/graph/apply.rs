@@ -18,7 +18,9 @@ use mgmt_base::event_log::EventRecord;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::journal::{Priority, is_journal};
-use mgmt_base::wording::describe_fault;
+use mgmt_base::verdict::Grade;
+use mgmt_base::wording::EventKind;
+use mgmt_engine::reason::Reason;
 use mgmt_engine::report::VertexState;
 
 use crate::cli::args;
@@ -129,12 +131,12 @@ fn record_events(events: &Arc<Mutex<Vec<EventRecord>>>) -> EventListener {
 fn print_events(progress: ProgressLine, style: ResultStyle) -> EventListener {
     let to_journal = is_journal(std::io::stdout());
     Box::new(move |event| {
-        let (sign, colour, priority) = match event.event.as_str() {
-            "changed" => ('+', Colour::Green, Priority::Info),
-            "refreshed" => ('>', Colour::Green, Priority::Info),
-            "would-change" | "deferred" => ('~', Colour::Yellow, Priority::Info),
-            "failed" | "held" => ('!', Colour::Red, Priority::Error),
-            "retrying" | "contested" => ('!', Colour::Red, Priority::Warning),
+        let (sign, colour, priority) = match event.event {
+            EventKind::Changed => ('+', Colour::Green, Priority::Info),
+            EventKind::Refreshed => ('>', Colour::Green, Priority::Info),
+            EventKind::WouldChange | EventKind::Deferred => ('~', Colour::Yellow, Priority::Info),
+            EventKind::Failed | EventKind::Held => ('!', Colour::Red, Priority::Error),
+            EventKind::Retrying | EventKind::Contested => ('!', Colour::Red, Priority::Warning),
             _ => (' ', Colour::Green, Priority::Info),
         };
         let priority = if to_journal { priority.prefix() } else { "" };
@@ -190,6 +192,7 @@ struct ApplyCounts {
 struct ResourceRecord<'a> {
     resource: String,
     standing: &'static str,
+    reason: Option<&'static str>,
     fault: Option<&'a str>,
 }
 
@@ -244,11 +247,12 @@ impl ApplyReport<'_> {
         let resources = self.outcome.snapshot.vertices.iter().map(|vertex| ResourceRecord {
             resource: vertex.id.to_string(),
             standing: vertex.state.word(),
+            reason: vertex.reason.map(Reason::word),
             fault: vertex.fault.as_deref(),
         });
         ApplyRecord {
             graph: self.outcome.graph.name(),
-            converged: self.outcome.converged && failed == 0,
+            converged: self.outcome.is_success(),
             took_ms: self.millis(),
             counts: ApplyCounts {
                 changed: self.count(&[VertexState::Changed]),
@@ -268,20 +272,17 @@ impl ApplyReport<'_> {
     }
 
     fn summary(&self) -> ApplySummary {
-        let wrong = [VertexState::Failed, VertexState::Held, VertexState::Contested];
-        let wrong = self.outcome.snapshot.vertices.iter().filter(|vertex| wrong.contains(&vertex.state));
-        let mut problems: Vec<_> = wrong
-            .map(|vertex| {
-                format!("{}: {}", vertex.id, describe_fault(vertex.fault.as_deref().unwrap_or(vertex.state.word())))
-            })
-            .collect();
-        problems.extend(self.outcome.exchange.waiting.iter().map(|(id, reason)| format!("{id}: waits for {reason}")));
+        let verdict = self.outcome.verdict();
+        let of_host = verdict.conditions_with(Grade::Critical).map(ToString::to_string);
+        let wrong = verdict.resources_with(Grade::Critical).chain(verdict.resources_with(Grade::Unmet));
+        let wrong = wrong.filter(|resource| resource.reason != Some(Reason::Unreadable));
+        let mut problems: Vec<_> = of_host.chain(wrong.map(ToString::to_string)).collect();
         let changed = self.count(&[VertexState::Changed]);
         if self.unfinished() > 0 || (problems.is_empty() && batch::exit_code(self.outcome, true, false) != Exit::Done) {
             let ending = if self.outcome.timed_out { "timed out" } else { "stopped" };
             problems.push(format!("{ending} with {changed} changed, {} not finished", self.unfinished()));
         }
-        let repairs = self.events.iter().filter(|event| event.event == "changed");
+        let repairs = self.events.iter().filter(|event| event.event == EventKind::Changed);
         let repairs = repairs.map(|event| (event.resource.clone(), event.to_string())).collect();
         ApplySummary {
             changed,
@@ -303,22 +304,29 @@ impl ApplyReport<'_> {
         }
         let (failed, blocked) = (self.count(&[VertexState::Failed]), self.count(&[VertexState::Blocked]));
         let contested = self.count(&[VertexState::Contested]);
-        let has_failed = self.outcome.failed() || contested > 0;
+        let verdict = self.outcome.verdict();
+        let (left_alone, postponed): (Vec<_>, Vec<_>) =
+            verdict.resources_with(Grade::Note).partition(|it| it.reason.is_some_and(Reason::is_left_alone));
+        for (title, resources) in [("left alone: ", &left_alone), ("waiting for a window: ", &postponed)] {
+            if !resources.is_empty() {
+                let names = mgmt_base::plural::some_of(resources.iter().map(|resource| Escaped(&resource.name)));
+                write!(out, "{}", style.line(Colour::Yellow, title, &names))?;
+            }
+        }
+        let would_change = self.count(&[VertexState::WouldChange]).saturating_sub(left_alone.len());
         let (ending, colour) = match (self.outcome.timed_out, self.outcome.converged) {
             (true, _) => ("timed out after", Colour::Red),
-            _ if !self.outcome.exchange.waiting.is_empty() => ("not converged after", Colour::Red),
             (_, false) => ("stopped after", Colour::Red),
-            _ if has_failed => ("not converged after", Colour::Red),
+            _ if verdict.is_stuck() => ("not converged after", Colour::Red),
             // Under `noop`, the host is as wrong as it was before.
-            _ if self.count(&[VertexState::WouldChange]) > 0 && self.count(&[VertexState::Changed]) == 0 => {
-                ("checked in", Colour::Yellow)
-            }
+            _ if would_change > 0 && self.count(&[VertexState::Changed]) == 0 => ("checked in", Colour::Yellow),
             _ => ("converged in", Colour::Green),
         };
         let mut parts = Vec::new();
         for (count, label) in [
             (self.count(&[VertexState::Changed]), "changed"),
-            (self.count(&[VertexState::WouldChange]), "would change"),
+            (would_change, "would change"),
+            (left_alone.len(), "left alone"),
             (failed, "failed"),
             (self.count(&[VertexState::Held]), "held"),
             (self.count(&[VertexState::Paused]), "paused"),

@@ -17,7 +17,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
-use mgmt_base::wording::{describe_fault, describe_planned};
+use mgmt_base::wording::describe_planned;
 use mgmt_engine::Graph;
 use mgmt_site::assemble::{self, AssembledGraph};
 
@@ -162,9 +162,7 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
                     PlanAnswer::Ok => (Colour::Cyan, '?', format!("not checked, because {}", result.text())),
                     PlanAnswer::WouldChange => (Colour::Yellow, '!', format!("left alone: {}", result.text())),
                     PlanAnswer::Unknown => (Colour::Cyan, '?', format!("unknown, because {}", result.text())),
-                    PlanAnswer::WouldFail => {
-                        (Colour::Red, '!', format!("would fail: {}", describe_fault(&result.text())))
-                    }
+                    PlanAnswer::WouldFail => (Colour::Red, '!', format!("would fail: {}", result.text())),
                 };
                 write!(out, "{}", line(colour, sign, format!(": {}", Escaped(&text))))?;
             }

@@ -12,6 +12,7 @@ use mgmt_agent::settings::{GraphSource, RunSettings};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::{self, HostDir};
 use mgmt_base::timer_divisor::TimerDivisor;
+use mgmt_base::verdict::Grade;
 use mgmt_etcd::access::EtcdSettings;
 use mgmt_mesh::discovery::seeds::parse_seeds;
 use mgmt_mesh::settings::{GraphMeshUse, MeshFlags, read_secret};
@@ -173,13 +174,14 @@ pub(super) fn exit_code(outcome: &RunOutcome, once: bool, detailed: bool) -> Exi
         return Exit::TimedOut;
     }
     let changed = outcome.counters.changes() + outcome.counters.would_change() > 0;
+    let has_failed = outcome.verdict().grade() == Grade::Critical;
     if let Some(why) = &outcome.exchange_problem {
         tracing::error!("{why}");
-        if !outcome.failed() {
+        if !has_failed {
             return Exit::Unavailable;
         }
     }
-    Exit::from_result(outcome.failed() || (once && !outcome.converged), changed, detailed)
+    Exit::from_result(has_failed || (once && !outcome.is_success()), changed, detailed)
 }
 
 /// Reads the options about the mesh.

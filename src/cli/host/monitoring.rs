@@ -1,24 +1,26 @@
 //! `mgmt metrics` and `mgmt status --check`, for monitoring systems.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
 use mgmt_base::control::host::HostControlRequest;
 use mgmt_base::control::members::MemberRole;
-use mgmt_base::control::status::{AgentStatus, MeshStage, ResourceStatus};
+use mgmt_base::control::status::{AgentStatus, MeshStage};
 use mgmt_base::control::{ControlClient, connect_to_agent, find_agent_of_other_user};
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDirArgs;
 use mgmt_base::plural::some_of;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, Verdict, verdict};
 use mgmt_engine::report::VertexState;
 
 use crate::cli::print;
 
 /// The result of a monitoring plug-in, with its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PluginResult {
+enum PluginResult {
     Ok = 0,
     Warning = 1,
     Critical = 2,
@@ -46,7 +48,7 @@ pub(in crate::cli) fn refuse_usage() -> ExitCode {
     ExitCode::from(PluginResult::Unknown as u8)
 }
 
-/// The notes of the agent, and the other hosts that repair less than they seem to.
+/// Routine waits, the notes of the agent, and the other hosts that repair less than they seem to.
 pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
     // If every host asked every other one at each check, the cost would grow with the square of their number.
     let is_master = status.mesh.as_ref().is_some_and(|mesh| mesh.quorum && mesh.role == Some(MemberRole::Master));
@@ -58,7 +60,12 @@ pub(super) fn notes(args: &HostDirArgs, status: &AgentStatus) -> Vec<String> {
             others.filter_map(|peer| Some(format!("{} has {}", peer.member.host, peer.standstill()?))).collect()
         }
     };
-    status.notes.iter().cloned().chain((!hosts.is_empty()).then(|| some_of(hosts))).collect()
+    let (facts, mut waits) = (HealthFacts::of_status(status), BTreeMap::<_, Vec<_>>::new());
+    for resource in verdict(&facts, Consumer::Check).resources_with(Grade::Note) {
+        waits.entry(resource.description()).or_default().push(&resource.name);
+    }
+    let waits = waits.into_iter().map(|(text, names)| format!("{}: {text}", some_of(names)));
+    waits.chain(status.notes.iter().cloned()).chain((!hosts.is_empty()).then(|| some_of(hosts))).collect()
 }
 
 pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode {
@@ -76,12 +83,17 @@ pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode
         Ok(status) => {
             let right = status.count(VertexState::Clean) + status.count(VertexState::Changed);
             let all = status.graph.vertices;
-            let mut problems = agent_problems(&status);
+            let mut facts = HealthFacts::of_status(&status);
             if status.mesh.as_ref().is_some_and(|mesh| !mesh.quorum && mesh.stage != MeshStage::Left) {
-                problems.push((PluginResult::Critical, "the mesh has no quorum, or this host is not in it".to_owned()));
+                facts.conditions.push(HostCondition::NoQuorum);
             }
-            let result = problems.iter().map(|(result, _)| *result).max().unwrap_or(PluginResult::Ok);
-            let texts = problems.into_iter().map(|(_, text)| text).chain([format!("{right} of {all} right")]);
+            let verdict = verdict(&facts, Consumer::Check);
+            let result = match verdict.grade() {
+                Grade::Critical => PluginResult::Critical,
+                Grade::Warning => PluginResult::Warning,
+                _ => PluginResult::Ok,
+            };
+            let texts = problem_lines(&verdict).into_iter().chain([format!("{right} of {all} right")]);
             let texts: Vec<_> = texts.chain(notes(args, &status).iter().map(|note| format!("note: {note}"))).collect();
             let figures = [VertexState::Failed, VertexState::Held, VertexState::Paused, VertexState::Contested]
                 .map(|state| format!(" {}={}", state.word(), status.count(state)))
@@ -95,23 +107,16 @@ pub(in crate::cli) fn check(args: &HostDirArgs, out: &mut dyn Write) -> ExitCode
     ExitCode::from(if printed.is_ok() { result } else { PluginResult::Unknown } as u8)
 }
 
-/// The problems of an agent and its resources, the worst first.
-pub(super) fn agent_problems(status: &AgentStatus) -> Vec<(PluginResult, String)> {
-    use VertexState::{Contested, Failed, Held, Paused, Retrying, Waiting, WouldChange};
-    let in_state = |state: VertexState| {
-        // A resource that only waits for its turn is no problem.
-        let has_state =
-            |resource: &&ResourceStatus| resource.is(state) && (state != Waiting || resource.awaits.is_some());
-        let names: Vec<_> = status.resources.iter().filter(has_state).map(|resource| &resource.resource).collect();
-        (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state.word(), some_of(&names)))
+/// The problems of an agent and its resources, the worst first. Critical conditions of the host begin the list.
+pub(super) fn problem_lines(verdict: &Verdict<'_>) -> Vec<String> {
+    let of_host = |grade| verdict.conditions_with(grade).map(ToString::to_string);
+    let of_resources = |grade| {
+        VertexState::ALL.into_iter().filter_map(move |state| {
+            let resources = verdict.resources_with(grade).filter(|resource| resource.lasting_state() == state);
+            let names: Vec<_> = resources.map(|resource| &resource.name).collect();
+            (!names.is_empty()).then(|| format!("{} {}: {}", names.len(), state.word(), some_of(&names)))
+        })
     };
-    let critical = [status.checks_only.clone(), status.graph.error.clone(), in_state(Failed), in_state(Held)];
-    let warnings = [Contested, Retrying, Paused, WouldChange, Waiting].into_iter().filter_map(in_state);
-    let is_tried_again = |resource: &&ResourceStatus| resource.fault.is_some() && resource.is(VertexState::Busy);
-    let tried_again = status.resources.iter().filter(is_tried_again);
-    let warnings =
-        warnings.chain(tried_again.map(|resource| format!("{} has failed, and is tried again", resource.resource)));
-    let warnings = warnings.chain(status.warnings.iter().cloned());
-    let critical = critical.into_iter().flatten().map(|text| (PluginResult::Critical, text));
-    critical.chain(warnings.map(|text| (PluginResult::Warning, text))).collect()
+    let critical = of_host(Grade::Critical).chain(of_resources(Grade::Critical));
+    critical.chain(of_resources(Grade::Warning)).chain(of_host(Grade::Warning)).collect()
 }

@@ -13,17 +13,13 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
-use mgmt_base::wording::{describe_drift, describe_fault, state_label};
-use mgmt_engine::report::VertexState;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_base::wording::{describe_drift, state_label};
+use mgmt_engine::reason::Reason;
 
 use crate::cli::args;
-use crate::cli::host::monitoring::{PluginResult, agent_problems};
 use crate::cli::print::{Colour, OutputArgs, ResultStyle, cell};
 use crate::cli::reach::{AgentReach, Subject};
-
-/// The states in which a resource keeps its host from being converged.
-const UNSETTLED: [VertexState; 4] =
-    [VertexState::Failed, VertexState::Held, VertexState::Blocked, VertexState::Contested];
 
 /// Runs `mgmt status`.
 ///
@@ -49,7 +45,7 @@ pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Fai
     agent.request_host::<()>(HostControlRequest::Recheck)?;
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
     print_status(&status, &args.output, style)?;
-    let has_failed = agent_problems(&status).iter().any(|(result, _)| *result == PluginResult::Critical);
+    let has_failed = verdict(&HealthFacts::of_status(&status), Consumer::Check).grade() == Grade::Critical;
     Ok(if has_failed { Exit::Failed } else { Exit::Done })
 }
 
@@ -62,9 +58,9 @@ fn print_status(status: &Verbatim<AgentStatus>, output: &OutputArgs, style: Resu
 /// The status as text.
 fn text(status: &AgentStatus, style: ResultStyle) -> String {
     let graph = &status.graph;
-    let is_unsettled = UNSETTLED.iter().any(|state| status.count(*state) > 0)
-        || status.checks_only.is_some()
-        || status.waiting_for_values > 0;
+    let facts = HealthFacts::of_status(status);
+    let verdict = verdict(&facts, Consumer::Run);
+    let is_unsettled = verdict.is_stuck();
     let activity = match &status.quiet_since {
         Some(since) if is_unsettled => format!("not converged, idle since {since}"),
         Some(since) => format!("converged, idle since {since}"),
@@ -89,6 +85,7 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
     }
     let deploy = status.deploy.iter().flat_map(crate::cli::deploy::obey::status_lines);
     lines.extend(deploy.map(|line| style.fold(&Escaped(&line).to_string())));
+    lines.extend(verdict.conditions_with(Grade::Unmet).map(|it| style.line(Colour::Red, "warning: ", &it.to_string())));
     lines.extend(pause_lines(status, style));
     let mut counts: Vec<_> =
         status.counts.iter().map(|(state, count)| format!("{count} {}", state_label(state))).collect();
@@ -103,7 +100,7 @@ fn text(status: &AgentStatus, style: ResultStyle) -> String {
         watches_line(&status.watches),
     ];
     lines.extend(details.into_iter().flatten().map(|line| style.fold(&line)));
-    lines.extend(status.resources.iter().map(|resource| resource_line(resource, style)));
+    lines.extend(status.resources.iter().chain(&status.postponed).map(|resource| resource_line(resource, style)));
     lines.concat() + &members_table(status.peers.as_deref().unwrap_or_default(), style)
 }
 
@@ -127,17 +124,21 @@ fn resource_line(resource: &ResourceStatus, style: ResultStyle) -> String {
     if !resource.waits_for.is_empty() {
         text += &format!(", after {}", printable_list(&resource.waits_for));
     }
-    if let Some(condition) = resource.awaits.as_ref().filter(|_| resource.is(VertexState::Waiting)) {
+    if let Some(condition) = &resource.awaits {
         text += &format!(", waits for {}", Escaped(condition));
     }
+    let facts = ResourceFacts::of_status(resource);
+    if facts.reason.is_some_and(Reason::is_left_alone) {
+        text += ", left alone";
+    }
     if let Some(fault) = &resource.fault {
-        text += &format!(": {}", Escaped(&describe_fault(fault)));
+        text += &format!(": {}", Escaped(fault));
     } else if let Some(drift) = &resource.drift {
         text += &format!(": {}", Escaped(&describe_drift(drift)));
     }
-    let colour = match VertexState::ALL.into_iter().find(|state| resource.is(*state)) {
-        Some(state) if UNSETTLED.contains(&state) => Colour::Red,
-        Some(state) if state.is_right() => Colour::Green,
+    let colour = match facts.grade(Consumer::Check) {
+        Grade::Critical => Colour::Red,
+        Grade::Ok if facts.state.is_right() => Colour::Green,
         _ => Colour::Yellow,
     };
     style.line(colour, &format!("  {:<12}", state_label(&Printable(&resource.standing).to_string())), &text)
@@ -179,6 +180,8 @@ fn members_table(peers: &[PeerStatus], style: ResultStyle) -> String {
         }
         if let Some(error) = graph.and_then(|graph| graph.error.as_ref()) {
             problems += &format!("  {host}: the graph file cannot be loaded any more: {}\n", Escaped(error));
+        } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
+            problems += &format!("  {host}: {}\n", Escaped(why));
         }
         if let Some(standstill) = peer.standstill() {
             problems += &format!("  {host}: {standstill}\n");
@@ -217,7 +220,7 @@ fn exchange_line(exchange: &ExchangeStatus) -> Option<String> {
         let waiting = exchange.purges_waiting.join(", ");
         parts.push(format!("purge waits until other hosts' exports are known: {}", Printable(&waiting)));
     }
-    let is_empty = parts.iter().all(|part| part.starts_with("0 exports published"));
+    let is_empty = parts.len() == usize::from(exchange.publishing == PublishStage::Published && exchange.exports == 0);
     (!is_empty).then(|| format!("exchange: {}", parts.join("; ")))
 }
 

@@ -65,6 +65,7 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
         join_without_agent(&instruction, &host_dir, listen, args.patience, versions)?;
         match agent(&earlier_name) {
             Ok(_) => format!("restart the agent, which still runs as {earlier_name}"),
+            Err(_) if args.obey.is_some() => "start its agent with: mgmt setup, or mgmt run empty".to_owned(),
             Err(_) => "start its agent with: mgmt run FILE, or mgmt run empty".to_owned(),
         }
     };
@@ -73,9 +74,8 @@ pub fn run(args: &args_mesh::JoinArgs, out: &mut dyn Write, versions: FeatureLev
     }
     host_dir.remember_name(&args.host_dir);
     let next_step = match &args.obey {
-        Some(site) => crate::cli::deploy::obey::set(&host_dir, Some(site)).map(|()| {
-            format!("it obeys {}; {}", site.name, next_step.replace("mgmt run FILE, or", "mgmt setup, or"))
-        })?,
+        Some(site) => crate::cli::deploy::obey::set(&host_dir, Some(site))
+            .map(|()| format!("it obeys {}; {next_step}", site.name))?,
         None => next_step,
     };
     print::text(

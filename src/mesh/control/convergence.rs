@@ -8,7 +8,6 @@
 mod tests;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -42,7 +41,9 @@ pub enum MeshConvergence {
     Converged,
     /// All hosts are quiet. The mesh is converged after this time, if nothing happens.
     ConvergedAfter(Duration),
-    /// A host is not converged; with the reason.
+    /// This host is not converged; with the reason.
+    NotConvergedHere(String),
+    /// Another host is not.
     NotConverged(String),
     /// This host is not in the mesh any more; with the reason.
     NoLongerMember(String),
@@ -75,7 +76,9 @@ pub async fn run_convergence_watch(
         let delay = match &convergence {
             MeshConvergence::Converged => CONVERGED_INTERVAL + longer,
             MeshConvergence::ConvergedAfter(remaining) => (*remaining).clamp(DELAY_MIN, DELAY + longer),
-            MeshConvergence::NotConverged(_) | MeshConvergence::NoLongerMember(_) => DELAY + longer,
+            MeshConvergence::NotConvergedHere(_)
+            | MeshConvergence::NotConverged(_)
+            | MeshConvergence::NoLongerMember(_) => DELAY + longer,
         };
         sender.send_if_modified(|published| {
             let is_changed = *published != convergence;
@@ -99,30 +102,32 @@ async fn check_convergence(
     last_blocker: &mut Option<String>,
 ) -> MeshConvergence {
     let Some(mesh) = mesh_handle.mesh() else {
-        return MeshConvergence::NotConverged("this host is not in a mesh yet".to_owned());
+        return MeshConvergence::NotConvergedHere("this host is not in a mesh yet".to_owned());
     };
     let node = match (mesh.node(), mesh.state()) {
         (_, MeshState::Left) => return MeshConvergence::NoLongerMember("this host has left the mesh".to_owned()),
         (_, MeshState::Stopped(why) | MeshState::Outdated(why)) => return MeshConvergence::NoLongerMember(why),
         (_, MeshState::Joining(why)) => {
-            return MeshConvergence::NotConverged(format!("this host is joining the mesh: {why}"));
+            return MeshConvergence::NotConvergedHere(format!("this host is joining the mesh: {why}"));
         }
-        (None, MeshState::Member) => return MeshConvergence::NotConverged("this host is joining the mesh".to_owned()),
+        (None, MeshState::Member) => {
+            return MeshConvergence::NotConvergedHere("this host is joining the mesh".to_owned());
+        }
         (Some(node), MeshState::Member) => node,
     };
     let own_report = || mesh.query_server().convergence_report().unwrap_or_default();
     if let Some(why) = pending_reason(&own_report(), 0) {
-        return MeshConvergence::NotConverged(format!("this host {why}"));
+        return MeshConvergence::NotConvergedHere(format!("this host {why}"));
     }
     // A new member does not know the others yet. It knows them once the membership contains itself, or it has caught up.
     let is_listed = || node.replica.status().members().any(|(id, _)| id == node.replica.id());
     if !node.replica.feed().map_or_else(is_listed, |feed| feed.age.is_some()) {
-        return MeshConvergence::NotConverged("this host does not know the members of the mesh yet".to_owned());
+        return MeshConvergence::NotConvergedHere("this host does not know the members of the mesh yet".to_owned());
     }
     if let Some(last) = last_blocker.as_deref() {
         let reports = member_reports(&mesh, &node, |host| host == last).await;
         if let Some(blocker) = find_blocker(&own_report(), &reports) {
-            return MeshConvergence::NotConverged(blocker.to_string());
+            return blocker.into();
         }
     }
     let reports = member_reports(&mesh, &node, |_| true).await;
@@ -207,9 +212,12 @@ struct ConvergenceBlocker {
     why: String,
 }
 
-impl fmt::Display for ConvergenceBlocker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.host.as_deref().unwrap_or("this host"), self.why)
+impl From<ConvergenceBlocker> for MeshConvergence {
+    fn from(ConvergenceBlocker { host, why }: ConvergenceBlocker) -> Self {
+        match host {
+            Some(host) => Self::NotConverged(format!("{host} {why}")),
+            None => Self::NotConvergedHere(format!("this host {why}")),
+        }
     }
 }
 
@@ -236,7 +244,7 @@ fn find_blocker(own: &ConvergenceReport, others: &[(String, PeerReport)]) -> Opt
 
 fn decide_convergence(own: &ConvergenceReport, others: &[(String, PeerReport)], timeout: Duration) -> MeshConvergence {
     if let Some(blocker) = find_blocker(own, others) {
-        return MeshConvergence::NotConverged(blocker.to_string());
+        return blocker.into();
     }
     let active = received_reports(others).chain([own]).filter(|report| !report.ended);
     let quiet_time = active.filter_map(|report| report.quiet_ms).min().map(Duration::from_millis);

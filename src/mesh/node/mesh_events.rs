@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::time::{rfc3339_of_ms, rough_duration, unix_ms};
+use mgmt_base::wording::EventKind;
 use mgmt_consensus::PeerId;
 use mgmt_engine::Clock;
 use mgmt_store::{HostName, PeerRole};
@@ -35,7 +36,7 @@ impl Node {
             if let Some(term) =
                 term.filter(|_| term != last_term && self.store.read(|keyspace| keyspace.hosts().nth(1).is_some()))
             {
-                report(&self, &self.host.name, "leader", format!("elected in term {term}"));
+                report(&self, &self.host.name, EventKind::Leader, format!("elected in term {term}"));
             }
             if term != last_term {
                 attendance = HostAttendance::default();
@@ -66,12 +67,12 @@ fn follow_registry(node: &Node, hosts: &mut BTreeMap<PeerId, ReportedHost>) {
     // The first registry that a node sees is not news, unless it has just founded the mesh.
     let is_news = !hosts.is_empty() || node.founded_by_this_run.load(std::sync::atomic::Ordering::Relaxed);
     for (_, host) in hosts.extract_if(.., |peer, _| !registry.contains_key(peer)) {
-        report(node, &host.name, "removed", "it is no longer a member".to_owned());
+        report(node, &host.name, EventKind::Removed, "it is no longer a member".to_owned());
     }
     for (peer, (name, role)) in registry {
         if hosts.get(&peer).is_none_or(|host| host.role != role) {
             if is_news && peer != node.host.peer {
-                report(node, &name, "joined", format!("with the role {role}"));
+                report(node, &name, EventKind::Joined, format!("with the role {role}"));
             }
             hosts.insert(peer, ReportedHost { name, role, is_down: false, next_clock_event_ms: 0 });
         }
@@ -82,27 +83,32 @@ fn follow_health(node: &Node, (silent_ms, is_up): (u64, bool), peer: PeerId, hos
     if !host.is_down && silent_ms > DOWN_MS {
         host.is_down = true;
         let since = rfc3339_of_ms(unix_ms().saturating_sub(silent_ms));
-        report(node, &host.name, "down", format!("no answer since {since}"));
+        report(node, &host.name, EventKind::Down, format!("no answer since {since}"));
     } else if host.is_down && is_up {
         host.is_down = false;
-        report(node, &host.name, "up", "it answers again".to_owned());
+        report(node, &host.name, EventKind::Up, "it answers again".to_owned());
     }
     let (offset_ms, now_ms) = (node.member_health.clock_offset_ms(peer), node.replica.now_ms());
     if offset_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX && now_ms >= host.next_clock_event_ms {
         host.next_clock_event_ms = now_ms + CLOCK_EVENT_INTERVAL_MS;
         let (offset, direction) =
             (rough_duration(offset_ms.unsigned_abs()), if offset_ms > 0 { "ahead of" } else { "behind" });
-        report(node, &host.name, "clock", format!("{offset} {direction} that of {}; use NTP on both", node.host.name));
+        report(
+            node,
+            &host.name,
+            EventKind::Clock,
+            format!("{offset} {direction} that of {}; use NTP on both", node.host.name),
+        );
     }
 }
 
-fn report(node: &Node, host: &HostName, name: &str, text: String) {
+fn report(node: &Node, host: &HostName, kind: EventKind, text: String) {
     if node.replica.leading_term().is_none() {
         return;
     }
-    let event = EventRecord { text: Some(text), ..EventRecord::new(format!("host[{host}]"), name, Clock::wall()) };
-    match name {
-        "down" | "clock" => tracing::warn!("mesh: {event}"),
+    let event = EventRecord { text: Some(text), ..EventRecord::new(format!("host[{host}]"), kind, Clock::wall()) };
+    match event.event {
+        EventKind::Down | EventKind::Clock => tracing::warn!("mesh: {event}"),
         _ => tracing::info!("mesh: {event}"),
     }
     node.setup.query_server.record_event(event);

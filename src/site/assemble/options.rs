@@ -58,6 +58,8 @@ pub struct SiteOptions {
     pub front_end: FrontEndOptions,
     /// What to assume instead of reading this host and its mesh.
     pub other_host: Option<Arc<AssumedHost>>,
+    /// In the plan of a version: where its files are unpacked now, and where they will run.
+    pub later_move: Option<[String; 2]>,
 }
 
 /// A map in a file of tests.

@@ -359,7 +359,8 @@ impl VertexBuilder<'_> {
     ) -> (Option<BuiltResource>, Vec<ParamProblem>) {
         // Contents may be large, and a file is never unfinished. Only behind a window does its failure outlast a check.
         if !declared.info.traits.writes_contents() || declared.times != AllowedTimes::default() {
-            let digits = u64::from_str_radix(&declared.params.digest()[..16], 16);
+            let digest = declared.params.digest_after_move(self.options.site.later_move.as_ref());
+            let digits = u64::from_str_radix(&digest[..16], 16);
             declared.digest = DeclarationDigest(digits.expect("a digest is hexadecimal"));
         }
         let is_first_format = declared.format == GraphFormat::First;

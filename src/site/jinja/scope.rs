@@ -228,7 +228,8 @@ fn wait_for_file(path: &Path, path_marks: Marks, why: &str) {
         true => "a file with a secret name".to_owned(),
         false => format!("the file {}", path.display()),
     };
-    set_unavailable(Unavailable::Waiting(Deferral::new(Reason::HostFile, format!("{file}: {why}"))));
+    let deferral = Deferral::new(Reason::HostFile, format!("{file}: {why}"));
+    set_unavailable(Unavailable::Waiting(Deferral { missing_file: Some(path.into()), ..deferral }));
 }
 
 /// `file(PATH)`.

@@ -14,6 +14,8 @@ use mgmt_agent::deploy::signed::manifest::DeployManifest;
 use mgmt_agent::deploy::signed::selector::HostLabels;
 use mgmt_agent::deploy::signed::text::Signed;
 use mgmt_agent::obeyed_site::ObeyedSite;
+use mgmt_base::verdict::{HealthFacts, ResourceFacts};
+use mgmt_engine::reason::Reason;
 
 use super::signers::START_MS;
 use super::simulated_disk::SimulatedDisk;
@@ -54,6 +56,13 @@ pub(crate) struct SimulatedHost {
     pub(crate) is_master: bool,
     pub(crate) lies: bool,
     pub(crate) lacks_secret: bool,
+    /// Why `exec[job]`, which every version changes, is not repaired. `file[report]` reads a file that it makes.
+    pub(crate) job: Option<Reason>,
+    /// Why `file[data]` is not repaired in the first seconds of a trial.
+    pub(crate) passing: Option<Reason>,
+    pub(crate) is_rechecked: bool,
+    /// The seconds in which it has begun a version that had failed here.
+    pub(crate) retried_at: Vec<u64>,
     pub(crate) state: HostDeployState,
     pub(crate) pinned: PinnedLabels,
     pub(crate) disk: Option<SimulatedDisk>,
@@ -81,7 +90,7 @@ impl SimulatedHost {
     }
 
     pub(crate) fn offer_report(&self, number: u64, stage: HostStage) -> OfferReport {
-        OfferReport { number, stage, changes: self.group, group: self.group.to_string(), why: String::new() }
+        OfferReport { stage, changes: self.group, group: self.group.to_string(), ..OfferReport::waiting(number, "") }
     }
 
     fn start_agent(&mut self, now: u64) -> SimulatedAgent {
@@ -129,7 +138,7 @@ impl SimulatedHost {
         let waited = Duration::from_secs(world.now - agent.due_since);
         match action {
             DeployAction::AwaitOffer(delay) => {
-                let is_known = agent.seen.as_ref() == Some(&world.offer);
+                let is_known = agent.seen.as_ref() == Some(&world.offer) && !self.is_rechecked;
                 world.now < self.cut_until || (is_known && delay.is_none_or(|delay| waited < delay))
             }
             DeployAction::Sample(delay) => waited < *delay,
@@ -143,11 +152,15 @@ impl SimulatedHost {
         } else if let Some(trust) = &self.state.trust {
             self.pinned.obey(&self.name, trust, &self.label_commands);
         }
-        let lacks_secret = self.lacks_secret.then(|| "it cannot open a secret".to_owned());
-        let standing = HostStanding { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lacks_secret };
+        let lack = self.state.lacking.first().cloned();
+        let standing = HostStanding { labels: self.pinned.labels.clone(), pinned: self.pinned.clone(), lack };
         self.report = self.state.report(world.site.id, agent.untried.clone(), standing);
         let is_good = self.report.offer.as_ref().is_some_and(|offer| offer.stage == HostStage::Good);
         assert!(!(is_good && self.lacks_secret), "{} is good without its secret", self.name);
+        if let Some(good) = self.report.offer.as_ref().filter(|_| is_good) {
+            let untried = self.job.map_or(&[][..], |_| &["exec[job]", "file[report]"]);
+            assert_eq!(good.untried.names, untried, "{} hides what it has not tried", self.name);
+        }
     }
 
     fn perform(
@@ -158,6 +171,7 @@ impl SimulatedHost {
     ) -> DeployEvent {
         let is_cut_off = world.now < self.cut_until;
         match action {
+            DeployAction::AwaitOffer(_) if std::mem::take(&mut self.is_rechecked) => return DeployEvent::Recheck,
             DeployAction::AwaitOffer(_) => {
                 agent.seen = Some(world.offer.clone());
                 return DeployEvent::Offer(Box::new((world.site.clone(), world.offer.clone())));
@@ -177,6 +191,16 @@ impl SimulatedHost {
                     let (name, new) = (&self.name, &begun.0);
                     assert!(world.versions.iter().any(|own| own.manifest == *new), "{name} takes a forged version");
                     assert!(self.state.runs.iter().all(|runs| runs.number < new.number), "{name} takes an older one");
+                    if !self.state.is_new(new) {
+                        assert_eq!(
+                            world.offer.turn.done,
+                            Some(new.number),
+                            "{name} repeats a version that is not done"
+                        );
+                        self.retried_at.push(world.now);
+                    }
+                } else if let StateChange::Confirm(_) = change {
+                    assert_eq!(self.obstacles(world), [None; 2], "{} is good with a resource that is not", self.name);
                 }
                 self.state.apply(&change, START_MS + 1000 * world.now);
             }
@@ -193,16 +217,33 @@ impl SimulatedHost {
         DeployEvent::Done
     }
 
-    fn sample(&self, world: &HostSurroundings<'_>) -> TrialSample {
-        let on_trial = &self.state.trial.as_ref().expect("samples belong to a trial").manifest;
-        let version = world.versions.iter().find(|version| version.manifest == *on_trial).unwrap();
+    /// The reasons of `svc[app]` and `file[data]`.
+    fn obstacles(&self, world: &HostSurroundings<'_>) -> [Option<Reason>; 2] {
+        let trial = self.state.trial.as_ref().expect("samples belong to a trial");
+        let version = world.versions.iter().find(|version| version.manifest == trial.manifest).unwrap();
         let fails = version.breaks_from.as_ref().is_some_and(|first| *first <= self.name);
-        let health = ResourceHealth {
-            failed: Vec::from_iter(fails.then(|| ("svc[app]".to_owned(), "it fails".to_owned()))),
-            unsettled: self.disk.as_ref().filter(|disk| !disk.is_settled()).map(|_| "a file is busy".to_owned()),
-            has_changed: true,
-        };
+        let failures = [Reason::Failed, Reason::Unfinished, Reason::LeftAloneError, Reason::UnknownKey];
+        let is_early = START_MS + 1000 * world.now < trial.began_ms + trial.manifest.policy.soak_ms + 5000;
+        [fails.then_some(failures[self.group]), self.passing.filter(|_| is_early)]
+    }
+
+    fn sample(&self, world: &HostSurroundings<'_>) -> TrialSample {
+        let [app, data] = self.obstacles(world);
+        let reasons = [
+            ("svc[app]", app),
+            ("file[data]", data),
+            ("exec[job]", self.job),
+            ("file[key]", self.lacks_secret.then_some(Reason::Secret)),
+        ];
+        let resource = |name: &str, reason| ResourceFacts::new(name.to_owned(), reason);
+        let mut resources: Vec<_> =
+            reasons.into_iter().filter_map(|(name, reason)| Some(resource(name, Some(reason?)))).collect();
+        let makers = vec!["exec[job]".to_owned()];
+        resources
+            .extend(self.job.map(|_| ResourceFacts { makers, ..resource("file[report]", Some(Reason::HostFile)) }));
+        resources.extend(self.disk.as_ref().filter(|disk| !disk.is_settled()).map(|_| resource("file[conf]", None)));
+        let health = ResourceHealth::judge(&HealthFacts { conditions: Vec::new(), resources }, true);
         let offer = (world.now >= self.cut_until).then(|| world.offer.clone());
-        TrialSample { offer, health: Some(health), ..TrialSample::default() }
+        TrialSample { offer, health, ..TrialSample::default() }
     }
 }

@@ -3,7 +3,8 @@
 //! The laws: a host takes only newer versions that were signed for its site; never more than a quarter of a group is on
 //! trial, nor two masters; a version that breaks every host reaches no more than may fail; every deploy ends; going back
 //! is exact and loses no line; no host is good without its secret; `deploy back` leaves no version that is not done; and
-//! when the faults are over, every host has its labels and the newest version that is done.
+//! when the faults are over, every host has its labels and the newest version that is done. A good host names what it
+//! has not tried, and only a version that is done is tried twice.
 
 use std::panic::catch_unwind;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use mgmt_agent::deploy::signed::text::{Signed, SignedText};
 use mgmt_agent::deploy::signed::trust::SiteTrust;
 use mgmt_agent::obeyed_site::ObeyedSite;
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_engine::reason::Reason;
 use mgmt_testkit::is_slow_run;
 use mgmt_testkit::random::Random;
 
@@ -62,13 +64,17 @@ impl SimulatedFleet {
     fn new(seed: u64, count: usize) -> Self {
         let (mut random, (site, trust)) = (Random::new(seed), new_site("prod"));
         let (groups, has_faults) = (1 + random.below(4), !seed.is_multiple_of(5));
-        let host = |number| {
+        let host = |number: usize| {
+            // Drawing these would change the stories of the seeds that have failed.
+            let turn = (number + usize::try_from(seed % 12).unwrap()) % 12;
             let mut host = SimulatedHost {
                 name: format!("h{number:02}"),
                 group: random.below(groups),
                 is_master: number < 3,
                 lies: has_faults && seed.is_multiple_of(3) && random.below(8) == 0,
                 lacks_secret: has_faults && random.below(20) == 0,
+                job: [Reason::Window, Reason::Period, Reason::Value, Reason::LeftAloneWarning].get(turn).copied(),
+                passing: [Reason::Mount, Reason::PackageTool, Reason::Program].get(turn.wrapping_sub(3)).copied(),
                 disk: (number == 0).then(SimulatedDisk::new),
                 given_labels: [("role".to_owned(), "web".to_owned())].into(),
                 ..SimulatedHost::default()
@@ -170,7 +176,8 @@ impl SimulatedFleet {
             self.run_to_end();
         }
         // The next deploy begins when the hosts have ended their trials.
-        while self.hosts.iter().any(|host| host.state.trial.is_some()) {
+        while self.hosts.iter().any(|host| host.state.trial.as_ref().is_some_and(|it| host.state.is_new(&it.manifest)))
+        {
             self.tick();
         }
         if self.random.below(3) == 0 {
@@ -372,4 +379,47 @@ fn the_laws_of_deploys_hold() {
     let done = for_each_seed(FAILED_SEEDS, if is_slow_run() { 500 } else { 30 }, run);
     let with_a_done_version: usize = done.iter().sum();
     assert!(3 * with_a_done_version >= done.len(), "only {with_a_done_version} runs have seen a deploy through");
+}
+
+/// The second of two hosts fails the last of so many versions, which is done all the same. Returns ten minutes later.
+fn with_one_host_behind(versions: usize) -> SimulatedFleet {
+    let mut fleet = SimulatedFleet::new(0, 2);
+    fleet.hosts[0].disk = None;
+    (1..=versions).for_each(|number| fleet.release(0, 1, (number == versions).then_some(1)));
+    fleet.calm_down(600);
+    fleet
+}
+
+#[test]
+fn a_host_without_a_version_tries_again_ever_more_slowly() {
+    let mut fleet = with_one_host_behind(1);
+    fleet.hosts[1].crash();
+    fleet.calm_down(600);
+    let delays: Vec<_> = fleet.hosts[1].retried_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!(delays.len() > 3 && delays.is_sorted_by(|one, next| one < next), "{delays:?}");
+    fleet.versions[0].breaks_from = None;
+    fleet.calm_down(1200);
+    assert!(fleet.hosts[1].state.has_version());
+}
+
+#[test]
+fn a_host_with_an_older_version_tries_again_once_for_each_recheck() {
+    let mut fleet = with_one_host_behind(2);
+    for (attempts, runs) in [(1, 1), (2, 2), (2, 2)] {
+        fleet.hosts[1].is_rechecked = true;
+        fleet.calm_down(200);
+        assert_eq!((fleet.hosts[1].retried_at.len(), fleet.hosts[1].report.runs.unwrap().0), (attempts, runs));
+        fleet.versions[1].breaks_from = None;
+    }
+}
+
+#[test]
+fn a_version_that_was_taken_back_stays_refused_whatever_the_store_says() {
+    let mut fleet = SimulatedFleet::new(0, 2);
+    fleet.release(0, 0, Some(1));
+    fleet.take_back(10);
+    fleet.turn = DeployTurn { number: 1, done: Some(1), ..DeployTurn::default() };
+    fleet.hosts[0].is_rechecked = true;
+    fleet.calm_down(60);
+    assert!(fleet.hosts[0].retried_at.is_empty());
 }

@@ -77,7 +77,7 @@ fn the_check_is_not_ok_while_a_failed_resource_is_tried_again() {
     host.ends(2, "status --check");
     host.write("slow", "");
     mgmt_testkit::wait::wait_until("it runs again", || host.path("begun").exists());
-    assert_has(&host.ends(1, "status --check").out, &["exec[a] has failed, and is tried again"]);
+    assert_has(&host.ends(1, "status --check").out, &["1 retrying: exec[a]"]);
 }
 
 #[test]

@@ -466,11 +466,7 @@ async fn an_existing_entry_is_replaced_only_with_force() {
     assert!(rig.check_text(&[("force", "true")]).await.ends_with("it exists, and is not a directory"));
     fs::remove_file(rig.0.path("to")).unwrap();
     let result = rig.check_text(&[("path", "none/to")]).await;
-    assert_eq!(
-        result,
-        format!("fails: cannot create none/to: its directory {} does not exist", rig.0.path("none").display())
-            .replace(&format!("{}/", rig.0.path("").display().to_string().trim_end_matches('/')), "")
-    );
+    assert_eq!(result, "fails: cannot create none/to: its directory none does not exist");
 }
 
 #[tokio::test]

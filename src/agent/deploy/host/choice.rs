@@ -64,6 +64,14 @@ impl SiteOffer {
         done.filter(|_| !has_permit).into_iter().chain(newest).filter_map(offered).collect()
     }
 
+    /// The version that is done, if it has failed on this host. A deploy that is under way goes first: it may be the remedy.
+    pub fn failed_version(&self, state: &HostDeployState, site: &ObeyedSite, now_ms: u64) -> Option<OfferedVersion> {
+        let number = self.turn.done.filter(|done| state.refuses(*done) && !self.turn.state.is_under_way())?;
+        let manifest = Signed::<DeployManifest>::try_from(self.done.clone()?).ok()?;
+        (state.has_failed(&manifest) && check_version(&manifest, number, state, site, now_ms).is_ok())
+            .then_some(OfferedVersion { number, manifest: Ok(manifest), is_permitted: true })
+    }
+
     /// The operator whose signed command takes back the version that the host tries or has confirmed. A command about
     /// the newest version also takes back the earlier ones that are not done.
     pub fn taken_back_by(&self, state: &HostDeployState) -> Option<String> {

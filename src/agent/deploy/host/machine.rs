@@ -36,6 +36,10 @@ pub const WAIT_DELAY: Duration = Duration::from_secs(3);
 const WAIT_REST_FACTOR: u32 = 50;
 /// A plan that is older than this is made again before the version is taken.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(1);
+/// A host without a version tries the one that is done again after this time, which doubles up to the limit. Each
+/// attempt runs commands that going back does not undo.
+const RETRY_DELAY: Duration = Duration::from_secs(15);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// A version that this host has planned.
 #[derive(Debug)]
@@ -86,6 +90,8 @@ pub struct DeployMachine {
     prepared: BTreeMap<ContentHash, PreparedVersion>,
     /// The last report on a version that the host has not tried.
     reported: Option<OfferReport>,
+    /// When the host tries the version that is done again.
+    retry_at: Option<Duration>,
 }
 
 impl DeployMachine {
@@ -99,7 +105,7 @@ impl DeployMachine {
 
     /// The machine of this host. Its first event is [`DeployEvent::Done`].
     pub fn new(host: &str) -> Self {
-        Self { host: host.to_owned(), phase: Phase::Between, prepared: BTreeMap::new(), reported: None }
+        Self { host: host.to_owned(), phase: Phase::Between, prepared: BTreeMap::new(), reported: None, retry_at: None }
     }
 
     /// Returns the next actions. `state` has all changes that earlier actions have saved.
@@ -132,6 +138,11 @@ impl DeployMachine {
                 changes.into_iter().flatten().map(DeployAction::Save).collect()
             }
             (_, DeployEvent::Offer(offered)) => self.open_round(&offered.0, offered.1, state, now),
+            (_, DeployEvent::Recheck) => {
+                self.retry_at = Some(now.elapsed);
+                self.prepared.values_mut().for_each(|prepared| prepared.retry_at = now.elapsed);
+                self.resume(state, now)
+            }
             (_, DeployEvent::NoSite) => {
                 self.reported = None;
                 let forget = [DeployAction::Save(StateChange::Forget), DeployAction::DiscardRestorePoints];
@@ -144,7 +155,7 @@ impl DeployMachine {
 
     fn resume(&mut self, state: &HostDeployState, now: DeployMoment) -> Vec<DeployAction> {
         let Some(trial) = &state.trial else { return vec![DeployAction::AwaitOffer(Some(Duration::ZERO))] };
-        self.reported = None;
+        (self.reported, self.retry_at) = (None, None);
         if !trial.returns {
             self.phase = Phase::Watching(Box::new(TrialWatch::new(&trial.manifest.policy, now.elapsed)));
             return vec![DeployAction::Sample(Duration::ZERO)];
@@ -168,7 +179,7 @@ impl DeployMachine {
         now: DeployMoment,
     ) -> Vec<DeployAction> {
         if let Some(by) = offer.taken_back_by(state) {
-            return vec![DeployAction::Save(StateChange::TurnBack(format!("taken back by {by}")))];
+            return vec![DeployAction::Save(StateChange::TakeBack(by))];
         } else if state.way_back.is_some() && offer.turn.done == state.runs.as_ref().map(|runs| runs.number) {
             return vec![
                 DeployAction::Save(StateChange::DropWayBack),
@@ -176,11 +187,22 @@ impl DeployMachine {
                 DeployAction::DiscardFiles,
             ];
         }
-        let versions = offer.versions(state, site, now.unix_ms);
+        let mut versions = offer.versions(state, site, now.unix_ms);
+        let failed = offer.failed_version(state, site, now.unix_ms);
+        // A host that serves with an older version is not disturbed unasked.
+        let backoff = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(state.retries.unwrap_or(0))).min(RETRY_DELAY_MAX);
+        let by_itself = (!state.has_version()).then_some(now.elapsed + backoff);
+        self.retry_at = self.retry_at.or(by_itself).filter(|_| failed.is_some());
+        let mut delay = self.retry_at.map(|at| at.saturating_sub(now.elapsed));
+        versions.extend(delay.take_if(|delay| delay.is_zero()).and(failed));
+        // Such an attempt replaces the report on a newer version, for which the leader would then wait.
+        let last = (offer.turn.state.is_under_way() && state.refuses(offer.turn.number))
+            .then(|| OfferReport::waiting(offer.turn.number, "it has gone back from it"));
+        let last = last.filter(|last| state.tried.as_ref().is_some_and(|tried| tried.number != last.number));
         self.prepared.retain(|hash, _| {
             versions.iter().any(|version| version.manifest.as_ref().is_ok_and(|manifest| manifest.hash() == *hash))
         });
-        self.continue_round(OfferRound { offer, versions: versions.into(), last: None, delay: None }, now)
+        self.continue_round(OfferRound { offer, versions: versions.into(), last, delay }, now)
     }
 
     fn continue_round(&mut self, mut round: OfferRound, now: DeployMoment) -> Vec<DeployAction> {

@@ -3,11 +3,13 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mgmt_base::time::rough_duration;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 
+use crate::deploy::records::Untried;
 use crate::deploy::signed::manifest::DeployPolicy;
 
 /// The same failure, or loss of a port, this many times ends the trial.
@@ -28,6 +30,39 @@ pub struct ResourceHealth {
     pub unsettled: Option<String>,
     /// Whether any has changed since the trial began.
     pub has_changed: bool,
+    /// What stays open if the trial ends now.
+    pub remainder: TrialRemainder,
+}
+
+/// The resources that are not right, and yet no reason to go back.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TrialRemainder {
+    /// The host is good without these.
+    pub untried: Untried,
+    /// It is not good until these have their secrets and files.
+    pub lacking: BTreeSet<String>,
+}
+
+impl ResourceHealth {
+    /// `None` while a pause keeps the version from being applied.
+    pub fn judge(facts: &HealthFacts, has_changed: bool) -> Option<Self> {
+        let verdict = verdict(facts, Consumer::Trial);
+        let names = |grade| verdict.resources_with(grade).map(|resource| &resource.name);
+        let failed = verdict.resources_with(Grade::Critical).map(|it| (it.name.clone(), it.description().to_owned()));
+        let describe = |it: &ResourceFacts| {
+            let text = it.text.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
+            format!("{} is {}{text}", it.name, it.state.word())
+        };
+        names(Grade::Suspends).next().is_none().then(|| Self {
+            failed: failed.collect(),
+            unsettled: verdict.resources_with(Grade::Waits).next().map(describe),
+            has_changed,
+            remainder: TrialRemainder {
+                untried: names(Grade::Untried).collect(),
+                lacking: names(Grade::Unmet).cloned().collect(),
+            },
+        })
+    }
 }
 
 /// The result of asking other hosts to connect.

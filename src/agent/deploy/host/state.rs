@@ -7,9 +7,10 @@ use mgmt_mesh::messages::printable;
 use serde::{Deserialize, Serialize};
 
 use super::labels::PinnedLabels;
+use super::probation::TrialRemainder;
 use crate::content_hash::ContentHash;
 use crate::deploy::messages::ReachResult;
-use crate::deploy::records::{HostReport, HostStage, OfferReport};
+use crate::deploy::records::{HostReport, HostStage, OfferReport, Untried};
 use crate::deploy::signed::manifest::{BundleId, DeployManifest, VersionRank};
 use crate::deploy::signed::selector::HostLabels;
 use crate::deploy::signed::text::Signed;
@@ -27,6 +28,9 @@ const TRIAL_STARTS_MAX: u32 = 3;
 pub struct TrialBaseline {
     /// The resources that were not well, and that the version leaves as they are.
     pub ignored: BTreeSet<String>,
+    /// Those that had not been tried, and that the version leaves as they are.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub untried: BTreeSet<String>,
     /// The hosts that answered, with what they reached.
     pub witnesses: BTreeMap<String, ReachResult>,
 }
@@ -68,12 +72,14 @@ pub enum StateChange {
     /// The changes are made, and the soak runs.
     Settle,
     /// The version on trial is good.
-    Confirm,
+    Confirm(TrialRemainder),
     /// The host begins to go back, for this reason.
     TurnBack(String),
+    /// The same, because this operator has said so.
+    TakeBack(String),
     /// Adds to that reason.
     Remark(String),
-    /// The host is back, and refuses the version from now on.
+    /// The host is back, and refuses the version unless it is done.
     FinishReturn,
     /// The version that runs is done.
     DropWayBack,
@@ -96,8 +102,8 @@ pub struct HostStanding {
     pub labels: HostLabels,
     /// Those that it was given, and its identity.
     pub pinned: PinnedLabels,
-    /// A resource of its graph that waits for a secret.
-    pub lacks_secret: Option<String>,
+    /// A resource of its graph that waits for a secret or a file.
+    pub lack: Option<String>,
 }
 
 /// The memory of a host. It is on disk before each step that it describes.
@@ -116,6 +122,18 @@ pub struct HostDeployState {
     /// The versions from which it has gone back.
     refused: BTreeSet<VersionRank>,
     refused_up_to: Option<VersionRank>,
+    /// Those of them that an operator has taken back. The store is not trusted, so no "done" brings them back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    taken_back: BTreeSet<VersionRank>,
+    /// How often the version that was refused last has failed again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<u32>,
+    /// The newest version that is done, as the store last said.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub done: Option<u64>,
+    /// See [`TrialRemainder::lacking`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacking: BTreeSet<String>,
     /// The signed commands that have changed something and have not ended, with their times.
     #[serde(rename = "orders")]
     pub commands: BTreeMap<ContentHash, u64>,
@@ -126,6 +144,26 @@ impl HostDeployState {
     pub fn is_new(&self, manifest: &DeployManifest) -> bool {
         let running = self.runs.as_ref().filter(|runs| runs.site == manifest.site).map(|runs| runs.rank());
         Some(manifest.rank()) > running.max(self.refused_up_to) && !self.refused.contains(&manifest.rank())
+    }
+
+    /// Whether a version is above all that the host has run, and is refused only because its trial has failed.
+    pub fn has_failed(&self, manifest: &DeployManifest) -> bool {
+        self.refused.contains(&manifest.rank()) && !self.taken_back.contains(&manifest.rank())
+    }
+
+    /// Whether the host has gone back from the version with this number.
+    pub fn refuses(&self, number: u64) -> bool {
+        self.refused.iter().any(|rank| rank.number == number)
+    }
+
+    /// Whether it has a good version of the site that it obeys.
+    pub fn has_version(&self) -> bool {
+        self.runs.as_ref().zip(self.trust.as_ref()).is_some_and(|(runs, trust)| runs.site == trust.site())
+    }
+
+    /// The version that is done, if the host has gone back from it, or runs none and is not on its first trial.
+    pub fn lacks(&self) -> Option<u64> {
+        self.done.filter(|done| self.refuses(*done) || (self.runs.is_none() && self.trial.is_none()))
     }
 
     /// The version whose graph is to run: that on trial, or else the last good one.
@@ -165,10 +203,17 @@ impl HostDeployState {
                 self.tried = Some(OfferReport { stage: HostStage::Takes, ..offer });
             }
             StateChange::Count(changed) => {
-                self.trial.iter_mut().for_each(|trial| trial.baseline.ignored.retain(|id| !changed.contains(id)));
+                if let Some(VersionTrial { baseline, .. }) = &mut self.trial {
+                    baseline.ignored.retain(|id| !changed.contains(id));
+                    baseline.untried.retain(|id| !changed.contains(id));
+                }
             }
             StateChange::Settle => self.set_stage(HostStage::Watched, ""),
-            StateChange::Confirm => self.confirm(),
+            StateChange::Confirm(remainder) => self.confirm(remainder),
+            StateChange::TakeBack(by) => {
+                self.turn_back(&format!("taken back by {by}"), now_ms);
+                self.taken_back.extend(self.trial.as_ref().map(|trial| trial.manifest.rank()));
+            }
             StateChange::TurnBack(why) => self.turn_back(why, now_ms),
             StateChange::Remark(text) => {
                 self.tried.iter_mut().for_each(|offer| offer.why += &format!("; {}", printable(text)));
@@ -179,13 +224,15 @@ impl HostDeployState {
         }
     }
 
-    fn confirm(&mut self) {
+    fn confirm(&mut self, remainder: &TrialRemainder) {
         let Some(trial) = self.trial.take() else { return };
         self.refused.retain(|rank| *rank > trial.manifest.rank());
         let mut earlier = self.way_back.take().map_or_else(Vec::new, |way| [way.earlier, vec![way.runs]].concat());
         earlier.drain(..earlier.len().saturating_sub(WAYS_BACK_MAX - 1));
         self.way_back = Some(WayBack { runs: self.runs.replace(trial.manifest), earlier });
         self.set_stage(HostStage::Good, "");
+        self.tried.iter_mut().for_each(|offer| offer.untried.clone_from(&remainder.untried));
+        self.lacking.clone_from(&remainder.lacking);
     }
 
     /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
@@ -215,11 +262,13 @@ impl HostDeployState {
     }
 
     fn finish_return(&mut self) {
-        self.refused.extend(self.trial.take().map(|trial| trial.manifest.rank()));
+        let is_repeated = self.trial.take().is_some_and(|trial| !self.refused.insert(trial.manifest.rank()));
+        self.retries = is_repeated.then(|| self.retries.unwrap_or(0).saturating_add(1));
         if self.refused.len() > REFUSED_MAX {
             self.refused_up_to = self.refused.pop_first();
         }
-        self.tried.iter_mut().for_each(|offer| offer.stage = HostStage::Back);
+        self.taken_back.retain(|rank| self.refused.contains(rank));
+        self.tried.iter_mut().for_each(|offer| (offer.stage, offer.untried) = (HostStage::Back, Untried::default()));
     }
 
     /// Sets the stage of the version that was tried last.
@@ -234,9 +283,9 @@ impl HostDeployState {
         let offer = offer.filter(|offer| offer.stage != HostStage::Waits || !is_tried(offer.number));
         let (runs, mut offer) =
             (self.runs.as_ref().filter(|runs| runs.site == site), offer.or_else(|| self.tried.clone()));
-        // The host keeps the version, because going back would not bring the secret either.
+        // The host keeps the version, because going back would not bring what it lacks either.
         if let Some(good) = offer.as_mut().filter(|offer| offer.stage == HostStage::Good)
-            && let Some(why) = standing.lacks_secret.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
+            && let Some(why) = standing.lack.filter(|_| !mutant::is(Mutant::GoodWithoutSecret))
         {
             (good.stage, good.why) = (HostStage::Waits, printable(&why));
         }

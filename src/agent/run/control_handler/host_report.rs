@@ -7,8 +7,10 @@ use mgmt_base::control::host_report::{
     HistoryLine, HostDetails, HostSummary, ModuleDetails, PlacedProblem, ReportedPause, ResourceDetails,
 };
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
 use mgmt_base::wording::describe_drift;
 use mgmt_engine::Graph;
+use mgmt_engine::reason::Reason;
 use mgmt_engine::report::{VertexDetails, VertexState};
 use mgmt_engine::runner::EngineSnapshot;
 use mgmt_mesh::messages::printable;
@@ -45,11 +47,7 @@ pub(crate) enum DetailsReader {
 
 /// The state of a resource that fails. It counts as retrying during an attempt too.
 fn failing_state(vertex: &VertexDetails) -> Option<VertexState> {
-    match vertex.state {
-        VertexState::Failed | VertexState::Held | VertexState::Contested => Some(vertex.state),
-        VertexState::Retrying | VertexState::Busy if vertex.fault.is_some() => Some(VertexState::Retrying),
-        _ => None,
-    }
+    ResourceFacts::of_vertex(vertex).filter(ResourceFacts::is_failing).map(|facts| facts.lasting_state())
 }
 
 fn rank(state: VertexState) -> Option<usize> {
@@ -77,22 +75,19 @@ fn keep_within<T: Serialize>(items: &mut Vec<T>, mut bytes: usize) -> u64 {
 impl AgentControlHandler {
     /// May read the end of the history once, so it blocks.
     pub(super) fn summary(&self, snapshot: &EngineSnapshot) -> HostSummary {
-        let (index, waiting) = (self.records.index(), &self.exchange_report.graph_exchange().waiting);
-        let state_of = |vertex: &VertexDetails| {
-            failing_state(vertex).or_else(|| waiting.contains_key(&vertex.id).then_some(VertexState::Waiting))
-        };
-        let mut problems: Vec<_> =
-            snapshot.vertices.iter().filter_map(|vertex| Some((state_of(vertex)?, vertex))).collect();
-        problems.sort_by_key(|(state, vertex)| (rank(*state), &vertex.id));
-        let place = |(state, vertex): &(VertexState, &VertexDetails)| {
-            let awaited = || waiting.get(&vertex.id).map(|reason| format!("waits for {reason}"));
-            PlacedProblem {
-                resource: printable(&vertex.id.to_string()),
-                standing: state.word().to_owned(),
-                fault: vertex.fault.clone().or_else(awaited).map(|fault| printable(&fault.replace('\n', " "))),
-                since: self.failing_since(vertex),
-                at: index.get(&vertex.id).map(|resource| printable(&resource.at)),
-            }
+        let (index, host) = (self.records.index(), HealthFacts::new(self.conditions(), &[]));
+        let host = verdict(&host, Consumer::Check);
+        // What an operator has asked for is only counted.
+        let unasked = snapshot.vertices.iter().filter(|it| !matches!(it.reason, Some(Reason::Pause | Reason::Noop)));
+        let mut problems: Vec<_> = unasked.filter_map(|it| Some((ResourceFacts::of_vertex(it)?, it))).collect();
+        problems.retain(|(facts, _)| facts.grade(Consumer::Check) >= Grade::Warning);
+        problems.sort_by_key(|(facts, vertex)| (rank(facts.lasting_state()), &vertex.id));
+        let place = |(facts, vertex): &(ResourceFacts, &VertexDetails)| PlacedProblem {
+            resource: printable(&facts.name),
+            standing: facts.lasting_state().word().to_owned(),
+            fault: facts.text.as_ref().map(|text| printable(&text.replace('\n', " "))),
+            since: self.failing_since(vertex),
+            at: index.get(&vertex.id).map(|resource| printable(&resource.at)),
         };
         let public = |pause: ReportedPause| ReportedPause { message: None, ..pause };
         let site = self.deploys.obedience();
@@ -100,12 +95,15 @@ impl AgentControlHandler {
             deployed: site.as_ref().and_then(|_| self.deploys.state().runs.map(|manifest| manifest.number)),
             site: site.map(|site| site.label()),
             last_change: self.records.last_change(),
-            refusal: self.refusal().map(|why| printable(&why.replace('\n', " "))),
-            failing: problems.iter().filter(|(state, _)| *state != VertexState::Waiting).count() as u64,
+            refusal: host
+                .conditions_with(Grade::Critical)
+                .next()
+                .map(|why| printable(&why.to_string().replace('\n', " "))),
+            failing: problems.iter().filter(|(facts, _)| facts.is_failing()).count() as u64,
             problems: problems.iter().take(REPORTED_RESOURCES_MAX).map(place).collect(),
             more_problems: problems.len().saturating_sub(REPORTED_RESOURCES_MAX) as u64,
             pauses: self.reported_pauses().into_iter().take(REPORTED_RESOURCES_MAX).map(public).collect(),
-            warnings: self.remarks().0.len() as u64,
+            warnings: (self.remarks().0.len() + host.conditions_with(Grade::Warning).count()) as u64,
         }
     }
 
@@ -160,6 +158,7 @@ impl AgentControlHandler {
             details.pauses.iter_mut().for_each(|pause| pause.message = None);
         } else {
             (details.warnings, details.notes) = self.remarks();
+            details.warnings.extend(self.deploys.condition().map(|condition| condition.to_string()));
         }
         // A pause of the whole host must not push the resources that differ out of the answer.
         vertices.sort_by_cached_key(|vertex| {
@@ -184,7 +183,6 @@ impl AgentControlHandler {
     }
 
     fn resource_details(&self, vertex: &VertexDetails) -> ResourceDetails {
-        let value = self.exchange_report.graph_exchange().waiting.get(&vertex.id).map(ToString::to_string);
         let predecessors =
             vertex.waits_for.iter().map(ToString::to_string).reduce(|all, next| format!("{all}, {next}"));
         ResourceDetails {
@@ -192,14 +190,14 @@ impl AgentControlHandler {
             standing: vertex.state.word().to_owned(),
             fault: vertex.fault.clone().map(shortened),
             since: self.failing_since(vertex),
-            waits_for: value.or_else(|| vertex.waiting_for.clone()).or(predecessors),
+            waits_for: vertex.waiting_for.clone().or(predecessors),
             drift: self.drift_of(vertex).map(|drift| shortened(describe_drift(&drift))),
             ..ResourceDetails::default()
         }
     }
 
     fn drift_of(&self, vertex: &VertexDetails) -> Option<String> {
-        if vertex.state != VertexState::WouldChange {
+        if vertex.reason != Some(Reason::Noop) {
             let refresh = || vertex.deferred_refresh.then(|| "a refresh is due".to_owned());
             return vertex.deferred_drift.clone().or_else(refresh);
         }
@@ -233,7 +231,11 @@ impl AgentControlHandler {
         };
         let line = |mut entry: HistoryEntry| {
             let time = std::mem::take(&mut entry.time);
-            HistoryLine { time, text: shortened(entry.to_string().trim_start().to_owned()), event: entry.event }
+            HistoryLine {
+                time,
+                text: shortened(entry.to_string().trim_start().to_owned()),
+                event: entry.event.word().to_owned(),
+            }
         };
         (entries.into_iter().map(line).collect(), error)
     }

@@ -10,6 +10,7 @@ use mgmt_base::control::status::HostOverview;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
+use mgmt_base::verdict::{Consumer, verdict};
 use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::CheckEffect;
@@ -78,6 +79,7 @@ impl AgentControlHandler {
 
     /// Does at once what events, polls and retries would do some time. It runs no command that they would not run.
     async fn recheck(&self) -> Result<(), Failure> {
+        self.deploys.retry_failed_version(|| self.pauses.state().in_force.is_empty()).await;
         self.deploys.switch(SiteSwitch::Reload).await.map_err(|why| Failure::new(Exit::Unavailable, why))?;
         let graph = self.engine.graph();
         self.engine.recheck(|id, state| {
@@ -152,7 +154,8 @@ impl AgentControlHandler {
             kinds: self.engine.counts(),
             repairs: &self.records.repairs,
             host: &self.host,
-            is_quiet: self.engine.convergence().1,
+            is_converged: self.engine.convergence().1 && !verdict(&self.health(), Consumer::Run).is_stuck(),
+            deploy: self.deploys.status().unwrap_or_default(),
             is_loaded: self.refusal().is_none(),
             started: self.started,
             graph_started: *self.graph_started.lock().unwrap_or_else(PoisonError::into_inner),

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use mgmt_base::diagnostic::Escaped;
 use mgmt_base::plural::some_of;
 use mgmt_base::time::local_second_of_week;
-use mgmt_engine::report::{VertexDetails, VertexState};
+use mgmt_base::verdict::{Consumer, verdict};
 use mgmt_engine::resource::Fault;
 use mgmt_host::gates::system_work;
 use mgmt_host::system::system_info::boot_id;
@@ -64,13 +64,6 @@ fn store_fault(error: StoreCallError) -> Fault {
 
 fn record_fault(error: impl std::fmt::Display) -> Fault {
     Fault::new(format!("cannot use the record of the last reboot in the state directory: {error}"))
-}
-
-fn is_settled(vertex: &VertexDetails) -> bool {
-    match vertex.state {
-        VertexState::Paused => vertex.deferred_drift.is_none() && !vertex.deferred_refresh,
-        state => state.is_right() || state == VertexState::WouldChange,
-    }
 }
 
 impl RebootTask {
@@ -179,18 +172,21 @@ impl RebootTask {
     }
 
     fn unready_graph(&self) -> Option<String> {
-        let (control, vertices) = (&self.control, self.control.engine.snapshot().vertices);
+        let (control, health) = (&self.control, self.control.health());
+        let verdict = verdict(&health, Consumer::Reboot);
         if control.deploys.state().trial.is_some() {
             return Some("the end of the trial of a deploy".to_owned());
-        } else if vertices.is_empty() || control.refusal().is_some() || control.is_compiling.load(Ordering::Relaxed) {
+        } else if control.engine.graph_size().1 == 0
+            || !verdict.conditions.is_empty()
+            || control.is_compiling.load(Ordering::Relaxed)
+        {
             return Some("a graph and settings without errors".to_owned());
         } else if control.pauses.state().awaits_restart {
             return Some("the restart of the agent".to_owned());
         }
-        let unsettled = vertices.into_iter().filter(|vertex| !is_settled(vertex));
-        let first_cause = unsettled.min_by_key(|vertex| !vertex.waits_for.is_empty()).map(|vertex| vertex.id);
+        let first_cause = verdict.resources.first().map(|(_, resource)| resource.name.clone());
         // A resource that has left the graph may still be at work.
-        first_cause.or_else(|| Some(control.engine.working().pop()?.0)).map(|id| id.to_string())
+        first_cause.or_else(|| Some(control.engine.working().pop()?.0.to_string()))
     }
 
     fn turn_state(&self, resource: Option<&RebootResource>, node: Option<&Node>) -> TurnState {

@@ -17,6 +17,8 @@ pub struct EarlierRuns {
     pub kept: Option<BTreeSet<Id>>,
     /// Those of them that it runs again only if they are refreshed.
     pub settled: BTreeSet<Id>,
+    /// Whether the changes would be those of a trial.
+    pub has_restore_point: bool,
 }
 
 impl EarlierRuns {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use mgmt_base::event_log::EventRecord;
 use mgmt_base::hex::hex;
 use mgmt_base::time::rfc3339;
-use mgmt_base::wording::{cause_label, describe_drift, describe_planned, describe_repair};
+use mgmt_base::wording::{EventCause, EventKind, describe_drift, describe_planned, describe_repair};
 use mgmt_engine::Clock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -27,7 +27,7 @@ pub struct HistoryEntry {
     /// RFC 3339 in UTC with milliseconds, so that times compare as texts.
     pub time: String,
     /// The type, as in [`EventRecord::event`], or an action of the agent or an operator.
-    pub event: String,
+    pub event: EventKind,
     /// The resource, or the target of a pause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
@@ -36,7 +36,7 @@ pub struct HistoryEntry {
     pub paths: Option<Vec<PathBuf>>,
     /// Why the resource was checked.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cause: Option<String>,
+    pub cause: Option<EventCause>,
     /// The file and line that declare the resource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
@@ -75,13 +75,18 @@ pub struct HistoryEntry {
 impl HistoryEntry {
     /// An action of the agent or an operator, at this moment.
     pub fn note(event: &str, text: impl Into<String>) -> Self {
-        Self { time: rfc3339(Clock::wall()), event: event.to_owned(), text: Some(text.into()), ..Self::default() }
+        Self {
+            time: rfc3339(Clock::wall()),
+            event: EventKind::Other(event.to_owned()),
+            text: Some(text.into()),
+            ..Self::default()
+        }
     }
 
     /// An event of a resource.
     pub fn of_event(event: EventRecord, indexed: Option<&IndexedResource>) -> Self {
         let EventRecord { time, resource, event, cause, drift: before, text, took_ms, .. } = event;
-        let (after, text) = if event == "changed" { (text, None) } else { (None, text) };
+        let (after, text) = if event == EventKind::Changed { (text, None) } else { (None, text) };
         let paths = indexed.map(|indexed| indexed.paths.to_vec()).filter(|paths| !paths.is_empty());
         let at = indexed.map(|indexed| indexed.at.to_string());
         Self {
@@ -133,20 +138,20 @@ impl fmt::Display for HistoryEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ", self.time)?;
         self.resource.iter().try_for_each(|resource| write!(f, "{resource}: "))?;
-        match (self.event.as_str(), &self.before, &self.after, &self.cause) {
-            ("changed", Some(drift), Some(summary), Some(cause)) => {
+        match (&self.event, &self.before, &self.after, &self.cause) {
+            (EventKind::Changed, Some(drift), Some(summary), Some(cause)) => {
                 f.write_str(&describe_repair(drift, summary, cause, None))?;
                 self.by.iter().try_for_each(|by| write!(f, "; by {by}"))?;
             }
-            ("would-change", Some(drift), _, Some(cause)) => {
-                write!(f, "{} ({})", describe_planned(drift), cause_label(cause))?;
+            (EventKind::WouldChange, Some(drift), _, Some(cause)) => {
+                write!(f, "{} ({})", describe_planned(drift), cause.label())?;
             }
             _ => {
-                f.write_str(&self.event)?;
+                f.write_str(self.event.word())?;
                 self.by.iter().try_for_each(|by| write!(f, " by {by}"))?;
                 self.before.iter().try_for_each(|drift| write!(f, ": {}", describe_drift(drift)))?;
                 [&self.after, &self.text].into_iter().flatten().try_for_each(|text| write!(f, ": {text}"))?;
-                self.cause.iter().try_for_each(|cause| write!(f, " ({})", cause_label(cause)))?;
+                self.cause.iter().try_for_each(|cause| write!(f, " ({})", cause.label()))?;
             }
         }
         self.count.iter().try_for_each(|count| write!(f, "; the last of {count} such events"))

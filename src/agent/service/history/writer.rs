@@ -199,7 +199,7 @@ impl FoldedEvents {
                 continue;
             };
             self.period_end.get_or_insert(now + FOLDING_PERIOD);
-            let (count, last) = self.by_resource.entry((resource, entry.event.clone())).or_default();
+            let (count, last) = self.by_resource.entry((resource, entry.event.word().to_owned())).or_default();
             *count += 1;
             self.has_lines |= *count > LINES_PER_PERIOD;
             match count.saturating_sub(LINES_PER_PERIOD) {

@@ -11,22 +11,24 @@ use mgmt_agent::service::unit::{LOCAL_UNIT, PACKAGED_UNITS, outdated_directives,
 use mgmt_base::control::status::AgentStatus;
 use mgmt_base::failure::Failure;
 use mgmt_base::host_dir::HostDirArgs;
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
 use mgmt_host::Machine;
 use mgmt_host::system::files::paths_in;
 use mgmt_mesh::admin::doctor::Finding;
 use mgmt_site::site_files::is_graph_member;
 
-use crate::cli::host::monitoring::{PluginResult, agent_problems, notes};
+use crate::cli::host::monitoring::{notes, problem_lines};
 use crate::cli::operate::local::OperatedHost;
 
 /// `status` is `None` if no agent answers.
 pub(super) fn check_service(args: &HostDirArgs, status: Option<&AgentStatus>) -> Vec<Finding> {
-    let is_refused = status.is_some_and(|status| status.checks_only.is_some() || status.graph.error.is_some());
-    let to_finding = |(result, text)| Finding {
-        ok: !(is_refused && result == PluginResult::Critical),
-        ..Finding::warning("resources", text, "see mgmt status")
-    };
-    let mut findings: Vec<_> = status.into_iter().flat_map(agent_problems).map(to_finding).collect();
+    let facts = status.map(HealthFacts::of_status).unwrap_or_default();
+    let verdict = verdict(&facts, Consumer::Check);
+    // A resource that fails is no fault of the agent.
+    let faults = verdict.conditions_with(Grade::Critical).count();
+    let to_finding =
+        |(number, text)| Finding { ok: number >= faults, ..Finding::warning("resources", text, "see mgmt status") };
+    let mut findings: Vec<_> = problem_lines(&verdict).into_iter().enumerate().map(to_finding).collect();
     let notes = status.into_iter().flat_map(|status| notes(args, status));
     findings.extend(notes.map(|note| Finding::warning("notes", note, "see mgmt status")));
     let results = [

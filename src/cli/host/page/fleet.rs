@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use mgmt_base::control::host_report::{HostSummary, PlacedProblem};
 use mgmt_base::control::members::{Member, MemberState, PeerGraph, PeerStatus, ResourceProblem};
 use mgmt_base::control::status::{AgentStatus, MeshStage};
+use mgmt_base::verdict::{Consumer, Grade, ResourceFacts};
 use mgmt_base::wording::without_word;
 use mgmt_engine::report::VertexState;
 use serde::Serialize;
@@ -147,7 +148,7 @@ fn count(peer: &PeerStatus, states: &[VertexState]) -> u64 {
 
 /// The summary of a host. For one of an older release, the parts of it that its status has.
 fn summary_of(peer: &PeerStatus) -> HostSummary {
-    use VertexState::{Contested, Failed, Held, Retrying};
+    let failing = peer.counts.iter().filter(|(standing, _)| ResourceFacts::of_standing(standing).is_failing());
     let placed = |ResourceProblem { resource, standing, fault }| PlacedProblem {
         resource,
         standing,
@@ -157,21 +158,30 @@ fn summary_of(peer: &PeerStatus) -> HostSummary {
     };
     peer.summary.clone().unwrap_or_else(|| HostSummary {
         refusal: peer.graph.as_ref().and_then(|graph| graph.error.clone()),
-        failing: count(peer, &[Failed, Held, Contested, Retrying]),
+        failing: failing.fold(0, |sum, (_, count)| count.saturating_add(sum)),
         problems: peer.resources.iter().cloned().map(placed).collect(),
         more_problems: peer.more_resources,
         ..HostSummary::default()
     })
 }
 
+fn problem_kind(standing: &str) -> HostState {
+    let facts = ResourceFacts::of_standing(standing);
+    match facts.grade(Consumer::Check) {
+        Grade::Critical => HostState::Failing,
+        _ if facts.state == VertexState::Waiting => HostState::Waiting,
+        _ => HostState::Warning,
+    }
+}
+
 fn host_state(peer: &PeerStatus, summary: &HostSummary) -> HostState {
     let right = count(peer, &[VertexState::Clean, VertexState::Changed]);
     let all = peer.counts.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
+    let worst = summary.problems.iter().map(|problem| problem_kind(&problem.standing)).min();
     let states = [
         (!peer.answered, HostState::Silent),
         (summary.refusal.is_some(), HostState::Refusing),
-        (summary.failing > 0, HostState::Failing),
-        (!summary.problems.is_empty(), HostState::Waiting),
+        (worst.is_some() || summary.failing > 0, worst.unwrap_or(HostState::Failing)),
         (summary.warnings > 0, HostState::Warning),
         (!summary.pauses.is_empty() || count(peer, &[VertexState::Paused]) > 0, HostState::Paused),
         (count(peer, &[VertexState::WouldChange]) > 0, HostState::WouldChange),
@@ -227,7 +237,7 @@ fn problems_of(peer: &PeerStatus) -> Vec<ProblemGroup> {
     let summary = summary_of(peer);
     let mut groups = Vec::from_iter(summary.refusal.map(|why| group(HostState::Refusing, String::new(), why)));
     groups.extend(summary.problems.into_iter().map(|PlacedProblem { resource, standing, fault, since, at }| {
-        let kind = if standing == VertexState::Waiting.word() { HostState::Waiting } else { HostState::Failing };
+        let kind = problem_kind(&standing);
         ProblemGroup { standing: Some(standing), since, at, ..group(kind, resource, fault.unwrap_or_default()) }
     }));
     let warning = || group(HostState::Warning, String::new(), "The status of the host has warnings.".to_owned());

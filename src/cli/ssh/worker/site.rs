@@ -162,7 +162,7 @@ fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SiteP
         lines.extend(PlannedOutcome::of(&planned.results[number]).map(|(outcome, text)| PlannedLine {
             resource,
             outcome,
-            text: text.to_owned(),
+            text,
         }));
     }
     let pending = lines.iter().map(|line| line.resource.clone()).collect();

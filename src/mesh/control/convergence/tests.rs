@@ -22,7 +22,9 @@ fn check(own: ConvergenceReport, others: &[PeerReport], expect: Expect) {
     expect.assert_eq(&match decide_convergence(&own, &others, Duration::from_secs(5)) {
         MeshConvergence::Converged => "converged".to_owned(),
         MeshConvergence::ConvergedAfter(remaining) => format!("in {} ms", remaining.as_millis()),
-        MeshConvergence::NotConverged(why) | MeshConvergence::NoLongerMember(why) => why,
+        MeshConvergence::NotConvergedHere(why)
+        | MeshConvergence::NotConverged(why)
+        | MeshConvergence::NoLongerMember(why) => why,
     });
 }
 

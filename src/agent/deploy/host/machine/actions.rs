@@ -97,6 +97,8 @@ pub enum DeployEvent {
     Offer(Box<(ObeyedSite, SiteOffer)>),
     /// The host obeys no site, and its state is not empty.
     NoSite,
+    /// An operator wants the version that is done to be tried again. It ends the wait for an offer.
+    Recheck,
     /// Whether the host could take the version.
     Planned(OfferReport),
     /// How the host is before the change; `None` if the offer has changed.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::deploy::host::probation::{Probation, ProbationStep};
+use crate::deploy::host::probation::{Probation, ProbationStep, TrialRemainder};
 use crate::deploy::host::state::{HostDeployState, StateChange};
 use crate::deploy::records::HostStage;
 use crate::deploy::signed::manifest::DeployPolicy;
@@ -18,11 +18,19 @@ pub(super) struct TrialWatch {
     counted: Duration,
     sampled_at: Duration,
     has_ended: bool,
+    /// That of the last sample.
+    remainder: TrialRemainder,
 }
 
 impl TrialWatch {
     pub(super) fn new(policy: &DeployPolicy, now: Duration) -> Self {
-        Self { probation: Probation::new(policy), counted: Duration::ZERO, sampled_at: now, has_ended: false }
+        Self {
+            probation: Probation::new(policy),
+            counted: Duration::ZERO,
+            sampled_at: now,
+            has_ended: false,
+            remainder: TrialRemainder::default(),
+        }
     }
 
     pub(super) const fn has_ended(&self) -> bool {
@@ -38,7 +46,7 @@ impl TrialWatch {
             DeployEvent::ProgramChecked(Ok(true)) => return vec![DeployAction::Sample(10 * SAMPLE_INTERVAL)],
             DeployEvent::ProgramChecked(Ok(false)) => {
                 self.has_ended = true;
-                let confirm = DeployAction::Save(StateChange::Confirm);
+                let confirm = DeployAction::Save(StateChange::Confirm(std::mem::take(&mut self.remainder)));
                 return vec![DeployAction::CloseRestorePoint, confirm, DeployAction::DisarmRescue];
             }
             DeployEvent::ProgramChecked(Err(why)) => return self.turn_back(why),
@@ -54,12 +62,15 @@ impl TrialWatch {
 
     fn judge(&mut self, sample: TrialSample, state: &HostDeployState, now: Duration) -> Vec<DeployAction> {
         let passed = now.saturating_sub(std::mem::replace(&mut self.sampled_at, now));
-        let taken_back = sample.offer.and_then(|offer| offer.taken_back_by(state));
-        if let Some(why) = taken_back.map(|by| format!("taken back by {by}")).or(sample.refusal) {
+        if let Some(by) = sample.offer.and_then(|offer| offer.taken_back_by(state)) {
+            self.has_ended = true;
+            return vec![DeployAction::Save(StateChange::TakeBack(by))];
+        } else if let Some(why) = sample.refusal {
             return self.turn_back(why);
         }
         let Some(health) = sample.health else { return vec![DeployAction::Sample(5 * SAMPLE_INTERVAL)] };
         self.counted += passed;
+        self.remainder.clone_from(&health.remainder);
         for (service, drift) in &sample.stopped {
             self.probation.record_failure(service, &format!("it had to be repaired again and again: {drift}"));
         }

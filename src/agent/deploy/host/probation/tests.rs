@@ -17,8 +17,12 @@ fn verdict(host_at: impl Fn(u64) -> SampledHost) -> (u64, ProbationStep) {
     for now in (0..).map(|tenths| Duration::from_millis(100 * tenths)) {
         let host = host_at(now.as_secs());
         let failed = Vec::from_iter(host.failed.then(|| ("svc[a]".to_owned(), "broken".to_owned())));
-        let health =
-            ResourceHealth { failed, unsettled: host.busy.then(|| "exec[b] is busy".to_owned()), has_changed: true };
+        let health = ResourceHealth {
+            failed,
+            unsettled: host.busy.then(|| "exec[b] is busy".to_owned()),
+            has_changed: true,
+            ..ResourceHealth::default()
+        };
         match probation.next(&health, now) {
             ProbationStep::Wait | ProbationStep::Retry => {}
             ProbationStep::RunChecks => {

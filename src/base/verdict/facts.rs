@@ -1,0 +1,214 @@
+//! What a verdict is made from, and how that is read from the engine and from the status of an agent of any release.
+
+use std::fmt;
+
+use mgmt_engine::reason::Reason;
+use mgmt_engine::report::{VertexDetails, VertexState};
+
+use crate::control::status::{AgentStatus, ResourceStatus};
+
+#[derive(Debug, Clone, Default)]
+pub struct HealthFacts {
+    pub conditions: Vec<HostCondition>,
+    /// Those that are right and have no reason may be left out.
+    pub resources: Vec<ResourceFacts>,
+}
+
+impl HealthFacts {
+    pub fn new(conditions: Vec<HostCondition>, vertices: &[VertexDetails]) -> Self {
+        Self { conditions, resources: vertices.iter().filter_map(ResourceFacts::of_vertex).collect() }
+    }
+
+    pub fn of_status(status: &AgentStatus) -> Self {
+        let conditions = [
+            status.checks_only.clone().map(HostCondition::Unreadable),
+            status.graph.error.clone().map(HostCondition::GraphRefused),
+            status.deploy.as_ref().and_then(|deploy| Some(HostCondition::lacks_version(deploy.lacks?, deploy.runs))),
+        ];
+        let warnings = status.warnings.iter().cloned().map(HostCondition::Warning);
+        let of_resource = |resource: &ResourceStatus| {
+            let mut facts = ResourceFacts::of_status(resource);
+            // An older agent only counts the resources that wait for values.
+            if resource.reason.is_none() && facts.reason == Some(Reason::NotReady) && status.waiting_for_values > 0 {
+                facts.reason = Some(Reason::Value);
+            }
+            facts
+        };
+        Self {
+            conditions: conditions.into_iter().flatten().chain(warnings).collect(),
+            resources: status.resources.iter().chain(&status.postponed).map(of_resource).collect(),
+        }
+    }
+}
+
+/// A fact about the whole host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostCondition {
+    /// Why the settings or the pauses cannot be used.
+    Unreadable(String),
+    GraphRefused(String),
+    NoVersion {
+        done: u64,
+    },
+    /// It has gone back from the version that is done.
+    OlderVersion {
+        done: u64,
+        runs: u64,
+    },
+    NoQuorum,
+    /// Something is not in force.
+    Warning(String),
+}
+
+impl HostCondition {
+    pub fn lacks_version(done: u64, runs: Option<u64>) -> Self {
+        runs.map_or(Self::NoVersion { done }, |runs| Self::OlderVersion { done, runs })
+    }
+}
+
+impl fmt::Display for HostCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreadable(text) | Self::GraphRefused(text) | Self::Warning(text) => f.write_str(text),
+            Self::NoVersion { done } => write!(f, "version {done} is done, and this host runs no version"),
+            Self::OlderVersion { done, runs } => {
+                write!(f, "version {done} is done, and this host went back to {runs}: `mgmt recheck` tries it again")
+            }
+            Self::NoQuorum => f.write_str("the mesh has no quorum, or this host is not in it"),
+        }
+    }
+}
+
+/// What the version on trial has to do with a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrialRole {
+    /// The version adds, changes or notifies it, and that has not run yet.
+    New,
+    Known,
+    /// It was wrong before, and the version leaves it as it is.
+    Ignored,
+}
+
+#[derive(Debug, Clone)]
+pub struct ResourceFacts {
+    pub name: String,
+    pub state: VertexState,
+    pub reason: Option<Reason>,
+    /// Its fault, what it waits for, or its difference.
+    pub text: Option<String>,
+    /// Some predecessors that hold it back.
+    pub waits_for: Vec<String>,
+    pub has_kept_drift: bool,
+    pub has_kept_refresh: bool,
+    pub is_tried: bool,
+    pub role: TrialRole,
+    /// In a trial: the resources that may make the file which it lacks.
+    pub makers: Vec<String>,
+}
+
+impl ResourceFacts {
+    /// A new resource that rests with this reason, or else has not been checked.
+    pub fn new(name: String, reason: Option<Reason>) -> Self {
+        Self {
+            name,
+            state: reason.map_or(VertexState::Waiting, |reason| reason.rule().state),
+            reason,
+            text: None,
+            waits_for: Vec::new(),
+            has_kept_drift: false,
+            has_kept_refresh: false,
+            is_tried: false,
+            role: TrialRole::New,
+            makers: Vec::new(),
+        }
+    }
+
+    /// `None` if there is nothing to judge.
+    pub fn of_vertex(vertex: &VertexDetails) -> Option<Self> {
+        let awaited = || vertex.waiting_for.as_ref().map(|what| format!("waits for {what}"));
+        (vertex.reason.is_some() || !vertex.state.is_right()).then(|| Self {
+            state: vertex.state,
+            text: vertex.fault.clone().or_else(awaited).or_else(|| vertex.deferred_drift.clone()),
+            waits_for: vertex.waits_for.iter().map(ToString::to_string).collect(),
+            has_kept_drift: vertex.deferred_drift.is_some(),
+            has_kept_refresh: vertex.deferred_refresh,
+            is_tried: vertex.is_tried,
+            ..Self::new(vertex.id.to_string(), vertex.reason)
+        })
+    }
+
+    /// A problem of which only the word of its state is known. It gets the usual reason of that state.
+    pub fn of_standing(standing: &str) -> Self {
+        let state = VertexState::ALL.into_iter().find(|state| state.word() == standing).unwrap_or(VertexState::Busy);
+        let reason = match state {
+            VertexState::Failed | VertexState::Retrying => Some(Reason::Failed),
+            VertexState::Held => Some(Reason::Removals),
+            VertexState::Contested => Some(Reason::Contest),
+            VertexState::Paused => Some(Reason::Pause),
+            VertexState::WouldChange => Some(Reason::Noop),
+            VertexState::Waiting => Some(Reason::NotReady),
+            VertexState::Busy | VertexState::Blocked | VertexState::Clean | VertexState::Changed => None,
+        };
+        Self { state, ..Self::new(String::new(), reason) }
+    }
+
+    /// An older agent gives no reason, and a newer one may give an unknown one.
+    pub fn of_status(status: &ResourceStatus) -> Self {
+        let usual = Self::of_standing(&status.standing);
+        let guess = match usual.state {
+            VertexState::Waiting if status.awaits.is_none() => None,
+            VertexState::Busy if status.fault.is_some() => Some(Reason::Failed),
+            _ => usual.reason,
+        };
+        let awaited = || status.awaits.as_ref().map(|what| format!("waits for {what}"));
+        Self {
+            name: status.resource.clone(),
+            reason: status.reason.as_deref().and_then(Reason::from_word).or(guess),
+            text: status.fault.clone().or_else(awaited).or_else(|| status.drift.clone()),
+            waits_for: status.waits_for.clone(),
+            ..usual
+        }
+    }
+
+    /// Whether it is being checked or repaired, or will be without help.
+    pub fn is_at_work(&self) -> bool {
+        match self.state {
+            VertexState::Busy | VertexState::Retrying | VertexState::Contested => true,
+            state => state == VertexState::Waiting && self.reason.is_none() && self.waits_for.is_empty(),
+        }
+    }
+
+    pub(super) fn is_retried(&self) -> bool {
+        self.is_at_work() && matches!(self.reason, Some(Reason::Failed))
+    }
+
+    /// Its state, which a running check does not change.
+    pub fn lasting_state(&self) -> VertexState {
+        match (self.state, self.reason) {
+            (VertexState::Busy, _) if self.is_retried() => VertexState::Retrying,
+            (VertexState::Busy | VertexState::Waiting, Some(reason)) => reason.rule().state,
+            (state, _) => state,
+        }
+    }
+
+    /// Whether its repair was tried or asked for, and has not succeeded or not lasted.
+    pub fn is_failing(&self) -> bool {
+        use VertexState::{Contested, Failed, Held, Retrying};
+        matches!(self.lasting_state(), Failed | Held | Contested | Retrying)
+    }
+
+    /// Whether more than routine work keeps it from being right.
+    pub fn is_wrong(&self) -> bool {
+        !self.waits_for.is_empty() || self.reason.is_some_and(|reason| !reason.is_routine() || self.is_failing())
+    }
+
+    pub fn description(&self) -> &str {
+        self.text.as_deref().unwrap_or(self.state.word())
+    }
+}
+
+impl fmt::Display for ResourceFacts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.name, self.description())
+    }
+}

@@ -1,0 +1,152 @@
+//! What a deploy and the check say about resources that are not repaired, and about hosts that lack a version.
+
+use std::fs;
+
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, verdict};
+use mgmt_testkit::process::ProgramOutput;
+use serde_json::json;
+
+use super::local_fleet::LocalFleet;
+
+const READER: &str = "  file: [{name: reader, path: 'HERE/copy', content: \"{{ file('MADE') }}\"}]\n";
+const ON_VOLUME: &str = "  file: [{name: conf, path: 'HERE/volume/conf', content: x}]\n";
+
+/// `CLOSED` is a window five hours from now, and `MADE` a path.
+fn deploy(fleet: &LocalFleet, resources: &str, options: &str) -> ProgramOutput {
+    let hour = (mgmt_base::time::local_second_of_week() / 3600 + 5) % 24;
+    let resources = resources.replace("CLOSED", &format!("meta: {{window: '{hour:02}:00-{hour:02}:30'}}"));
+    fleet.write_site(&resources.replace("MADE", &fleet.path("lb1", "made").to_string_lossy()));
+    fleet.anna.run(format!("deploy site {options}").trim_end())
+}
+
+/// Both the plan and the last line name exactly these.
+#[track_caller]
+fn assert_untried(fleet: &LocalFleet, resources: &str, names: &[&str]) -> String {
+    let out = deploy(fleet, resources, "--require-all").shows(0, &["is done"]).out;
+    let named: Vec<_> = out.lines().filter_map(|line| Some(line.split_once("without a way back: ")?.1)).collect();
+    assert_eq!(named, vec![names.join(", "); if names.is_empty() { 0 } else { 2 }], "{out}");
+    assert!(out.trim_end().ends_with(&names.join(", ")) && !out.contains("would wait"), "{out}");
+    assert_eq!(fleet.anna.json("deploy status")["untried"], json!(names));
+    out
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+fn only_what_a_version_brings_to_a_closed_window_is_untried() {
+    let fleet = LocalFleet::start(&[]);
+    let graph =
+        "  exec: [{name: job, cmd: 'false', CLOSED}]\n  file:\n  - {name: f, path: 'HERE/f', source: f, CLOSED}\n";
+    fleet.anna.write("site/f", "one");
+    assert_untried(&fleet, graph, &["exec[job]", "file[f]"]);
+    fleet.anna.run("status --check").shows(0, &["note: exec[job], file[f]: waits for its window"]);
+    fleet.anna.run("status").shows(0, &["exec[job], waits for its window"]);
+    assert_eq!(fleet.anna.json("status")["postponed"][0]["reason"], "window");
+    assert_untried(&fleet, graph, &[]);
+    fleet.anna.write("site/f", "two");
+    assert_untried(&fleet, graph, &["file[f]"]);
+    assert_untried(
+        &fleet,
+        &format!("{graph}  - {{path: 'HERE/g', content: x, notify: ['exec[job]']}}\n"),
+        &["exec[job]"],
+    );
+    assert_eq!(fleet.read("lb1", "f"), None);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_host_that_tries_everything_goes_first() {
+    let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
+    let graph = "  exec: [{name: all, cmd: 'true'}, {name: job, cmd: 'true', hosts: web1, CLOSED}]\n";
+    assert!(assert_untried(&fleet, graph, &["exec[job]"]).contains("lb1 goes first"));
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_missing_file_keeps_a_host_from_being_good_unless_its_maker_is_untried() {
+    let fleet = LocalFleet::start(&[]);
+    for _ in 0..2 {
+        deploy(&fleet, READER, "").shows(5, &["would wait", "has taken it, and waits: file[reader] needs the file"]);
+    }
+    assert_untried(&fleet, "  exec: [{name: other, cmd: 'true'}]\n", &[]);
+    let with_maker =
+        |more: &str| format!("{READER}  exec:\n  - {{name: maker, cmd: touch MADE, creates: MADE, {more}}}\n");
+    assert_untried(&fleet, &with_maker("CLOSED"), &["exec[maker]", "file[reader]"]);
+    assert_untried(&fleet, &with_maker("CLOSED"), &[]);
+    // Without a soak too, the trial lasts until the reader has run.
+    let broken = with_maker("").replace("HERE/copy", "HERE/none/copy");
+    deploy(&fleet, &broken, "--soak 0s").shows(5, &["went back", "file[reader]: cannot create"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn an_unfinished_command_fails_each_deploy() {
+    let fleet = LocalFleet::start(&[]);
+    let graph = "  exec: [{name: half, cmd: 'touch MADE; false', shell: /bin/sh, creates: MADE}]\n";
+    for _ in 0..2 {
+        deploy(&fleet, graph, "").shows(5, &["went back", "exec[half]"]);
+    }
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn what_waits_behind_an_earlier_failure_is_untried() {
+    let fleet = LocalFleet::start(&[]);
+    fs::create_dir(fleet.path("lb1", "volume")).unwrap();
+    assert_untried(&fleet, ON_VOLUME, &[]);
+    fs::rename(fleet.path("lb1", "volume"), fleet.path("lb1", "gone")).unwrap();
+    fleet.anna.run("recheck").shows(1, &[]);
+    assert_untried(
+        &fleet,
+        &format!("{ON_VOLUME}  exec: [{{name: next, cmd: 'true', after: 'file[conf]'}}]\n"),
+        &["exec[next]"],
+    );
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
+    let mut fleet = LocalFleet::start(&[]);
+    for name in ["volume", "second"] {
+        fs::create_dir(fleet.path("lb1", name)).unwrap();
+    }
+    assert_untried(&fleet, ON_VOLUME, &[]);
+    fleet.join_all(&[("web1", "--label role=web")]);
+    let on_web1 = |line: &str| fleet.recipe("web1").run_command(line.split(' '));
+    fleet.wait_until("web1 is back", || on_web1("status").out.contains("went back"));
+    on_web1("status --check").shows(2, &["version 1 is done, and this host runs no version"]);
+    on_web1("doctor").shows(1, &["runs no version"]);
+    on_web1("metrics").shows(0, &["mgmt_converged 0", "{state=\"running\"} 0", "{state=\"done\"} 1"]);
+    fleet.anna.run("status").shows(0, &["web1: version 1 is done"]);
+    fs::create_dir(fleet.path("web1", "volume")).unwrap();
+    fleet.wait_until("web1 has tried again", || on_web1("status --check").code == 0);
+
+    deploy(&fleet, &ON_VOLUME.replace("volume", "second"), "--first lb1 --failures 1").shows(0, &["2 is done: 1 of 2"]);
+    on_web1("status --check").shows(1, &["version 2 is done, and this host went back to 1"]);
+    fs::create_dir(fleet.path("web1", "second")).unwrap();
+    on_web1("recheck").shows(0, &["runs version 2"]);
+    on_web1("status --check").shows(0, &[]);
+}
+
+#[test]
+fn the_status_of_any_release_is_judged() {
+    for (resource, grade) in [
+        (json!({"standing": "failed"}), Grade::Critical),
+        (json!({"standing": "held", "reason": "a newer one"}), Grade::Critical),
+        (json!({"standing": "busy", "fault": "exit 1"}), Grade::Warning),
+        (json!({"standing": "waiting", "awaits": "apt"}), Grade::Warning),
+        (json!({"standing": "waiting", "waits_for": ["pkg[a]"]}), Grade::Ok),
+        (json!({"standing": "waiting", "awaits": "certbot", "reason": "program"}), Grade::Note),
+        (json!({"standing": "busy"}), Grade::Ok),
+        (json!({"standing": "busy", "reason": "package-tool"}), Grade::Warning),
+        (json!({"standing": "busy", "reason": "unfinished"}), Grade::Critical),
+        (json!({"standing": "failed", "reason": "open-writer"}), Grade::Critical),
+    ] {
+        let facts = HealthFacts::of_status(&serde_json::from_value(json!({"resources": [resource]})).unwrap());
+        assert_eq!(verdict(&facts, Consumer::Check).grade(), grade, "{resource}");
+    }
+}

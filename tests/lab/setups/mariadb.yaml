@@ -142,7 +142,7 @@ edge_cases:
       --bind-address=127.0.0.1 --port=3307 --server-id=1 --log-bin --gtid-strict-mode=1
     echo 'exec mariadb -S /run/mysqld/primary.sock -Ne "$1"' >/usr/local/bin/primary; chmod +x /usr/local/bin/primary
     until primary 'DO 1'; do sleep 1; done
-    primary "GRANT REPLICATION SLAVE ON *.* TO copy@localhost IDENTIFIED BY 'lab-only'"
+    primary "GRANT REPLICATION SLAVE ON *.* TO copy@127.0.0.1 IDENTIFIED BY 'lab-only'"
     mariadb -e "RESET MASTER; CHANGE MASTER TO master_host='127.0.0.1', master_port=3307, master_user='copy',
       master_password='lab-only', master_use_gtid=slave_pos; START SLAVE"
   resources: &replica
@@ -153,7 +153,7 @@ edge_cases:
   - run: mariadb -Ne "SELECT master_gtid_wait('$(primary 'CREATE DATABASE sent; SELECT @@gtid_binlog_pos')', 60)"
     prints: '0'
 - name: a replica is right with what its primary has sent
-  resources: {mariadb_user: [{user: copy, password: lab-only}], mariadb_database: [{name: sent}]}
+  resources: {mariadb_user: [{user: copy, host: 127.0.0.1, password: lab-only}], mariadb_database: [{name: sent}]}
 - name: a stopped replica without read_only is not written either
   before: mariadb -e 'STOP SLAVE; SET GLOBAL read_only = 0'
   resources: *replica
@@ -164,6 +164,6 @@ edge_cases:
     primary "CHANGE MASTER TO master_host='127.0.0.1', master_user='copy', master_password='lab-only', master_use_gtid=current_pos;
       START SLAVE"
     mariadb -e 'START SLAVE'
-    until mariadb -e 'SHOW SLAVE HOSTS' | grep 3307; do sleep 1; done
+    timeout 60 sh -c "until mariadb -e 'SHOW SLAVE HOSTS' | grep .; do sleep 1; done" || ! primary 'SHOW SLAVE STATUS'
   resources: *replica
   probes: [{run: mariadb -Ne 'SELECT database()' fresh, prints: fresh}]

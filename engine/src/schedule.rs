@@ -147,6 +147,14 @@ pub struct PendingRefreshes {
     pub ids: Vec<Id>,
 }
 
+/// A deliberate defect of the rule for failed repairs. Without the feature `testing` none can be activated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairMutant {
+    BlindCheckTrusted,
+    OwedRefreshDropped,
+    RepairNotDelayed,
+}
+
 /// Why a vertex needs attention at a certain moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Alarm {
@@ -199,6 +207,7 @@ pub struct Schedule {
     pending_refreshes: BTreeSet<Id>,
     pending_refreshes_version: u64,
     failed_repairs: FailedRepairs,
+    mutant: Option<RepairMutant>,
     /// The slots whose checks were slowed because they wake themselves.
     echoing: BTreeSet<u32>,
     recent_repairs: RecentRepairs,
@@ -238,6 +247,7 @@ impl Schedule {
             pending_refreshes: BTreeSet::new(),
             pending_refreshes_version: 0,
             failed_repairs: FailedRepairs::default(),
+            mutant: None,
             echoing: BTreeSet::new(),
             recent_repairs: RecentRepairs::default(),
             activities: ActivityCounts::default(),
@@ -323,6 +333,7 @@ impl Schedule {
         let vertex = &mut self.vertices[slot as usize];
         let may_change = vertex.after_probe.is_none() && vertex.standstill(self.options.noop).is_none();
         vertex.is_reopened = false;
+        vertex.asks_change_gates = may_change;
         let mut action = ScheduledAction {
             ticket,
             kind,
@@ -690,6 +701,8 @@ impl Schedule {
                 self.set_alarm(slot, Alarm::Poll, now.after(interval));
                 self.raise(ticket, Cause::Poll, now);
             }
+            // The check under way leads to the repair. A further one would run a command twice.
+            Alarm::Repair if vertex.phase != Phase::Idle => {}
             Alarm::Repair if !vertex.brake.as_ref().is_some_and(|brake| brake.is_due(now)) => {}
             Alarm::Repair | Alarm::Echo => self.raise(ticket, Cause::Poll, now),
             Alarm::Recheck => {

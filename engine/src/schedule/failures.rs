@@ -10,9 +10,18 @@ use crate::reason::Reason;
 use crate::resource::{Cause, Fault, FaultEffect};
 use crate::schedule::backoff::RepairWait;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp};
-use crate::schedule::{Alarm, Schedule};
+use crate::schedule::{Alarm, RepairMutant, Schedule};
 
 impl Schedule {
+    #[cfg(feature = "testing")]
+    pub const fn set_mutant(&mut self, mutant: Option<RepairMutant>) {
+        self.mutant = mutant;
+    }
+
+    fn has_mutant(&self, mutant: RepairMutant) -> bool {
+        cfg!(feature = "testing") && self.mutant == Some(mutant)
+    }
+
     pub const fn failed_repairs(&self) -> &FailedRepairs {
         &self.failed_repairs
     }
@@ -61,7 +70,8 @@ impl Schedule {
         let aftermath = if vertex.traits.check_is_proof { Aftermath::Visible } else { Aftermath::Unchecked };
         let may_check = !vertex.has_lost_semaphores();
         vertex.after_probe = may_check.then_some(next);
-        self.set_failed_repair(slot, FailedRepair { fault: fault.to_string(), aftermath, owes_refreshes: true });
+        let owes_refreshes = !self.has_mutant(RepairMutant::OwedRefreshDropped);
+        self.set_failed_repair(slot, FailedRepair { fault: fault.to_string(), aftermath, owes_refreshes });
         if may_check { FollowUp::Run(ActionKind::Check) } else { next }
     }
 
@@ -103,7 +113,7 @@ impl Schedule {
             return;
         };
         let aftermath = match result {
-            Ok(CheckSummary::Converged) => Aftermath::Hidden,
+            Ok(CheckSummary::Converged) if !self.has_mutant(RepairMutant::BlindCheckTrusted) => Aftermath::Hidden,
             Ok(CheckSummary::Deferred(deferral)) if !deferral.reason.is_left_alone() => return,
             // It was cancelled, or a gate has answered in its place.
             Err(fault) if self.draining || fault.reason() != Reason::Failed => return,
@@ -120,6 +130,9 @@ impl Schedule {
 
     /// Keeps the vertex failed if its next repair or refresh has to wait. A batch run does not come back to it.
     pub(super) fn apply_brake(&mut self, slot: u32, now: Moment) -> Option<FollowUp> {
+        if self.has_mutant(RepairMutant::RepairNotDelayed) {
+            return None;
+        }
         let (wait, fault) = self.vertices[slot as usize].brake.as_mut()?.ask(now)?;
         if let (RepairWait::SetAlarm(until), true) = (wait, self.options.recheck) {
             self.set_alarm(slot, Alarm::Repair, until);
@@ -130,6 +143,10 @@ impl Schedule {
     /// Records that a vertex is right. Returns whether it still has to notify its successors.
     pub(super) fn settle_failures(&mut self, slot: u32) -> bool {
         let vertex = &mut self.vertices[slot as usize];
+        if self.failed_repairs.get(&vertex.id, vertex.declaration).is_some() {
+            // Its own refresh does not wait for the delay of a failure that is over.
+            vertex.release_brake();
+        }
         let has_owed = self.failed_repairs.settle(&vertex.id, vertex.declaration);
         std::mem::take(&mut vertex.may_have_changed) || has_owed
     }

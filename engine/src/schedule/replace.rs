@@ -51,7 +51,9 @@ impl Schedule {
                     let replaced = old_slots[*number];
                     let refresh_pending =
                         self.vertices[replaced as usize].owes_refresh() || stored_refreshes.contains(&vertex.id);
-                    self.add_vertex(vertex, cause, refresh_pending, now)
+                    let slot = self.add_vertex(vertex, cause, refresh_pending, now);
+                    self.vertices[slot as usize].may_have_changed = self.vertices[replaced as usize].may_have_changed;
+                    slot
                 }
             })
             .collect();
@@ -87,6 +89,7 @@ impl Schedule {
             let old = &mut self.vertices[*slot as usize];
             (new.blockers, new.running_notifiers) = (old.blockers, old.running_notifiers);
             (new.successors_may_run, new.leads_to_package) = (old.successors_may_run, old.leads_to_package);
+            new.may_have_changed = old.may_have_changed;
             *old = new;
             self.update_successors(*slot, now);
         }
@@ -182,6 +185,7 @@ impl Schedule {
         let replacement = self.vertices[slot as usize].replacement;
         self.release_slot(slot);
         if let Some(replacement) = replacement {
+            self.vertices[replacement as usize].may_have_changed = self.vertices[slot as usize].may_have_changed;
             self.vertices[replacement as usize].blockers -= 1;
             self.order.touch(replacement);
             self.start_if_ready(replacement, now);

@@ -94,6 +94,8 @@ pub(crate) struct ScheduledVertex {
     pub(crate) deferral: Option<Box<Deferral>>,
     /// A gate has opened while the present action runs.
     pub(crate) is_reopened: bool,
+    /// Whether a drift that the running check finds has to pass the gates. In a pause they are not asked.
+    pub(crate) asks_change_gates: bool,
     /// A refresh waits without blocking the successors.
     pub(crate) has_kept_refresh: bool,
     /// See [`VertexDetails::is_tried`](crate::report::VertexDetails::is_tried).
@@ -178,6 +180,7 @@ impl ScheduledVertex {
             fault_reason: Reason::Failed,
             deferral: None,
             is_reopened: false,
+            asks_change_gates: false,
             has_kept_refresh: false,
             is_tried: false,
             may_have_changed: false,
@@ -337,6 +340,10 @@ impl ScheduledVertex {
     /// Records that a check begins. Returns whether a refresh is pending.
     pub(crate) fn begin_check(&mut self) -> bool {
         self.checking_revision = self.raised_revision;
+        if self.has_failed() {
+            // A refresh alone may have asked for this check. After a retry's delay or a deferral, it is still due.
+            self.checked_revision = 0;
+        }
         if self.pause.is_none() && std::mem::take(&mut self.has_kept_refresh) {
             self.refresh_done = 0;
         }
@@ -475,7 +482,8 @@ impl ScheduledVertex {
     /// Handles the alarm for a recheck. Returns whether to check again.
     pub(crate) fn recheck(&mut self) -> bool {
         self.recheck_set = false;
-        self.last_check == LastCheck::Failed && self.phase == Phase::Idle
+        // The check that follows a failed repair sets no new alarm.
+        self.has_failed() && (self.phase == Phase::Idle || self.after_probe == Some(FollowUp::Idle))
     }
 
     /// Handles a failure. When no retries are left, also returns the time until the recheck, unless its alarm is set.

@@ -33,18 +33,18 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, FaultEffect, PackageOverlap, Resource,
     ResourceTraits, VertexTicket,
 };
-use mgmt_engine::schedule::PausedVertices;
 use mgmt_engine::schedule::vertex::SemaphoreRequestId;
 use mgmt_engine::schedule::{
     ActionKind, CheckSummary, Schedule, ScheduleEvent, ScheduleOptions, ScheduledAction, SemaphoreRequest,
 };
+use mgmt_engine::schedule::{PausedVertices, RepairMutant};
 use mgmt_engine::{Graph, Id, Limit, Meta, Moment, Semaphore, Vertex};
 
 #[derive(Debug, PartialEq)]
-struct Version(usize, String);
+pub(super) struct Version(pub(super) usize, pub(super) String);
 
 #[derive(Debug)]
-struct Nothing;
+pub(super) struct Nothing;
 impl std::fmt::Display for Nothing {
     fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         Ok(())
@@ -348,8 +348,9 @@ fn parse_summary(text: &str) -> CheckSummary {
     CheckSummary::Drifted(drift.to_owned(), overlap)
 }
 
-fn run(script: &str, options: ScheduleOptions, in_place: bool) -> String {
+fn run(script: &str, options: ScheduleOptions, in_place: bool, mutant: Option<RepairMutant>) -> String {
     let mut run = ScriptRun::new(options, in_place);
+    run.schedule.set_mutant(mutant);
     let mut out = String::new();
     for block in script.split("\n\n").map(str::trim_end).filter(|b| !b.trim().is_empty()) {
         let (before, _) = block.split_once("\n----").unwrap_or((block, ""));
@@ -359,6 +360,10 @@ fn run(script: &str, options: ScheduleOptions, in_place: bool) -> String {
             }
         }
         writeln!(out, "{before}\n----\n{}", run.trace()).expect("memory");
+        // The further events may answer actions that the mutant has not started.
+        if mutant.is_some() && !script.starts_with(&out) {
+            break;
+        }
     }
     out
 }
@@ -374,16 +379,27 @@ fn options(name: &str) -> ScheduleOptions {
 /// With `UPDATE_EXPECT=1` the scripts are rewritten. Read the difference before you commit it.
 #[test]
 fn scripts_lead_to_their_traces() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata");
+    let folder = mgmt_testkit::repository_path("engine/testdata");
     let mut count = 0;
     for entry in std::fs::read_dir(folder).expect("the scripts are part of the project") {
         let path = entry.expect("a readable folder").path();
         let name = path.file_stem().expect("a file name").to_string_lossy().into_owned();
         let script = std::fs::read_to_string(&path).expect("a readable script");
-        let got = run(&script, options(&name), false);
-        assert_eq!(run(&script, options(&name), true), got, "{name}, in place");
+        let got = run(&script, options(&name), false, None);
+        assert_eq!(run(&script, options(&name), true, None), got, "{name}, in place");
         expect_test::expect_file![&path].assert_eq(&got);
         count += 1;
     }
     assert!(count >= 8, "only {count} scripts were found");
+}
+
+#[test]
+fn scripts_catch_each_defect_of_the_rule_for_failed_repairs() {
+    for (mutant, script) in [
+        (RepairMutant::BlindCheckTrusted, include_str!("../../testdata/agent_unfinished.txt")),
+        (RepairMutant::OwedRefreshDropped, include_str!("../../testdata/agent_failed_repair.txt")),
+        (RepairMutant::RepairNotDelayed, include_str!("../../testdata/agent_failed_repair.txt")),
+    ] {
+        assert_ne!(run(script, options("agent"), false, Some(mutant)), script, "{mutant:?}");
+    }
 }

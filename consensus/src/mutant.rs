@@ -121,6 +121,24 @@ pub enum Mutant {
     StartRevisionSkipped,
     /// The etcd API reports a lease as ended when the leader does not answer.
     SilenceEndsLease,
+    /// A resource is repaired outside of its window.
+    WindowIgnored,
+    /// A resource is checked again before its period is over.
+    PeriodIgnored,
+    /// A resource writes beneath a disk that is not mounted.
+    MountIgnored,
+    /// Commands start while the agent waits for its restart.
+    RestartIgnored,
+    /// A repair runs in the middle of a package upgrade.
+    PackageToolIgnored,
+    /// A repair undoes the work of a program of `yield_to`.
+    ProgramIgnored,
+    /// A repair starts what the shutdown has stopped.
+    ShutdownIgnored,
+    /// An edit replaces a file that another program is writing.
+    OpenWriterIgnored,
+    /// A purge removes any number of files.
+    RemovalLimitIgnored,
 }
 
 impl Mutant {

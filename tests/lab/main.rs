@@ -77,5 +77,7 @@ mod ssh;
 mod stored_state;
 mod systemd_client;
 mod tutorial;
+mod unmounted_disks;
 mod waits;
 mod whole_server;
+mod yield_to;

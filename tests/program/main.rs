@@ -35,6 +35,7 @@ mod mesh_status;
 mod misreads;
 mod plans;
 mod puppet;
+mod reasons;
 mod script_kinds;
 mod semaphores;
 mod service;

@@ -5,11 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::gate::{Gate, Gates};
 use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_engine::resource::Disturbance;
 use mgmt_host::gates::{
-    AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, RemovalGate, ShutdownGate,
+    AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, ProgramGate, RemovalGate,
+    ShutdownGate,
 };
 use mgmt_host::system::paths::split_path;
 use mgmt_host::{HostRef, HostServices};
@@ -50,8 +52,8 @@ impl<'a> GateNeeds<'a> {
 }
 
 fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc<HostServices>) -> Gates {
-    fn gate(applies: bool, gate: impl Gate + 'static) -> Option<Arc<dyn Gate>> {
-        applies.then(|| Arc::new(gate) as _)
+    fn gate(applies: bool, gate: impl Gate + 'static, defect: Mutant) -> Option<Arc<dyn Gate>> {
+        (applies && !mutant::is(defect)).then(|| Arc::new(gate) as _)
     }
     let host = || HostRef(Arc::clone(host));
     let owned = |paths: &[&Path]| paths.iter().map(PathBuf::from).collect();
@@ -61,12 +63,21 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
     let is_disturbed = disturbed_by != Disturbance::Nothing;
     let gates = [
         timetable,
-        gate(writes, MountGate { host: host(), directories: owned(directories), exemption: exemption.clone() }),
-        gate(needs.runs_commands, AgentRestartGate(host())),
-        gate(writes || is_disturbed, PackageToolGate { host: host(), disturbed_by, paths: owned(paths) }),
-        gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }),
-        gate(writes, OpenWriterGate(host())),
-        gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }),
+        gate(
+            writes,
+            MountGate { host: host(), directories: owned(directories), exemption: exemption.clone() },
+            Mutant::MountIgnored,
+        ),
+        gate(needs.runs_commands, AgentRestartGate(host()), Mutant::RestartIgnored),
+        gate(
+            writes || is_disturbed,
+            PackageToolGate { host: host(), disturbed_by, paths: owned(paths) },
+            Mutant::PackageToolIgnored,
+        ),
+        gate(true, ProgramGate(host()), Mutant::ProgramIgnored),
+        gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }, Mutant::ShutdownIgnored),
+        gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
+        gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
     ];
     gates.into_iter().flatten().collect()
 }

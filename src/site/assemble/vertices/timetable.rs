@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_base::time::{local_second_of_week, unix_ms};
+use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, GateWatch, Stage};
 use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
@@ -74,10 +75,17 @@ pub(super) fn check_meta_applies(declared: &DeclaredResource<'_>, built: &BuiltR
 }
 
 /// The gate that confines a resource to these times. It takes over `meta.poll`.
-pub(super) fn gate(times: AllowedTimes, id: &Id, meta: &mut Meta, host: &Arc<HostServices>) -> Option<Arc<dyn Gate>> {
+pub(super) fn gate(
+    mut times: AllowedTimes,
+    id: &Id,
+    meta: &mut Meta,
+    host: &Arc<HostServices>,
+) -> Option<Arc<dyn Gate>> {
     if times == AllowedTimes::default() {
         return None;
     }
+    times.windows.retain(|_| !mutant::is(Mutant::WindowIgnored));
+    times.period.take_if(|_| mutant::is(Mutant::PeriodIgnored));
     let declared = format!("{times:?} {:?}", meta.poll);
     let timetable = Arc::new(Timetable { times, id: id.to_string(), host: HostRef(Arc::clone(host)) });
     Some(Arc::new(TimetableGate { timetable, poll: meta.poll.take(), declared }))

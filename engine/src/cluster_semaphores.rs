@@ -10,8 +10,8 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use crate::graph::id::Id;
 use crate::graph::meta::Semaphore;
+use crate::id::Id;
 use crate::resource::{BoxedFuture, Fault, LeaseWatch};
 
 /// Hands out cluster semaphores.

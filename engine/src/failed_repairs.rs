@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use crate::graph::id::Id;
+use crate::id::Id;
 
 /// Tells the declarations of one resource apart. It is stored, so it has to be the same in every release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

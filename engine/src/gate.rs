@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::dyn_resource::{AnyResource, PendingRepair};
-use crate::graph::id::Id;
+use crate::id::Id;
 use crate::reason::Deferral;
 use crate::resource::{
     Applied, ApplyContext, BoxedFuture, CheckContext, CheckResult, Drift, Fault, ResourceWatch, Signal, WatchTask,

@@ -3,7 +3,6 @@
 //! Only this module uses petgraph. Vertices are numbered in the order they were added.
 
 pub mod diff;
-pub mod id;
 pub mod meta;
 
 use std::cmp::Reverse;
@@ -18,8 +17,8 @@ use petgraph::visit::EdgeRef as _;
 use crate::dyn_resource::AnyResource;
 use crate::failed_repairs::DeclarationDigest;
 use crate::gate::{GatedResource, Gates};
+use crate::id::Id;
 
-use id::Id;
 use meta::Meta;
 
 /// One resource of the graph.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::redaction::blank_secrets;
-use crate::report::VertexState;
+use crate::vertex_state::VertexState;
 
 /// Declares the reasons together with their list and their words, so that none can be left out.
 macro_rules! reasons {

@@ -32,7 +32,7 @@ use crate::dyn_resource::AnyResource;
 use crate::failed_repairs::{FailedRepairStore, FailedRepairs};
 use crate::graph::Graph;
 use crate::graph::diff::{GraphDiff, diff_graphs};
-use crate::graph::id::{Id, Kind};
+use crate::id::{Id, Kind};
 use crate::report::{KindCounts, Report, VertexDetails, VertexState};
 use crate::resource::Urgency;
 use crate::runner::core::{DeferredDrop, EngineCore, EngineState, ObserverMessage, SlotData};

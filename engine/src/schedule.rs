@@ -37,8 +37,8 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::failed_repairs::FailedRepairs;
 use crate::gate::CheckUse;
-use crate::graph::id::{Id, Kind};
 use crate::graph::meta::Semaphore;
+use crate::id::{Id, Kind};
 use crate::reason::{Deferral, Reason};
 use crate::report::{KindCounts, Report, ReportKind};
 use crate::resource::{Applied, Cause, Fault, VertexTicket};
@@ -559,7 +559,7 @@ impl Schedule {
         }
         for edge in self.successors.edges_of(ticket.slot) {
             let (slot, _) = self.successors.edge(edge);
-            self.vertices[slot as usize].release_brake_on_schedule();
+            self.vertices[slot as usize].release_throttle_on_schedule();
             self.raise(self.ticket_of(slot), Cause::Tick, now);
         }
     }
@@ -697,13 +697,13 @@ impl Schedule {
             }
             Alarm::Poll => {
                 let interval = vertex.meta.poll.expect("only polled vertices have this alarm");
-                vertex.release_brake_on_schedule();
+                vertex.release_throttle_on_schedule();
                 self.set_alarm(slot, Alarm::Poll, now.after(interval));
                 self.raise(ticket, Cause::Poll, now);
             }
             // The check under way leads to the repair. A further one would run a command twice.
             Alarm::Repair if vertex.phase != Phase::Idle => {}
-            Alarm::Repair if !vertex.brake.as_ref().is_some_and(|brake| brake.is_due(now)) => {}
+            Alarm::Repair if !vertex.throttle.as_ref().is_some_and(|throttle| throttle.is_due(now)) => {}
             Alarm::Repair | Alarm::Echo => self.raise(ticket, Cause::Poll, now),
             Alarm::Recheck => {
                 if vertex.recheck() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use mgmt_base::diagnostic::SourceLocation;
-use mgmt_engine::graph::id::Id;
+use mgmt_engine::id::Id;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_resources::kind::Params;
 

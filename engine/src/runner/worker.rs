@@ -7,8 +7,8 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::graph::id::Id;
 use crate::graph::meta::Semaphore;
+use crate::id::Id;
 use crate::resource::{Fault, ResourceWatch, Signal, SignalReceiver, Urgency, VertexTicket};
 use crate::runner::EngineShared;
 use crate::runner::action_future::{PanicCatcher, action_future, panic_fault};

@@ -43,7 +43,7 @@ pub const RECHECK_DELAY_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Delays the repairs of a vertex after a failed one.
 #[derive(Debug)]
-pub(crate) struct RepairBrake {
+pub(crate) struct RepairThrottle {
     backoff: ExponentialBackoff,
     /// The failure, and the end of its delay.
     engaged: Option<(Fault, Moment)>,
@@ -57,14 +57,14 @@ pub(crate) enum RepairWait {
     Continue,
 }
 
-impl Default for RepairBrake {
+impl Default for RepairThrottle {
     fn default() -> Self {
         let backoff = ExponentialBackoff::new(REPAIR_DELAY_MIN, RECHECK_DELAY_MAX);
         Self { backoff, engaged: None, is_alarm_set: false }
     }
 }
 
-impl RepairBrake {
+impl RepairThrottle {
     pub(crate) fn engage(&mut self, fault: Fault, now: Moment) {
         self.engaged = Some((fault, now.after(self.backoff.next_delay())));
         self.is_alarm_set = false;

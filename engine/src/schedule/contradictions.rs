@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use crate::clock::Moment;
-use crate::graph::id::Id;
+use crate::id::Id;
 use crate::resource::{Cause, Fault, VertexTicket};
 use crate::schedule::Schedule;
 use crate::schedule::repair_chain::{EVENT_DELAY_MAX, RepairChain, Suspension};

@@ -79,7 +79,7 @@ impl Schedule {
     pub(super) fn slow_repairs(&mut self, slot: u32, fault: &Fault, next: FollowUp, now: Moment) {
         let vertex = &mut self.vertices[slot as usize];
         if fault.effect() != FaultEffect::Untouched && next == FollowUp::Idle && vertex.has_failed() {
-            vertex.brake.get_or_insert_default().engage(fault.clone(), now);
+            vertex.throttle.get_or_insert_default().engage(fault.clone(), now);
         }
     }
 
@@ -99,7 +99,7 @@ impl Schedule {
             Some(_) if planned != FollowUp::Idle => planned,
             Some(fault) => {
                 let next = self.give_up(slot, &fault, now);
-                self.vertices[slot as usize].brake.iter_mut().for_each(|brake| brake.set_fault(fault.clone()));
+                self.vertices[slot as usize].throttle.iter_mut().for_each(|throttle| throttle.set_fault(fault.clone()));
                 next
             }
             // An ordinary check ends the failure, and sees to a pending refresh.
@@ -129,11 +129,11 @@ impl Schedule {
     }
 
     /// Keeps the vertex failed if its next repair or refresh has to wait. A batch run does not come back to it.
-    pub(super) fn apply_brake(&mut self, slot: u32, now: Moment) -> Option<FollowUp> {
+    pub(super) fn apply_throttle(&mut self, slot: u32, now: Moment) -> Option<FollowUp> {
         if self.has_mutant(RepairMutant::RepairNotDelayed) {
             return None;
         }
-        let (wait, fault) = self.vertices[slot as usize].brake.as_mut()?.ask(now)?;
+        let (wait, fault) = self.vertices[slot as usize].throttle.as_mut()?.ask(now)?;
         if let (RepairWait::SetAlarm(until), true) = (wait, self.options.recheck) {
             self.set_alarm(slot, Alarm::Repair, until);
         }
@@ -145,7 +145,7 @@ impl Schedule {
         let vertex = &mut self.vertices[slot as usize];
         if self.failed_repairs.get(&vertex.id, vertex.declaration).is_some() {
             // Its own refresh does not wait for the delay of a failure that is over.
-            vertex.release_brake();
+            vertex.release_throttle();
         }
         let has_owed = self.failed_repairs.settle(&vertex.id, vertex.declaration);
         std::mem::take(&mut vertex.may_have_changed) || has_owed

@@ -73,7 +73,7 @@ impl Schedule {
                 if self.settle_failures(slot) {
                     self.notify_successors(slot, now);
                 }
-                (may_change && is_refresh_due).then(|| self.apply_brake(slot, now)).flatten()
+                (may_change && is_refresh_due).then(|| self.apply_throttle(slot, now)).flatten()
             }
             CheckSummary::Deferred(_) => {
                 self.show_stored_failure(slot);
@@ -87,7 +87,7 @@ impl Schedule {
     fn obstacle_to_repair(&mut self, ticket: VertexTicket, now: Moment) -> Option<FollowUp> {
         if !self.vertices[ticket.slot as usize].asks_change_gates {
             return Some(self.check_again(ticket.slot, now));
-        } else if let Some(next) = self.apply_brake(ticket.slot, now) {
+        } else if let Some(next) = self.apply_throttle(ticket.slot, now) {
             return Some(next);
         } else if self.awaits_all_others(ticket) {
             return Some(FollowUp::AwaitWatch);
@@ -327,7 +327,7 @@ impl Schedule {
             let vertex = &mut self.vertices[to as usize];
             let is_wrong = vertex.has_failed() || vertex.deferral_reason().is_some_and(Reason::is_left_alone);
             if is_wrong || vertex.traits.check_effect == CheckEffect::Observes {
-                vertex.release_brake();
+                vertex.release_throttle();
                 vertex.raise(revision, Cause::Refresh, now);
             }
             self.update_vertex(to, now);

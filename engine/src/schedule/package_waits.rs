@@ -177,7 +177,7 @@ impl Schedule {
             let vertex = &self.vertices[slot as usize];
             if vertex.lacks_something && vertex.last_check == LastCheck::Failed {
                 let revision = self.next_revision();
-                self.vertices[slot as usize].release_brake();
+                self.vertices[slot as usize].release_throttle();
                 self.vertices[slot as usize].raise(revision, Cause::Drift, now);
                 self.update_vertex(slot, now);
             }

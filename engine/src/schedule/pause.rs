@@ -2,7 +2,7 @@
 //! becomes due meanwhile happens once when the pause ends.
 
 use crate::clock::Moment;
-use crate::graph::id::Id;
+use crate::id::Id;
 use crate::report::VertexState;
 use crate::resource::{Cause, VertexTicket};
 
@@ -42,7 +42,7 @@ impl Schedule {
     }
 
     fn resume(&mut self, slot: u32, pause: VertexPause, now: Moment) {
-        self.vertices[slot as usize].release_brake();
+        self.vertices[slot as usize].release_throttle();
         let vertex = &self.vertices[slot as usize];
         let ticket = VertexTicket { slot, generation: vertex.generation };
         // A command without a guard runs after each check, so only a vertex that differed is checked, and only once.
@@ -72,7 +72,7 @@ impl Schedule {
         for slot in self.slots.clone() {
             let vertex = &self.vertices[slot as usize];
             if selects(&vertex.id, self.state_of(slot, false)) {
-                self.vertices[slot as usize].release_brake();
+                self.vertices[slot as usize].release_throttle();
                 self.raise(self.ticket_of(slot), Cause::Poll, now);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::clock::Moment;
-use crate::graph::id::Id;
+use crate::id::Id;
 use crate::resource::VertexTicket;
 
 /// Number of recent repairs that are remembered as possible reasons of a drift.

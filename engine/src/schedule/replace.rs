@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::clock::Moment;
 use crate::graph::diff::{GraphDiff, VertexDiff};
-use crate::graph::id::Id;
 use crate::graph::{Graph, Vertex};
+use crate::id::Id;
 use crate::reason::Reason;
 use crate::resource::Cause;
 use crate::schedule::successors::Successors;
@@ -104,7 +104,7 @@ impl Schedule {
         if vertex.phase.is_deferred() && vertex.deferral_reason() == Some(Reason::Mount) {
             self.set_phase(slot, Phase::Idle);
         } else if vertex.has_failed() || (vertex.last_check == LastCheck::Deferred && vertex.fault.is_some()) {
-            vertex.release_brake_on_schedule();
+            vertex.release_throttle_on_schedule();
             let revision = self.next_revision();
             self.vertices[slot as usize].raise(revision, Cause::Reload, now);
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 
 use super::vertex::{ActionKind, CheckSummary};
-use crate::graph::id::Id;
-use crate::graph::id::Kind;
+use crate::id::Id;
+use crate::id::Kind;
 use crate::reason::Reason;
 use crate::report::{CheckOutcome, KindCounts};
 use crate::report::{VertexDetails, VertexState};

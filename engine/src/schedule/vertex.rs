@@ -10,13 +10,13 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::failed_repairs::DeclarationDigest;
 use crate::graph::Vertex;
-use crate::graph::id::Id;
 use crate::graph::meta::{Meta, Semaphore};
+use crate::id::Id;
 use crate::reason::{Deferral, Reason};
 use crate::report::{ReportKind, VertexState};
 use crate::resource::{Applied, Cause, Fault, FaultEffect, PackageOverlap, ResourceTraits};
 use crate::schedule::backoff::{
-    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairBrake, RepairDecision, TokenBucket,
+    ExponentialBackoff, FlapDetector, RECHECK_DELAY_MAX, RECHECK_DELAY_MIN, RepairDecision, RepairThrottle, TokenBucket,
 };
 use crate::schedule::convergence::Activity;
 use crate::schedule::echoes::EchoDetector;
@@ -104,7 +104,7 @@ pub(crate) struct ScheduledVertex {
     pub(crate) may_have_changed: bool,
     /// During the check that follows a failed repair: what comes after that.
     pub(crate) after_probe: Option<FollowUp>,
-    pub(crate) brake: Option<Box<RepairBrake>>,
+    pub(crate) throttle: Option<Box<RepairThrottle>>,
     /// Only for a check that starts processes.
     pub(crate) echoes: Option<Box<EchoDetector>>,
     /// Number of repairs and refreshes.
@@ -185,7 +185,7 @@ impl ScheduledVertex {
             is_tried: false,
             may_have_changed: false,
             after_probe: None,
-            brake: None,
+            throttle: None,
             echoes: None,
             changes: 0,
             flap_detector: None,
@@ -313,7 +313,7 @@ impl ScheduledVertex {
         self.set_cause(Cause::Refresh);
         self.only_polled = false;
         self.reported_fault = None;
-        self.release_brake();
+        self.release_throttle();
         self.refresh_requested = revision;
     }
 
@@ -353,7 +353,7 @@ impl ScheduledVertex {
 
     pub(crate) fn begin_apply(&mut self) {
         self.echoes = None;
-        self.release_brake();
+        self.release_throttle();
         self.refresh_started = self.refresh_requested;
     }
 
@@ -403,7 +403,7 @@ impl ScheduledVertex {
             report(ReportKind::Recovered);
         }
         self.is_tried = true;
-        self.brake = None;
+        self.throttle = None;
         self.finish_check(LastCheck::Clean)
     }
 
@@ -685,12 +685,12 @@ impl ScheduledVertex {
     }
 
     /// Lets the next repair run at once, because something other than an event asks for it.
-    pub(crate) fn release_brake(&mut self) {
-        self.brake.iter_mut().for_each(|brake| brake.release());
+    pub(crate) fn release_throttle(&mut self) {
+        self.throttle.iter_mut().for_each(|throttle| throttle.release());
     }
 
     /// The same for a timer or `meta.poll`, which set the pace themselves.
-    pub(crate) fn release_brake_on_schedule(&mut self) {
-        self.brake.iter_mut().filter(|brake| !brake.is_futile()).for_each(|brake| brake.release());
+    pub(crate) fn release_throttle_on_schedule(&mut self) {
+        self.throttle.iter_mut().filter(|throttle| !throttle.is_futile()).for_each(|throttle| throttle.release());
     }
 }

@@ -29,10 +29,7 @@ type PredictedChanges = Option<Arc<BTreeMap<PathBuf, (PlannedEffect, String)>>>;
 
 /// Predicts the result for each vertex, by number. Without `guards`, vertices with guard commands are unknown.
 pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> Vec<PlannedResult> {
-    let mut incoming: Vec<Vec<(usize, bool)>> = vec![Vec::new(); graph.vertices().len()];
-    for edge in graph.edges().iter().filter(|edge| !edge.order_only) {
-        incoming[edge.to].push((edge.from, edge.notify));
-    }
+    let incoming = dependencies(graph);
     // The vertices that pass a refresh on.
     let mut passing = BTreeSet::new();
     let (mut lacking, mut without_directory) = (BTreeSet::new(), Vec::new());
@@ -93,6 +90,15 @@ pub async fn plan_graph(graph: &Graph, guards: bool, earlier: &EarlierRuns) -> V
         }
     }
     results
+}
+
+/// For each vertex, those that it depends on, and whether they notify it.
+fn dependencies(graph: &Graph) -> Vec<Vec<(usize, bool)>> {
+    let mut incoming: Vec<Vec<(usize, bool)>> = vec![Vec::new(); graph.vertices().len()];
+    for edge in graph.edges().iter().filter(|edge| !edge.order_only) {
+        incoming[edge.to].push((edge.from, edge.notify));
+    }
+    incoming
 }
 
 /// Reconsiders predicted failures: an independent vertex might run first and prevent the failure.

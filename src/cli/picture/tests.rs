@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use expect_test::{Expect, expect};
 
-use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Edge, Vertex};
+use mgmt_engine::id::Id;
 use mgmt_engine::resource::{Applied, ApplyContext, CheckContext, CheckResult, Drift, Fault, Resource};
 
 use super::*;

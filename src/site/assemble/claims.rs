@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashSet};
-use mgmt_engine::graph::id::Id;
+use mgmt_engine::id::Id;
 use mgmt_host::system::paths::{RealPaths, is_within};
 use mgmt_resources::kind::{DependencyKey, EditedFile, KeptState, ResourceRelations};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation, closest_word};
-use mgmt_engine::graph::id::Kind;
+use mgmt_engine::id::Kind;
 use mgmt_host::system::paths::glob;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_resources::KindInfo;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use foldhash::{HashSet, HashSetExt as _};
 use mgmt_base::diagnostic::Printable;
-use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
+use mgmt_engine::id::Id;
 use mgmt_host::system::paths::{normalize_path, overlap};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{BuiltResource, ParamValue, Params};

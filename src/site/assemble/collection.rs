@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::graph::Graph;
-use mgmt_engine::graph::id::Id;
+use mgmt_engine::id::Id;
 use mgmt_host::HostServices;
 use mgmt_resources::kind::ResourceRelations;
 use mgmt_store::Key;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
 use mgmt_base::host_name::normalize_hostname;
-use mgmt_engine::graph::id::Id;
+use mgmt_engine::id::Id;
 use mgmt_host::system::paths::glob;
 use mgmt_resources::kind::{ParamType, ParamValue};
 

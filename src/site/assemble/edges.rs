@@ -6,8 +6,8 @@ mod written_order;
 use std::collections::HashMap;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, PROBLEMS_SHOWN_MAX, SourceLocation, closest_word};
-use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::{Cycle, Edge, Graph};
+use mgmt_engine::id::Id;
 use mgmt_resources::traits::Subject;
 
 use crate::assemble::collect::CollectItem;

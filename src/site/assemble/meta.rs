@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation};
 use mgmt_base::time_window::TimeWindow;
-use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::{Limit, Meta, Semaphore};
+use mgmt_engine::id::Id;
 use mgmt_store::Key;
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
-use mgmt_engine::graph::id::{Id, Kind};
+use mgmt_engine::id::{Id, Kind};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 use mgmt_resources::traits::Subject;

@@ -16,7 +16,7 @@ use std::num::NonZeroU32;
 
 use expect_test::{Expect, expect};
 
-use mgmt_engine::graph::id::Id;
+use mgmt_engine::id::Id;
 
 use super::*;
 use crate::assemble::options::AssembleOptions;

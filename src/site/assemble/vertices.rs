@@ -15,9 +15,9 @@ use std::sync::Arc;
 use foldhash::{HashMap, HashMapExt as _};
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, SourceLocation};
 use mgmt_engine::failed_repairs::DeclarationDigest;
-use mgmt_engine::graph::id::Id;
 use mgmt_engine::graph::meta::Meta;
 use mgmt_engine::graph::{Graph, Vertex};
+use mgmt_engine::id::Id;
 use mgmt_engine::reason::Reason;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,

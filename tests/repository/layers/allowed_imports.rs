@@ -63,8 +63,11 @@ pub(crate) const TABLE: [(&str, &[Row]); 7] = [
     (
         "engine/src",
         &[
-            (&["clock", "redaction", "resource"], ImportAbove),
+            (&["clock", "id", "redaction", "vertex_state"], ImportAbove),
+            (&["failed_repairs", "reason"], ImportAbove),
+            (&["resource"], ImportAbove),
             (&["dyn_resource"], ImportAbove),
+            (&["gate"], ImportAbove),
             (&["graph"], ImportAbove),
             (&["cluster_semaphores", "report"], ImportAbove),
             (&["schedule"], ImportAbove),

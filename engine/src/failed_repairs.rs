@@ -17,10 +17,19 @@ pub struct DeclarationDigest(pub u64);
 pub enum Aftermath {
     /// No check has answered yet.
     Unchecked,
-    /// The check sees the damage, or an operator has accepted it. Any right check ends the failure.
+    /// The check sees the damage. Any right check ends the failure.
     Visible,
     /// The check says "right" all the same: the resource is unfinished.
     Hidden,
+    /// An operator has said that the host is right. Only the notifications are left to do.
+    Accepted,
+}
+
+impl Aftermath {
+    /// Whether a right check does not end the failure.
+    pub const fn doubts_check(self) -> bool {
+        matches!(self, Self::Unchecked | Self::Hidden)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,7 +113,7 @@ impl FailedRepairs {
         let entries: Vec<_> = self.of(id).map(|(key, entry)| (key.clone(), entry.clone())).collect();
         let has_owed = entries.iter().any(|(_, entry)| entry.owes_refreshes);
         for (key, entry) in entries {
-            let stays = key.1 != declaration && entry.aftermath != Aftermath::Visible;
+            let stays = key.1 != declaration && entry.aftermath.doubts_check();
             self.set(key, stays.then_some(FailedRepair { owes_refreshes: false, ..entry }));
         }
         has_owed

@@ -121,7 +121,8 @@ impl GatedResource {
     /// Checks the resource if its gates allow that. A drift that may be repaired has passed them too.
     pub async fn check(&self, context: CheckContext, usage: CheckUse, signal: Option<&Signal>) -> AnyResult {
         let context = &context;
-        if !self.resource.traits().is_stand_in {
+        let stands_in_for = self.resource.traits().stands_in_for;
+        if stands_in_for.is_none() {
             let ask = |gate: &dyn Gate| gate.ask(&self.question(Stage::BeforeCheck, context, signal));
             if let Some(deferral) = self.first_closed(ask).await? {
                 return Ok(CheckResult::Deferred(deferral));
@@ -136,12 +137,18 @@ impl GatedResource {
                 })
                 .await?
             }
-            Err(_) if !self.resource.traits().is_stand_in => {
+            Err(_) if stands_in_for.is_none() => {
                 self.first_closed(|gate| gate.ask(&self.question(Stage::AfterFailedCheck, context, signal))).await?
             }
             _ => None,
         };
-        deferral.map_or(result, |deferral| Ok(CheckResult::Deferred(deferral)))
+        match (deferral, stands_in_for) {
+            (None, _) => result,
+            (Some(deferral), Some(reason)) if deferral.reason.is_routine() => {
+                Ok(CheckResult::Deferred(Deferral::new(reason, format!("a value, and for {deferral}"))))
+            }
+            (Some(deferral), _) => Ok(CheckResult::Deferred(deferral)),
+        }
     }
 
     pub(crate) async fn apply(&self, repair: Box<dyn PendingRepair>, context: ApplyContext) -> Result<Applied, Fault> {

@@ -90,8 +90,8 @@ pub struct ResourceTraits {
     pub disturbed_by: Disturbance,
     /// Whether its repair waits until no other vertex is at work.
     pub runs_last: bool,
-    /// Whether it takes the place of a resource that cannot be built. Its answer comes before those of the gates.
-    pub is_stand_in: bool,
+    /// Why it takes the place of a resource that cannot be built. That reason comes before those of the gates.
+    pub stands_in_for: Option<Reason>,
 }
 
 impl ResourceTraits {
@@ -105,7 +105,7 @@ impl ResourceTraits {
         uses_shipped_things: false,
         disturbed_by: Disturbance::Nothing,
         runs_last: false,
-        is_stand_in: false,
+        stands_in_for: None,
     };
     /// The defaults, for a check that is proof.
     pub const PROVABLE: Self = Self { check_is_proof: true, ..Self::DEFAULT };

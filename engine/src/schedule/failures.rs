@@ -30,12 +30,14 @@ impl Schedule {
         &mut self.failed_repairs
     }
 
-    /// Takes the stored entries. A vertex that was unfinished, and no longer is, is checked again.
+    /// Takes the stored entries. A vertex whose failure was accepted, or ended by another process, is checked again.
     pub fn set_failed_repairs(&mut self, stored: FailedRepairs, now: Moment) {
-        let doubted: Vec<u32> = self.slots.iter().copied().filter(|slot| !self.trusts_check(*slot)).collect();
+        let failed: Vec<u32> = self.slots.iter().copied().filter(|slot| self.open_failure(*slot).is_some()).collect();
         self.failed_repairs.replace(stored);
-        for slot in doubted {
-            if self.trusts_check(slot) {
+        for slot in failed {
+            if self.open_failure(slot).is_none() {
+                // No check follows behind a closed window.
+                self.vertices[slot as usize].fault = None;
                 self.raise(self.ticket_of(slot), Cause::Poll, now);
                 self.update_convergence(now);
             }
@@ -47,12 +49,16 @@ impl Schedule {
         self.failed_repairs.get(&vertex.id, vertex.declaration)
     }
 
+    pub(super) fn open_failure(&self, slot: u32) -> Option<&FailedRepair> {
+        self.failed_repair(slot).filter(|entry| entry.aftermath != Aftermath::Accepted)
+    }
+
     pub(super) fn is_unfinished(&self, slot: u32) -> bool {
         self.failed_repair(slot).is_some_and(|entry| entry.aftermath == Aftermath::Hidden)
     }
 
     pub(super) fn trusts_check(&self, slot: u32) -> bool {
-        self.failed_repair(slot).is_none_or(|entry| entry.aftermath == Aftermath::Visible)
+        self.failed_repair(slot).is_none_or(|entry| !entry.aftermath.doubts_check())
     }
 
     fn set_failed_repair(&mut self, slot: u32, entry: FailedRepair) {

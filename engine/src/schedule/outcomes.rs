@@ -118,7 +118,7 @@ impl Schedule {
 
     /// A closed window must not hide what has failed before this vertex began.
     fn show_stored_failure(&mut self, slot: u32) {
-        let stored = self.unfinished_fault(slot).or_else(|| Some(Fault::new(&self.failed_repair(slot)?.fault)));
+        let stored = self.unfinished_fault(slot).or_else(|| Some(Fault::new(&self.open_failure(slot)?.fault)));
         let vertex = &mut self.vertices[slot as usize];
         if let Some(fault) = stored.filter(|_| vertex.fault.is_none() && vertex.deferral.is_none()) {
             vertex.set_fault(&fault);

@@ -186,7 +186,7 @@ impl ScriptRun {
         let entries = self.graph.vertices().iter().flat_map(|vertex| failures.of(&vertex.id));
         let mut entries: Vec<_> = entries.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         for (_, entry) in entries.iter_mut().filter(|((id, _), _)| &*id.name == accepted) {
-            entry.aftermath = Aftermath::Visible;
+            entry.aftermath = Aftermath::Accepted;
         }
         if accepted.is_empty() {
             *self = Self::new(self.options, self.in_place);

@@ -23,6 +23,7 @@ enum StoredAftermath {
     Unchecked,
     Visible,
     Hidden,
+    Accepted,
 }
 
 /// A [`FailedRepair`] on disk.
@@ -77,16 +78,16 @@ impl UnfinishedFile {
         Ok(self.file().load()?.into_iter().flatten().map(entry).collect())
     }
 
-    /// The failures that no right check ends.
+    /// The failures that can be accepted: also those that a check would see, since a closed window allows none.
     pub fn unfinished(&self) -> Result<Vec<StoredFailure>, StateError> {
-        Ok(self.file().load()?.into_iter().flatten().filter(|it| it.aftermath != Aftermath::Visible).collect())
+        Ok(self.file().load()?.into_iter().flatten().filter(|it| it.aftermath != Aftermath::Accepted).collect())
     }
 
     /// Lets the next right check end this failure, and send its notifications.
     pub fn accept(&self, shown: &StoredFailure) -> Result<(), StateError> {
         self.change(|entries| {
             let same = entries.iter_mut().filter(|it| it.key() == shown.key() && it.fault == shown.fault);
-            same.for_each(|it| it.aftermath = Aftermath::Visible);
+            same.for_each(|it| it.aftermath = Aftermath::Accepted);
         })
     }
 
@@ -96,7 +97,7 @@ impl UnfinishedFile {
         let mut entries = self.file().load()?.unwrap_or_default();
         change(&mut entries);
         let surplus = entries.len().saturating_sub(ENTRIES_MAX);
-        entries.extract_if(.., |it| it.aftermath == Aftermath::Visible).take(surplus).for_each(drop);
+        entries.extract_if(.., |it| !it.aftermath.doubts_check()).take(surplus).for_each(drop);
         self.file().save_if_changed(&entries)
     }
 }

@@ -76,8 +76,8 @@ fn accept_unfinished(
         // After a deploy has gone back, the resource is in no graph.
         if selected.contains(&name) || targets.iter().any(|target| target.names(&name, &[], &mut RealPaths::default()))
         {
-            print_line(format!("{name} is unfinished: {}", failure.fault))?;
-            confirm("Count it as done, and let what depends on it run?", yes)?;
+            print_line(format!("{name} has failed: {}", failure.fault))?;
+            confirm("Count it as done, unless its check finds a difference?", yes)?;
             file.accept(&failure)?;
             host.record("accepted", &name, Vec::new(), &format!("counts as done after: {}", failure.fault))?;
             announce(host, &name)?;

@@ -92,3 +92,36 @@ fn a_damaged_record_is_never_taken_for_no_failure() {
     let _agent = host.service();
     assert_has(&host.ends(1, "status --check").out, &["failed halfway"]);
 }
+
+/// A window on a day that is not today in any time zone.
+fn closed_window() -> String {
+    let day = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"]
+        [(mgmt_base::time::local_second_of_week() as usize / 86_400 + 3) % 7];
+    format!("meta: {{window: '{day} 12:00-13:00'}}")
+}
+
+#[test]
+fn a_closed_window_hides_a_failure_only_when_it_is_accepted() {
+    let host = site(&MIGRATION.replace("touch marker; ", ""));
+    host.service().stop();
+    host.edit("graph.yaml", "creates: marker", &format!("creates: marker\n    {}", closed_window()));
+    let _agent = host.service();
+    host.ends(2, "status --check");
+    host.ok("resume exec[migrate] --accept");
+    host.wait_until_idle();
+    host.ok("status --check");
+    assert!(!host.path("runs").exists());
+}
+
+#[test]
+fn a_closed_window_hides_no_missing_value() {
+    let host = site("resources: {file: [{path: copy, content: \"{{ file('VALUE') }}\", WINDOW}]}");
+    host.write("value", "x");
+    host.edit("graph.yaml", "VALUE", &host.path("value").to_string_lossy());
+    host.edit("graph.yaml", "WINDOW", &closed_window());
+    let _agent = host.service();
+    host.ok("status --check");
+    host.shell("rm value");
+    wait_until("it waits", || host.json("status")["resources"][0]["reason"] == "host-file");
+    assert!(!host.path("copy").exists());
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mgmt_engine::failed_repairs::{Aftermath, FailedRepairs};
+use mgmt_engine::failed_repairs::FailedRepairs;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::{Id, Vertex};
 
@@ -23,7 +23,7 @@ pub struct EarlierRuns {
 
 impl EarlierRuns {
     pub(super) fn is_unfinished(&self, vertex: &Vertex) -> bool {
-        self.failures.get(&vertex.id, vertex.declaration).is_some_and(|entry| entry.aftermath != Aftermath::Visible)
+        self.failures.get(&vertex.id, vertex.declaration).is_some_and(|entry| entry.aftermath.doubts_check())
     }
 
     /// Whether a failed repair of the vertex has yet to notify its successors.
@@ -35,7 +35,7 @@ impl EarlierRuns {
     pub(super) fn doubt(&self, vertex: &Vertex, result: PlannedResult) -> PlannedResult {
         let is_new = self.kept.as_ref().is_some_and(|kept| !kept.contains(&vertex.id));
         let mut entries = self.failures.of(&vertex.id).map(|(_, entry)| entry);
-        let other = entries.find(|entry| entry.aftermath != Aftermath::Visible && (entry.owes_refreshes || is_new));
+        let other = entries.find(|entry| entry.aftermath.doubts_check() && (entry.owes_refreshes || is_new));
         let deferral = match (self.failures.get(&vertex.id, vertex.declaration), other) {
             (Some(own), _) if self.is_unfinished(vertex) && result.answer() == PlanAnswer::Ok => {
                 Deferral::new(Reason::Unfinished, own.unfinished_text(&vertex.id))

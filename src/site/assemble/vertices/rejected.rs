@@ -30,7 +30,7 @@ impl Resource for RejectedResource {
     type Drift = NoDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { is_stand_in: true, ..ResourceTraits::DEFAULT }
+        ResourceTraits { stands_in_for: Some(Reason::UnknownKey), ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoDrift>, Fault> {

@@ -47,7 +47,7 @@ impl FailedRepair {
         let quoted = id.to_string().replace('\'', r"'\''");
         format!(
             "unfinished: its last repair has failed ({}), and its check cannot see what is missing. To repeat the \
-             repair, remove what it has left, such as the path in `creates`. If the host is right as it is: \
+             repair, remove what it has made (for a command: its `creates`). If the host is right as it is: \
              mgmt resume '{quoted}' --accept",
             self.fault
         )
@@ -87,6 +87,10 @@ fn keys_of(id: &Id) -> RangeInclusive<RepairKey> {
 impl FailedRepairs {
     pub fn get(&self, id: &Id, declaration: DeclarationDigest) -> Option<&FailedRepair> {
         if self.entries.is_empty() { None } else { self.entries.get(&(id.clone(), declaration)) }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&RepairKey, &FailedRepair)> {
+        self.entries.iter()
     }
 
     /// The entries of a resource, under all of its declarations.

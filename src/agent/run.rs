@@ -302,6 +302,9 @@ impl Agent {
             };
         self.note_graph_start(cause);
         self.control.load_failed_repairs();
+        if cause == GraphCause::FileRead {
+            crate::service::unfinished::warn_of_edits(&self.engine.failed_repairs(), &graph);
+        }
         if cause == GraphCause::FileRead && !self.settings.exit_when_converged {
             let size = counted(graph.vertices().len() as u64, "resource");
             self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));

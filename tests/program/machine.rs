@@ -22,6 +22,32 @@ fn fstab_is_that_of_the_machine() {
 }
 
 #[test]
+fn a_missing_disk_stops_what_reaches_it_indirectly_and_not_what_mounts_it() {
+    let directory = ProgramDirectory::new();
+    let disk = directory.directory("top/disk").display().to_string();
+    directory.write("machine/etc/fstab", format!("/dev/a {disk} ext4\n"));
+    directory.write("copy/disk/precious", "");
+    directory.write(
+        "kinds/own/kind.yaml",
+        format!("{{protocol: 1, summary: s, parameters: {{name: {{key: true}}, state: {{default: exists}}}}, writes: [{disk}/]}}"),
+    );
+    directory.write("kinds/own/run", "#!/bin/sh\n[ $1 = get ] && echo state=exists || mount --fake nothing\n");
+    for (resources, waits) in [
+        ("file: [{path: ./copy/, source: ./top/disk/, recurse: true, purge: true}]", true),
+        ("file: [{path: ./top/, source: ./copy/, recurse: true}]", true),
+        ("exec: [{name: e, cmd: touch made, cwd: ./top/disk}]", true),
+        ("exec: [{name: e, cmd: echo mount it, creates: ./top/disk/made}]", true),
+        ("exec: [{name: e, cmd: true systemctl start a, creates: ./top/disk/made}]", false),
+        ("own: [{name: o}]", false),
+    ] {
+        directory.write("graph.yaml", format!("resources: {{{resources}}}"));
+        let output = run_on_machine(&directory, &["apply", "graph.yaml"]);
+        assert_eq!((output.code, output.out.contains("disk is not mounted")), (waits.into(), waits), "{output:?}");
+    }
+    assert!(directory.path("copy/disk/precious").exists() && std::fs::read_dir(disk).unwrap().next().is_none());
+}
+
+#[test]
 fn the_service_is_that_of_the_machine() {
     let directory = ProgramDirectory::new();
     directory.write("machine/etc/mgmt/agent.yaml", "no_such_key: 1");

@@ -7,6 +7,7 @@
 use crate::clock::Moment;
 use crate::failed_repairs::{Aftermath, FailedRepair, FailedRepairs};
 use crate::reason::Reason;
+use crate::report::VertexState;
 use crate::resource::{Cause, Fault, FaultEffect};
 use crate::schedule::backoff::RepairWait;
 use crate::schedule::vertex::{ActionKind, CheckSummary, FollowUp};
@@ -120,7 +121,7 @@ impl Schedule {
         };
         let aftermath = match result {
             Ok(CheckSummary::Converged) if !self.has_mutant(RepairMutant::BlindCheckTrusted) => Aftermath::Hidden,
-            Ok(CheckSummary::Deferred(deferral)) if !deferral.reason.is_left_alone() => return,
+            Ok(CheckSummary::Deferred(deferral)) if deferral.reason != Reason::LeftAloneError => return,
             // It was cancelled, or a gate has answered in its place.
             Err(fault) if self.draining || fault.reason() != Reason::Failed => return,
             _ => Aftermath::Visible,
@@ -128,9 +129,21 @@ impl Schedule {
         self.set_failed_repair(slot, FailedRepair { aftermath, ..entry.clone() });
     }
 
-    /// The failure that takes the place of a right check.
+    /// The failure that takes the place of a result which would let the successors run. They would build on half the
+    /// work, so neither a pause nor a closed window lets them pass.
+    pub(super) fn unfinished_instead_of(&self, slot: u32, result: &Result<CheckSummary, Fault>) -> Option<Fault> {
+        self.unfinished_fault(slot).filter(|_| match result {
+            Ok(CheckSummary::Converged) => true,
+            Ok(CheckSummary::Deferred(deferral)) => {
+                let rule = deferral.reason.rule();
+                rule.successors_run && rule.state != VertexState::Held
+            }
+            Ok(CheckSummary::Drifted(..)) | Err(_) => self.vertices[slot as usize].pause.is_some(),
+        })
+    }
+
     pub(super) fn unfinished_fault(&self, slot: u32) -> Option<Fault> {
-        let entry = self.failed_repair(slot).filter(|entry| entry.aftermath == Aftermath::Hidden)?;
+        let entry = self.failed_repair(slot).filter(|entry| entry.aftermath.doubts_check())?;
         Some(Fault::new(entry.unfinished_text(&self.vertices[slot as usize].id)).with_reason(Reason::Unfinished))
     }
 

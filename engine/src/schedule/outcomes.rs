@@ -36,13 +36,13 @@ impl Schedule {
     fn judge_check(&mut self, ticket: VertexTicket, result: Result<CheckSummary, Fault>, now: Moment) -> FollowUp {
         let slot = ticket.slot;
         self.learn_aftermath(slot, &result);
-        let unfinished = self.unfinished_fault(slot).filter(|_| result == Ok(CheckSummary::Converged));
+        let unfinished = self.unfinished_instead_of(slot, &result);
         let vertex = &mut self.vertices[slot as usize];
         let may_change = vertex.standstill(self.options.noop).is_none();
         let as_drift = |text: String| Ok(CheckSummary::Drifted(text, PackageOverlap::None));
         let result = match unfinished.map_or(result, Err) {
             // Work by hand may leave a state that no repair could handle. That must not block the successors.
-            Err(fault) if vertex.pause.is_some() => as_drift(fault.to_string()),
+            Err(fault) if vertex.pause.is_some() && fault.reason() != Reason::Unfinished => as_drift(fault.to_string()),
             Ok(CheckSummary::Deferred(deferral))
                 if (!may_change && deferral.reason.rule().state == VertexState::Held)
                     || (vertex.pause.is_some() && deferral.reason.is_left_alone()) =>
@@ -75,8 +75,8 @@ impl Schedule {
                 }
                 (may_change && is_refresh_due).then(|| self.apply_throttle(slot, now)).flatten()
             }
-            CheckSummary::Deferred(_) => {
-                self.show_stored_failure(slot);
+            CheckSummary::Deferred(deferral) => {
+                self.show_stored_failure(slot, deferral.reason, now);
                 None
             }
         };
@@ -117,11 +117,15 @@ impl Schedule {
     }
 
     /// A closed window must not hide what has failed before this vertex began.
-    fn show_stored_failure(&mut self, slot: u32) {
+    fn show_stored_failure(&mut self, slot: u32, reason: Reason, now: Moment) {
         let stored = self.unfinished_fault(slot).or_else(|| Some(Fault::new(&self.open_failure(slot)?.fault)));
         let vertex = &mut self.vertices[slot as usize];
         if let Some(fault) = stored.filter(|_| vertex.fault.is_none() && vertex.deferral.is_none()) {
             vertex.set_fault(&fault);
+            if reason.rule().state.is_right() {
+                let fault = format!("{fault} (in an earlier run; it is not checked again now)");
+                self.push_reports(slot, vec![ReportKind::Failed { fault, again: None }], now);
+            }
         }
     }
 

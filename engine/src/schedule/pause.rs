@@ -46,7 +46,7 @@ impl Schedule {
         let vertex = &self.vertices[slot as usize];
         let ticket = VertexTicket { slot, generation: vertex.generation };
         // A command without a guard runs after each check, so only a vertex that differed is checked, and only once.
-        if vertex.last_check == LastCheck::WouldChange && !vertex.wants_work() {
+        if (vertex.last_check == LastCheck::WouldChange || self.is_unfinished(slot)) && !vertex.wants_work() {
             self.raise(ticket, vertex.cause, now);
         }
         if std::mem::take(&mut self.vertices[slot as usize].has_kept_refresh) {

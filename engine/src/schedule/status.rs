@@ -124,7 +124,7 @@ impl Schedule {
         let vertex = &self.vertices[slot as usize];
         let by_reason = self.reason_of(slot).map(|reason| reason.rule().state).filter(|state| !state.is_right());
         match (vertex.phase, vertex.last_check) {
-            (Phase::Idle, _) if vertex.pause.is_some() => VertexState::Paused,
+            (Phase::Idle, _) if vertex.pause.is_some() && by_reason != Some(VertexState::Failed) => VertexState::Paused,
             (Phase::Idle, LastCheck::Deferred) if let Some(state) = by_reason => state,
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
@@ -163,8 +163,8 @@ impl Schedule {
         let is_contested = vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested());
         let is_noop = vertex.standstill(self.options.noop) == Some(Reason::Noop);
         match deferred {
-            _ if vertex.pause.is_some() && !vertex.phase.is_deferred() => Some(Reason::Pause),
             _ if vertex.fault.is_some() && self.is_unfinished(slot) => Some(Reason::Unfinished),
+            _ if vertex.pause.is_some() && !vertex.phase.is_deferred() => Some(Reason::Pause),
             Some(reason) if !reason.is_routine() => deferred,
             _ if vertex.fault.is_some() => Some(vertex.fault_reason),
             _ if is_contested => Some(Reason::Contest),

@@ -6,7 +6,7 @@ mod program;
 mod removals;
 mod system_work;
 
-pub use mount::{MountExemption, MountGate, mentions_mounting};
+pub use mount::{MountExemption, MountGate, mentions_mounting, runs_mount};
 pub use open_writer::OpenWriterGate;
 pub use program::ProgramGate;
 pub use removals::RemovalGate;

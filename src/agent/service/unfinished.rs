@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use mgmt_base::diagnostic::Escaped;
+use mgmt_engine::Graph;
 use mgmt_engine::failed_repairs::{
     Aftermath, DeclarationDigest, FailedRepair, FailedRepairStore, FailedRepairs, RepairChange, RepairKey,
 };
@@ -99,6 +101,23 @@ impl UnfinishedFile {
         let surplus = entries.len().saturating_sub(ENTRIES_MAX);
         entries.extract_if(.., |it| !it.aftermath.doubts_check()).take(surplus).for_each(drop);
         self.file().save_if_changed(&entries)
+    }
+}
+
+/// Warns of the resources of a new graph that an edit or a new name has freed from an unfinished repair.
+pub fn warn_of_edits(failures: &FailedRepairs, graph: &Graph) {
+    for ((id, digest), entry) in failures.iter().filter(|(_, it)| it.aftermath.doubts_check() && it.owes_refreshes) {
+        let edited = match graph.number(id) {
+            Some(number) => Some(&graph.vertices()[number]).filter(|it| failures.get(id, it.declaration).is_none()),
+            None => graph.vertices().iter().find(|it| it.id.kind == id.kind && it.declaration == *digest),
+        };
+        if let Some(vertex) = edited {
+            tracing::warn!(
+                id = vertex.id.to_string(),
+                "an earlier declaration, {id}, has failed halfway ({}). What that has left may now count as success",
+                Escaped(&entry.fault)
+            );
+        }
     }
 }
 

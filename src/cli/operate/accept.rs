@@ -92,7 +92,11 @@ pub(super) fn refuse_without_consent(host: &OperatedHost, resources: &[&IndexedR
     let held = held_removals(host, names(resources))?;
     held.iter().try_for_each(show)?;
     if held.is_empty() {
-        Ok(())
+        let selected = names(resources);
+        let failures = UnfinishedFile::in_directory(&host.directory).read()?;
+        let unfinished = failures.iter().filter(|(_, entry)| entry.aftermath.doubts_check() && entry.owes_refreshes);
+        let mut meant = unfinished.filter(|((id, _), _)| selected.contains(&id.to_string()));
+        meant.try_for_each(|((id, _), entry)| print_line(format!("{id} is {}", entry.unfinished_text(id))))
     } else {
         Err(Failure::new(Exit::Failed, "this is held: add --accept to let it go ahead"))
     }

@@ -59,7 +59,7 @@ fn another_declaration_ends_the_failure_with_a_warning_and_the_old_one_brings_it
     host.ends(1, "apply graph.yaml");
     host.edit("graph.yaml", "test -e", "test -f");
     assert_has(&host.ok("plan graph.yaml"), &["an earlier declaration has failed halfway"]);
-    host.ok("apply graph.yaml");
+    assert_has(&host.ends(0, "apply graph.yaml").err, &["has failed halfway"]);
     assert_has(&host.ok("plan graph.yaml"), &["plan: 2 ok"]);
     host.edit("graph.yaml", "test -f", "test -e");
     host.ends(1, "apply graph.yaml");
@@ -124,4 +124,17 @@ fn a_closed_window_hides_no_missing_value() {
     host.shell("rm value");
     wait_until("it waits", || host.json("status")["resources"][0]["reason"] == "host-file");
     assert!(!host.path("copy").exists());
+}
+
+#[test]
+fn neither_a_pause_nor_a_window_lets_anything_build_on_half_the_work() {
+    let host = site(&MIGRATION.replace(", refreshonly: true", ""));
+    host.ends(1, "apply graph.yaml");
+    host.ok("pause exec[migrate]");
+    assert_has(&host.ends(1, "apply graph.yaml").out, &["unfinished", "1 blocked"]);
+    host.ok("resume --yes");
+    host.edit("graph.yaml", "creates: marker", &format!("creates: marker\n    {}", closed_window()));
+    assert_has(&host.ends(1, "apply graph.yaml").out, &["unfinished", "1 blocked"]);
+    host.edit("graph.yaml", "name: migrate", "name: renamed");
+    assert_has(&host.ends(0, "apply graph.yaml").err, &["exec[migrate], has failed halfway"]);
 }

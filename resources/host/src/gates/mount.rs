@@ -34,18 +34,36 @@ pub struct MountExemption {
 #[derive(Debug)]
 pub struct MountGate {
     pub host: HostRef,
-    /// The directories that the resource writes into.
+    /// The directories that the resource writes into, or mirrors.
     pub directories: Vec<PathBuf>,
     pub exemption: MountExemption,
 }
 
-/// Whether a command or script runs `mount` or one of its helpers, or names a mount unit.
+/// Whether a command or script runs a program that mounts.
+pub fn runs_mount(text: &str) -> bool {
+    has_call(text, |name, arguments| {
+        // Without an argument, `mount` only lists.
+        let mounts = name.starts_with("mount.") || ["mount", "systemd-mount", "sshfs", "zpool"].contains(&name);
+        (mounts && !arguments.is_empty()) || name.ends_with(".mount")
+    })
+}
+
+/// The same, or whether it starts a unit, which may do that.
 pub fn mentions_mounting(text: &str) -> bool {
+    let starts = |name: &str, arguments: &[&str]| {
+        name == "systemctl" && (arguments.contains(&"start") || arguments.contains(&"--now"))
+    };
+    runs_mount(text) || has_call(text, starts)
+}
+
+/// Tries each word as a program, because `sudo` and the like may stand before it. Comments and messages are left out.
+fn has_call(text: &str, is_wanted: impl Fn(&str, &[&str]) -> bool) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let mut words = lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || ";&|()`'\"".contains(c)));
-    words.any(|word| {
-        let name = word.rsplit_once("bin/").map_or(word, |(_, name)| name);
-        name == "mount" || name.starts_with("mount.") || name.ends_with(".mount") || name == "systemd-mount"
+    lines.flat_map(|line| line.split([';', '&', '|', '(', ')', '`'])).any(|command| {
+        let words = command.split(|c: char| c.is_whitespace() || "'\"[],".contains(c)).filter(|word| !word.is_empty());
+        let names = words.map(|word| word.rsplit_once("bin/").map_or(word, |(_, name)| name));
+        let names: Vec<_> = names.take_while(|name| !["echo", "printf", "logger", "grep"].contains(name)).collect();
+        (0..names.len()).any(|at| is_wanted(names[at], &names[at + 1..]))
     })
 }
 
@@ -56,6 +74,15 @@ fn is_mounting_script(path: &Path) -> bool {
 }
 
 impl MountGate {
+    /// A tree may reach into a disk further down.
+    fn directories_of(&self, stage: Stage<'_>) -> Vec<PathBuf> {
+        let changed = if let Stage::BeforeChange(Some(drift)) = stage { drift.changed_paths() } else { None };
+        let below = changed.iter().flatten().filter_map(|path| path.parent());
+        let mut directories: Vec<_> = self.directories.iter().cloned().chain(below.map(PathBuf::from)).collect();
+        directories.dedup();
+        directories
+    }
+
     fn missing_point(&self, question: &GateQuestion<'_>) -> Option<PathBuf> {
         // What is known may be used only if it is newer than the event, which may be that of the unmount.
         let age_max = match question.stage {
@@ -63,11 +90,13 @@ impl MountGate {
             Stage::AfterFailedCheck | Stage::BeforeChange(_) => Duration::ZERO,
         };
         let mut real = RealPaths::default();
-        self.host.safety.mounts.missing_above(&self.directories, age_max).into_iter().find(|point| {
-            let planned = question.context.planned_effects.effect_on(point);
-            !matches!(planned, Some((_, PlannedEffect::Anything, _)))
-                && !self.exemption.later_mounts.iter().any(|later| real.of_target(later) == real.of_target(point))
-        })
+        self.host.safety.mounts.missing_above(|| self.directories_of(question.stage), age_max).into_iter().find(
+            |point| {
+                let planned = question.context.planned_effects.effect_on(point);
+                !matches!(planned, Some((_, PlannedEffect::Anything, _)))
+                    && !self.exemption.later_mounts.iter().any(|later| real.of_target(later) == real.of_target(point))
+            },
+        )
     }
 
     /// A disk that goes away under a running agent is not brought back by a command that sets it up.
@@ -119,14 +148,25 @@ mod tests {
 
     #[test]
     fn only_a_program_or_unit_counts_as_mounting() {
-        for text in
-            ["mkfs x&&mount /a", "/usr/bin/mount -a", "mount.nfs a b", "systemctl start srv.mount", "zfs mount a"]
-        {
+        for text in [
+            "mkfs x&&mount /a",
+            "/usr/bin/mount -a",
+            "mount.nfs a b",
+            "systemctl start srv.mount",
+            "zfs mount a",
+            "systemctl start a.service",
+        ] {
             assert!(mentions_mounting(text), "{text}");
         }
-        for text in
-            ["mkdir /srv/mount/db", "initdb /mnt/mount", "umount /a", "mountpoint /a", "# mount it first\ninitdb"]
-        {
+        for text in [
+            "mkdir /srv/mount/db",
+            "initdb /mnt/mount",
+            "umount /a",
+            "mount | grep a",
+            "echo 'mount it'",
+            "mountpoint /a",
+            "# mount it first\ninitdb",
+        ] {
             assert!(!mentions_mounting(text), "{text}");
         }
     }

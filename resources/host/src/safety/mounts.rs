@@ -66,8 +66,9 @@ impl ExpectedMounts {
     }
 
     /// Those of them at or above one of these directories. None of them has been mounted since.
-    pub(crate) fn missing_above(&self, directories: &[PathBuf], age_max: Duration) -> Vec<PathBuf> {
+    pub(crate) fn missing_above(&self, directories: impl FnOnce() -> Vec<PathBuf>, age_max: Duration) -> Vec<PathBuf> {
         let mut real = RealPaths::default();
+        let directories = std::cell::LazyCell::new(directories);
         let mut missing = self.missing(age_max);
         missing.retain(|point| {
             let mut local = directories.iter().filter(|directory| !is_remote(directory));

@@ -540,12 +540,14 @@ fn relations(exec: &Exec) -> ResourceRelations {
         let cwd = line.cwd.as_ref().or(settings.cwd.as_ref());
         uses.extend(line.args.iter().flat_map(|word| paths_in_text(word, cwd.map(PathBuf::as_path))));
     }
-    let writes_into = exec.creates.iter().filter_map(|path| Some(normalize_path(path.parent()?))).collect();
-    let mount_exemption = exec.creates.is_some().then(|| Box::new(mount_exemption(exec)));
+    let cwd = exec.command.cwd.as_deref().or(settings.cwd.as_deref());
+    let writes_into: Vec<_> =
+        exec.creates.iter().filter_map(|path| path.parent()).chain(cwd).map(normalize_path).collect();
+    let mount_exemption = (!writes_into.is_empty()).then(|| Box::new(mount_exemption(exec)));
     ResourceRelations { uses, wants, writes_into, mount_exemption, ..ResourceRelations::default() }
 }
 
-/// What tells whether the command may itself mount the disk of its `creates`.
+/// What tells whether the command may itself mount the disk on which it works.
 fn mount_exemption(exec: &Exec) -> MountExemption {
     let line = &exec.command;
     let cwd = line.cwd.as_deref().or(exec.settings.cwd.as_deref());
@@ -553,6 +555,6 @@ fn mount_exemption(exec: &Exec) -> MountExemption {
         line.candidates(exec.settings.path(), cwd.unwrap_or(Path::new("/"))).into_iter().collect();
     programs.extend(line.script.clone());
     programs.extend(line.args.iter().flat_map(|word| paths_in_text(word, cwd)));
-    let may_mount = std::iter::once(&line.program).chain(&line.args).any(|word| mentions_mounting(word));
+    let may_mount = mentions_mounting(&format!("{} {}", line.program, line.args.join(" ")));
     MountExemption { later_mounts: Vec::new(), may_mount, programs }
 }

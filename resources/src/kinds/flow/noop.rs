@@ -60,7 +60,7 @@ impl Resource for Noop {
     type Drift = NoopDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { passes_refresh: true, ..ResourceTraits::DEFAULT }
+        ResourceTraits { passes_refresh: self.passes_refresh, ..ResourceTraits::DEFAULT }
     }
 
     async fn check(&self, _: &CheckContext) -> Result<CheckResult<NoopDrift>, Fault> {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mgmt_engine::redaction::add_secret;
 use mgmt_host::HostRef;
+use mgmt_host::gates::{MountExemption, runs_mount};
 use mgmt_host::system::paths::normalize_path;
 use tokio::sync::Semaphore;
 
@@ -165,6 +166,13 @@ fn thing_name(kind: &str, keys: &str) -> String {
     format!("the {kind} {keys}").trim_end().to_owned()
 }
 
+/// A kind of the site that runs `mount` may be the one that mounts the paths which it writes.
+fn mount_exemption(folder: &ScriptFolder, paths: &[std::path::PathBuf]) -> Option<Box<MountExemption>> {
+    let run = folder.files.get(std::path::Path::new("run")).filter(|_| !folder.is_shipped)?;
+    runs_mount(&String::from_utf8_lossy(&run.bytes))
+        .then(|| Box::new(MountExemption { later_mounts: paths.to_vec(), may_mount: true, programs: Vec::new() }))
+}
+
 fn relations(resource: &ScriptResource) -> ResourceRelations {
     let (Manifest { needs, owns, watch, .. }, kind) = (&resource.kind.manifest, &resource.kind.folder.name);
     let keys = resource.arguments.iter().filter(|argument| argument.comparison == Comparison::Key);
@@ -193,6 +201,7 @@ fn relations(resource: &ScriptResource) -> ResourceRelations {
         also_owns: owned.iter().skip(1).cloned().collect(),
         also_writes: changed.iter().skip(owned.len().min(1)).cloned().collect(),
         writes_into: changed.clone(),
+        mount_exemption: mount_exemption(&resource.kind.folder, &changed),
         uses: changed,
         exclusive_name: Some(thing),
         provides,

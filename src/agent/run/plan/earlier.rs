@@ -6,7 +6,7 @@ use mgmt_engine::failed_repairs::FailedRepairs;
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::{Id, Vertex};
 
-use super::predict::{PlanAnswer, PlannedResult};
+use super::predict::PlannedResult;
 
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
@@ -37,7 +37,7 @@ impl EarlierRuns {
         let mut entries = self.failures.of(&vertex.id).map(|(_, entry)| entry);
         let other = entries.find(|entry| entry.aftermath.doubts_check() && (entry.owes_refreshes || is_new));
         let deferral = match (self.failures.get(&vertex.id, vertex.declaration), other) {
-            (Some(own), _) if self.is_unfinished(vertex) && result.answer() == PlanAnswer::Ok => {
+            (Some(own), _) if self.is_unfinished(vertex) && result.is_quiet() => {
                 Deferral::new(Reason::Unfinished, own.unfinished_text(&vertex.id))
             }
             (None, Some(other)) if result == PlannedResult::Ok => {

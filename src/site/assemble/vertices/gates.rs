@@ -37,6 +37,8 @@ impl<'a> GateNeeds<'a> {
         // A mount point itself is an entry of the disk above it, and has to be made before the mount.
         let parents = relations.written_paths().map(|path| split_path(path).0);
         let mut directories: Vec<_> = parents.chain(relations.writes_into.iter().map(PathBuf::as_path)).collect();
+        // A purge would take a source without its disk for an empty one.
+        directories.extend(relations.copies_from.as_deref().filter(|_| relations.purges.is_some()));
         directories.dedup();
         let own = relations.mount_exemption.as_deref().cloned().unwrap_or_default();
         Self {

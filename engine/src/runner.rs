@@ -318,6 +318,11 @@ impl Engine {
         }
     }
 
+    /// See [`Schedule::is_all_right`]. Unlike a snapshot, it copies nothing.
+    pub fn is_all_right(&self) -> bool {
+        self.shared.lock().schedule.is_all_right()
+    }
+
     /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         self.shared.lock().schedule.is_behind_failure(id)

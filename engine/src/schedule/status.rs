@@ -30,6 +30,11 @@ impl Schedule {
         self.slots.iter().map(|slot| self.details_of_slot(*slot, blocked[*slot as usize], &waits_for)).collect()
     }
 
+    /// Whether all vertices are right, and none has a reason.
+    pub fn is_all_right(&self) -> bool {
+        self.slots.iter().all(|slot| self.state_of(*slot, false).is_right() && self.reason_of(*slot).is_none())
+    }
+
     /// Whether a vertex that this one depends on, directly or not, has failed or keeps failing.
     pub fn is_behind_failure(&self, id: &Id) -> bool {
         let is_failing = |slot: &u32| {

@@ -131,7 +131,8 @@ impl AgentControlHandler {
     }
 
     pub(crate) fn health(&self) -> HealthFacts {
-        HealthFacts::new(self.conditions(), &self.snapshot().vertices)
+        let vertices = if self.engine.is_all_right() { Vec::new() } else { self.snapshot().vertices };
+        HealthFacts::new(self.conditions(), &vertices)
     }
 
     /// The status of this host, without that of other members.

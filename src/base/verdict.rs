@@ -104,9 +104,9 @@ const fn grade_condition(condition: &HostCondition, consumer: Consumer) -> Grade
 }
 
 impl ResourceFacts {
-    /// Whether a trial that begins now ignores it. A version that brings a missing secret or file answers for its use.
-    pub fn is_excused(&self) -> bool {
-        self.is_wrong() && self.reason.is_none_or(|reason| grade_of(reason, Consumer::Trial) != Grade::Unmet)
+    /// Whether it waits for a secret or a file.
+    pub fn has_lack(&self) -> bool {
+        self.reason.is_some_and(|reason| grade_of(reason, Consumer::Trial) == Grade::Unmet)
     }
 
     /// What this resource means by itself.
@@ -188,8 +188,8 @@ impl TrialGraph<'_> {
             own => own,
         };
         match (resource.role, own) {
-            // A second deploy must not make a host good that still lacks something.
-            (_, Grade::Unmet) => own,
+            // A second deploy must not make a host good that still lacks a secret.
+            (_, Grade::Unmet) if resource.reason == Some(Reason::Secret) => own,
             (TrialRole::Ignored, _) | (TrialRole::Known, Grade::Untried) => Grade::Ok,
             _ => own,
         }

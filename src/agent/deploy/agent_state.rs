@@ -148,7 +148,7 @@ impl HostDeploys {
             Some(DeployAction::Restore) => {
                 let pauses = PauseFile::in_directory(&settings.host_directory).in_force().unwrap_or_default();
                 self.restore(&pauses).await?;
-                host.safety.set_repeats_no_commands(true);
+                host.safety.set_repeats_no_commands(self.state().trusts_earlier_commands());
             }
             Some(_) => host.safety.restore_point.open(&self.directory.path(RESTORE_POINT)).map_err(unusable)?,
             None => {}

@@ -264,6 +264,12 @@ pub struct HostPlan {
     /// What the trial would not try.
     #[serde(flatten)]
     pub untried: Untried,
+    /// False for an older host, which names neither untried resources nor missing files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_forecast: bool,
+    /// About resources that would not change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The first resources that would no longer be managed, and stay as they are.
     #[serde(default)]
     pub released: BTreeSet<String>,

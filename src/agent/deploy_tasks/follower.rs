@@ -32,8 +32,10 @@ use crate::run::control_handler::AgentControlHandler;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two rounds, whatever the store does.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// The delay before the host looks again at a secret or file that it lacks, and at paths that it could not restore.
+/// The delay before the host looks again at a late failure, and at paths that it could not restore.
 const LEFTOVER_INTERVAL: Duration = Duration::from_secs(10);
+/// The same for a secret or file that it lacks.
+const LACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The host's side of the store.
 pub(super) struct SiteFollower {
@@ -43,6 +45,8 @@ pub(super) struct SiteFollower {
     /// When something that has failed is to be tried again.
     retry_after: Option<Duration>,
     pinned: PinnedLabels,
+    /// What is wrong since a secret or file has come after the trial.
+    pub(super) late_failure: Option<String>,
 }
 
 impl HostDeploys {
@@ -75,12 +79,15 @@ impl SiteFollower {
     pub(super) fn new(control: Arc<AgentControlHandler>) -> Self {
         // The start of the agent has reported a file that cannot be read.
         let pinned = control.deploys.directory.labels().ok().flatten().unwrap_or_default();
-        Self { control, read_at: None, retry_after: None, pinned }
+        Self { control, read_at: None, retry_after: None, pinned, late_failure: None }
     }
 
     /// What keeps the host from being good with the version that it runs.
     pub(super) fn lack(&self) -> Option<String> {
-        self.control.exchange_report.graph_exchange().lack(&self.control.deploys.state().lacking)
+        let lacking = self.control.deploys.state().lacking;
+        let unproven =
+            || self.late_failure.clone().unwrap_or_else(|| "what it lacked has come, and is being applied".to_owned());
+        self.control.exchange_report.graph_exchange().lack(&lacking).or_else(|| (!lacking.is_empty()).then(unproven))
     }
 
     fn retry_within(&mut self, delay: Option<Duration>) {
@@ -243,9 +250,9 @@ impl SiteFollower {
             tracing::warn!("deploy: version {} waits: {}", report.number, Escaped(&report.why));
         }
         let Some((node, site)) = deploys.mesh.node().zip(deploys.obedience()) else { return };
-        let has_lack = self.lack().is_some();
+        let delay = self.lack().map(|_| if self.late_failure.is_some() { LEFTOVER_INTERVAL } else { LACK_INTERVAL });
         let is_reported = self.report(&node, site.id, Vec::new()).await;
-        self.retry_within(if is_reported { has_lack.then_some(LEFTOVER_INTERVAL) } else { Some(WAIT_DELAY / 3) });
+        self.retry_within(if is_reported { delay } else { Some(WAIT_DELAY / 3) });
     }
 
     pub(super) async fn plan(&self, manifest: &DeployManifest) -> OfferReport {

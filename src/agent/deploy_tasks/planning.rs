@@ -206,16 +206,10 @@ impl AgentControlHandler {
         let unwell: BTreeSet<_> = present.iter().filter(|(_, facts)| facts.is_wrong()).map(|(id, _)| *id).collect();
         let settled =
             kept.iter().filter(|id| is_command(graph, id) && (is_new || !unwell.contains(id))).cloned().collect();
-        let failures = self.engine.failed_repairs();
-        let earlier = EarlierRuns {
-            failures,
-            kept: Some(kept.clone()),
-            settled,
-            has_restore_point: is_new,
-            ..EarlierRuns::default()
-        };
+        let (failures, refreshes) = (self.engine.failed_repairs(), BTreeSet::new());
+        let earlier = EarlierRuns { refreshes, failures, kept: Some(kept.clone()), settled, has_restore_point: is_new };
         let results = plan_graph(graph, guards, &earlier).await;
-        let forecast = planned.forecast(&results, &present);
+        let forecast = planned.forecast(&results, &present, &self.deploys.state().baseline(present.values()));
         let verdict = verdict(&forecast, Consumer::Trial);
         let [untried, lacking] = [Grade::Untried, Grade::Unmet]
             .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
@@ -258,6 +252,8 @@ impl AgentControlHandler {
             closed_logins: closed_logins_of(graph, index, &results),
             lacks_secret: exchange.lack(&lacking).as_deref().map(printable),
             untried: untried.iter().collect(),
+            has_forecast: true,
+            warnings: earlier.warnings(graph, &results).into_iter().take(NAMES_MAX).collect(),
             ..HostPlan::of_lines(lines, &self.hostname, LINES_MAX)
         }
     }

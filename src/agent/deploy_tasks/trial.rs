@@ -119,7 +119,10 @@ impl TrialHost {
                 locked(&deploys.retry).take_if(|it| *it == RetryRequest::Begun && delay != Some(Duration::ZERO));
                 return self.follower.await_offer(delay).await;
             }
-            DeployAction::Report(offer) => self.follower.report_offer(offer).await,
+            DeployAction::Report(offer) => {
+                self.judge_arrivals().await?;
+                self.follower.report_offer(offer).await;
+            }
             DeployAction::Warn(why) => control.set_warning("deploy", Some(format!("deploy: {why}"))),
             DeployAction::Plan(manifest) => return Ok(DeployEvent::Planned(self.follower.plan(&manifest).await)),
             DeployAction::Claim(claim) => {
@@ -231,11 +234,31 @@ impl TrialHost {
         *locked(&deploys.offer) = Some(OfferReport { stage: HostStage::Takes, ..report.clone() });
         let is_claimed = self.follower.report(&node, manifest.site, conditions).await;
         *locked(&deploys.offer) = None;
-        let resources = control.health().resources;
-        let names =
-            |selects: fn(&&ResourceFacts) -> bool| resources.iter().filter(selects).map(|it| it.name.clone()).collect();
-        let (ignored, untried) = (names(|it| it.is_excused()), names(|it| !it.is_tried && !it.is_excused()));
-        Ok(is_claimed.then_some(TrialBaseline { ignored, untried, witnesses }))
+        let baseline = deploys.state().baseline(control.health().resources.iter());
+        Ok(is_claimed.then_some(TrialBaseline { witnesses, ..baseline }))
+    }
+
+    /// Ends the wait for secrets and files when they have come, and the host would pass its trial with them.
+    async fn judge_arrivals(&mut self) -> Result<(), Failure> {
+        let (control, state) = (&self.control, self.control.deploys.state());
+        self.follower.late_failure = None;
+        let has_all =
+            !state.lacking.is_empty() && control.exchange_report.graph_exchange().lack(&state.lacking).is_none();
+        let Some(manifest) = state.runs.filter(|_| has_all) else { return Ok(()) };
+        let facts = self.facts(&state.last_baseline.unwrap_or_default(), &[]);
+        let verdict = verdict(&facts, Consumer::Trial);
+        if verdict.grade() > Grade::Untried {
+            let stuck = verdict.resources.first().filter(|(grade, it)| *grade > Grade::Untried && it.reason.is_some());
+            let refusal = verdict.conditions.first().map(|(_, it)| it.to_string());
+            self.follower.late_failure = refusal.or(stuck.map(|(_, it)| it.to_string()));
+        } else if let Err(why) = self.run_checks(&manifest, CheckTime::AfterChange).await {
+            self.follower.late_failure = Some(why);
+        } else {
+            let untried = verdict.resources_with(Grade::Untried).map(|it| &it.name).collect();
+            control.deploys.save(&StateChange::EndLack(untried))?;
+            control.records.note("deploy", format!("version {} is good now", manifest.number));
+        }
+        Ok(())
     }
 
     async fn load_trial(&mut self, manifest: &Signed<DeployManifest>) -> DeployEvent {
@@ -269,7 +292,7 @@ impl TrialHost {
             }
         }
         let index = control.records.index();
-        let facts = self.facts(trial);
+        let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let refusal = verdict(&facts, Consumer::Trial).conditions_with(Grade::Critical).next().map(ToString::to_string);
         sample.refusal = locked(&deploys.damage).clone().or(refusal);
         sample.health = ResourceHealth::judge(&facts, self.has_changed()).filter(|_| !self.is_all_paused());
@@ -306,20 +329,20 @@ impl TrialHost {
         self.changes_before != Some(self.control.counters.changes())
     }
 
-    /// Also gives the consent to removals that the version has.
-    fn facts(&self, trial: &VersionTrial) -> HealthFacts {
+    /// Also gives the consent to these removals.
+    fn facts(&self, baseline: &TrialBaseline, removals: &[String]) -> HealthFacts {
         let (index, mut resources) = (self.control.records.index(), Vec::new());
         for vertex in self.control.snapshot().vertices {
             let Some(mut facts) = ResourceFacts::of_vertex(&vertex) else { continue };
-            let is_new = (!facts.is_tried && !trial.baseline.untried.contains(&facts.name))
+            let is_new = (!facts.is_tried && !baseline.untried.contains(&facts.name))
                 || (facts.has_kept_refresh && self.has_changed())
                 || self.with_new_sources.contains(&vertex.id);
             facts.makers = index.inputs.makers_for(&vertex.id);
             facts.role = if is_new { TrialRole::New } else { TrialRole::Known };
-            if trial.baseline.ignored.contains(&facts.name) {
+            if baseline.excuses(&facts) {
                 facts.role = TrialRole::Ignored;
             } else if (facts.state, facts.reason) == (VertexState::Held, Some(Reason::Removals))
-                && trial.manifest.removals.contains(&facts.name)
+                && removals.contains(&facts.name)
                 && self.accept_removal(&facts.name)
             {
                 facts.state = VertexState::Busy;
@@ -330,7 +353,7 @@ impl TrialHost {
     }
 
     fn retry_failed(&self, trial: &VersionTrial) {
-        let facts = self.facts(trial);
+        let facts = self.facts(&trial.baseline, &trial.manifest.removals);
         let failed: BTreeSet<_> =
             verdict(&facts, Consumer::Trial).resources_with(Grade::Critical).map(|it| &it.name).collect();
         self.control.engine.recheck(|id, _| failed.contains(&id.to_string()));
@@ -369,7 +392,7 @@ impl TrialHost {
 
     async fn load_earlier(&self) -> Result<(), Failure> {
         let (deploys, safety) = (&self.control.deploys, &self.control.host.safety);
-        safety.set_repeats_no_commands(true);
+        safety.set_repeats_no_commands(deploys.state().trusts_earlier_commands());
         let old = deploys.state().runs.map(|manifest| (manifest.files, manifest.number));
         // The version may have changed the settings, which stop all repairs while they are wrong.
         for switch in [SiteSwitch::Load(old), SiteSwitch::CheckProgram] {

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use mgmt_base::diagnostic::Escaped;
-use mgmt_engine::Graph;
 use mgmt_engine::failed_repairs::{
     Aftermath, DeclarationDigest, FailedRepair, FailedRepairStore, FailedRepairs, RepairChange, RepairKey,
 };
+use mgmt_engine::{Graph, Id};
 use mgmt_host::system::files::state::{Damage, StateError, StateFile};
 use serde::{Deserialize, Serialize};
 
@@ -104,20 +104,29 @@ impl UnfinishedFile {
     }
 }
 
+/// The unfinished repairs from which an edit or a new name frees a resource, each with the number of that resource.
+pub(crate) fn edited_failures<'f>(
+    failures: &'f FailedRepairs,
+    graph: &Graph,
+) -> impl Iterator<Item = (&'f Id, &'f FailedRepair, usize)> {
+    failures.iter().filter(|(_, it)| it.aftermath.doubts_check()).filter_map(|((id, digest), entry)| {
+        let number = match graph.number(id) {
+            Some(number) => failures.get(id, graph.vertices()[number].declaration).is_none().then_some(number),
+            None if *digest == DeclarationDigest::default() => None,
+            None => graph.vertices().iter().position(|it| it.id.kind == id.kind && it.declaration == *digest),
+        };
+        Some((id, entry, number?))
+    })
+}
+
 /// Warns of the resources of a new graph that an edit or a new name has freed from an unfinished repair.
 pub fn warn_of_edits(failures: &FailedRepairs, graph: &Graph) {
-    for ((id, digest), entry) in failures.iter().filter(|(_, it)| it.aftermath.doubts_check() && it.owes_refreshes) {
-        let edited = match graph.number(id) {
-            Some(number) => Some(&graph.vertices()[number]).filter(|it| failures.get(id, it.declaration).is_none()),
-            None => graph.vertices().iter().find(|it| it.id.kind == id.kind && it.declaration == *digest),
-        };
-        if let Some(vertex) = edited {
-            tracing::warn!(
-                id = vertex.id.to_string(),
-                "an earlier declaration, {id}, has failed halfway ({}). What that has left may now count as success",
-                Escaped(&entry.fault)
-            );
-        }
+    for (id, entry, number) in edited_failures(failures, graph).filter(|(_, entry, _)| entry.owes_refreshes) {
+        tracing::warn!(
+            id = graph.vertices()[number].id.to_string(),
+            "an earlier declaration, {id}, has failed halfway ({}). What that has left may now count as success",
+            Escaped(&entry.fault)
+        );
     }
 }
 

@@ -14,6 +14,9 @@ pub struct HostSummary {
     pub site: Option<String>,
     /// The number of its last good version.
     pub deployed: Option<u64>,
+    /// The version that is done, if the host has gone back from it or runs none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<u64>,
     /// The time of the last repair or refresh.
     pub last_change: Option<String>,
     /// Why the settings, the pauses or the graph are refused, or that the host runs no version.

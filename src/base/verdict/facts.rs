@@ -70,7 +70,10 @@ impl fmt::Display for HostCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable(text) | Self::GraphRefused(text) | Self::Warning(text) => f.write_str(text),
-            Self::NoVersion { done } => write!(f, "version {done} is done, and this host runs no version"),
+            Self::NoVersion { done } => write!(
+                f,
+                "version {done} is done, and this host runs no version: it tries again by itself, or at `mgmt recheck`"
+            ),
             Self::OlderVersion { done, runs } => {
                 write!(f, "version {done} is done, and this host went back to {runs}: `mgmt recheck` tries it again")
             }

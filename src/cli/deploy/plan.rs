@@ -41,14 +41,15 @@ pub(super) fn plan_lines(plan: &HostPlan) -> Vec<String> {
     });
     let more =
         plan.changes.checked_sub(plan.lines.len()).filter(|more| *more > 0).map(|more| format!("and {more} more"));
-    plan.errors.iter().cloned().chain(lines).chain(more).collect()
+    let warnings = plan.warnings.iter().map(|text| format!("warning: {text}"));
+    plan.errors.iter().cloned().chain(lines).chain(more).chain(warnings).collect()
 }
 
 /// The plans of hosts, like ones together.
 pub(in crate::cli) fn grouped_plan_lines(plans: &BTreeMap<String, HostPlan>) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<&String>>::new();
     plans.iter().for_each(|(host, plan)| {
-        groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors)).or_default().push(host)
+        groups.entry((plan.errors.is_empty(), &plan.group, &plan.errors, &plan.warnings)).or_default().push(host)
     });
     let mut groups: Vec<_> = groups.into_values().map(|hosts| (&plans[hosts[0]], hosts)).collect();
     let fails = |plan: &HostPlan| !plan.errors.is_empty() || plan.resources(PlannedOutcome::Fails).next().is_some();
@@ -127,10 +128,16 @@ impl FleetPlan {
         let is_wanted =
             |name: &str| wanted.matches(name, &known(name).map(|host| host.labels.clone()).unwrap_or_default());
         let candidates = self.hosts.iter().filter(|(name, _)| is_wanted(name));
+        let lacking: BTreeSet<_> =
+            self.hosts.values().filter(|it| it.lacks_secret.is_some()).map(|it| &it.group).collect();
+        let has_untried = self.hosts.values().any(|plan| !plan.untried.names.is_empty());
         let first = candidates.min_by_key(|(name, plan)| {
+            // An older host cannot tell, so it is taken to be like the others.
+            let [may_lack, may_skip] = [lacking.contains(&plan.group), has_untried].map(|it| it && !plan.has_forecast);
             (
-                plan.waits.is_some() || plan.lacks_secret.is_some(),
+                plan.waits.is_some() || plan.lacks_secret.is_some() || may_lack,
                 plan.changes == 0,
+                may_lack || may_skip,
                 !plan.untried.names.is_empty(),
                 !plan.is_quiet,
                 std::cmp::Reverse(sizes[&plan.group]),

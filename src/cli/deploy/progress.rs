@@ -70,10 +70,16 @@ fn untried(snapshot: &SiteSnapshot) -> impl Iterator<Item = (&String, &Untried)>
 /// The last line of a deploy or a status: how many hosts do not run the newest version, and what was not tried.
 fn print_missing(snapshot: &SiteSnapshot) -> Result<(), Failure> {
     let ((good, hosts), number) = (good_hosts(snapshot), snapshot.turn.number);
-    let (missing, hosts) = (hosts - good, counted(hosts as u64, "host"));
+    let taken = snapshot.hosts.values().filter(|host| runs(host) == Some(number)).count();
+    let (missing, hosts) = (hosts - taken, counted(hosts as u64, "host"));
     let verb = if missing == 1 { "does" } else { "do" };
     let missing = (number > 0 && missing > 0).then(|| format!("{missing} of {hosts} {verb} not run {number}"));
-    let parts: Vec<_> = missing.into_iter().chain(untried_line(untried(snapshot))).collect();
+    let waiting = match taken - good {
+        0 => None,
+        1 => Some(format!("1 of {hosts} has taken {number}, and waits")),
+        count => Some(format!("{count} of {hosts} have taken {number}, and wait")),
+    };
+    let parts: Vec<_> = missing.into_iter().chain(waiting).chain(untried_line(untried(snapshot))).collect();
     if parts.is_empty() { Ok(()) } else { print_line(parts.join("; ")) }
 }
 

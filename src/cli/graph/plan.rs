@@ -57,6 +57,7 @@ pub fn run(args: &args::PlanArgs, style: ResultStyle) -> Result<Exit, Failure> {
 pub(in crate::cli) struct GraphPlan {
     pub(in crate::cli) graph: Graph,
     pub(in crate::cli) results: Vec<PlannedResult>,
+    pub(in crate::cli) warnings: Vec<String>,
     age: ExportsAge,
 }
 
@@ -131,14 +132,14 @@ pub(in crate::cli) fn make(
             }
         }
     }
-    Ok(Some(GraphPlan { graph, results, age }))
+    Ok(Some(GraphPlan { warnings: earlier.warnings(&graph, &results), graph, results, age }))
 }
 
 /// The age of what is known of other hosts' exports, as text and as JSON.
 type ExportsAge = Option<(String, ExportsAgeRecord)>;
 
 fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: ResultStyle) -> std::io::Result<()> {
-    let GraphPlan { graph, results, age } = plan;
+    let GraphPlan { graph, results, warnings, age } = plan;
     if let Some((text, _)) = age {
         write!(out, "{}", style.fold(&format!("({text})")))?;
     }
@@ -168,6 +169,7 @@ fn print(out: &mut impl Write, plan: &GraphPlan, args: &args::PlanArgs, style: R
             }
         }
     }
+    warnings.iter().try_for_each(|text| write!(out, "{}", style.line(Colour::Yellow, "warning: ", text)))?;
     let counts = counts(results);
     let parts: Vec<_> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
     writeln!(out, "plan: {}; nothing was changed", parts.join(", "))
@@ -186,6 +188,8 @@ struct PlanRecord<'a> {
     graph: &'a str,
     counts: BTreeMap<String, usize>,
     resources: Vec<ResourceRecord>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     collected_as_of: Option<&'a ExportsAgeRecord>,
 }
@@ -208,7 +212,7 @@ enum ResultDetails {
     WouldFail { fault: String },
 }
 
-fn record(GraphPlan { graph, results, age }: &GraphPlan) -> PlanRecord<'_> {
+fn record(GraphPlan { graph, results, warnings, age }: &GraphPlan) -> PlanRecord<'_> {
     let resource = |number: usize| ResourceRecord {
         resource: graph.vertices()[number].id.to_string(),
         answer: results[number].answer().name(),
@@ -236,6 +240,7 @@ fn record(GraphPlan { graph, results, age }: &GraphPlan) -> PlanRecord<'_> {
         graph: graph.name(),
         counts: counts(results).into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect(),
         resources: graph.order().into_iter().map(resource).collect(),
+        warnings,
         collected_as_of: age.as_ref().map(|(_, record)| record),
     }
 }

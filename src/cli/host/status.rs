@@ -13,7 +13,7 @@ use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::Verbatim;
 use mgmt_base::plural::counted;
-use mgmt_base::verdict::{Consumer, Grade, HealthFacts, ResourceFacts, verdict};
+use mgmt_base::verdict::{Consumer, Grade, HealthFacts, HostCondition, ResourceFacts, verdict};
 use mgmt_base::wording::{describe_drift, state_label};
 use mgmt_engine::reason::Reason;
 
@@ -46,7 +46,8 @@ pub fn recheck(args: &args::RecheckArgs, style: ResultStyle) -> Result<Exit, Fai
     let status: Verbatim<AgentStatus> = connect_to_agent(&args.host_dir)?.status(false, true)?;
     print_status(&status, &args.output, style)?;
     let has_failed = verdict(&HealthFacts::of_status(&status), Consumer::Check).grade() == Grade::Critical;
-    Ok(if has_failed { Exit::Failed } else { Exit::Done })
+    let lacks_version = status.deploy.as_ref().is_some_and(|deploy| deploy.lacks.is_some());
+    Ok(if has_failed || lacks_version { Exit::Failed } else { Exit::Done })
 }
 
 fn print_status(status: &Verbatim<AgentStatus>, output: &OutputArgs, style: ResultStyle) -> Result<(), Failure> {
@@ -182,6 +183,8 @@ fn members_table(peers: &[PeerStatus], style: ResultStyle) -> String {
             problems += &format!("  {host}: the graph file cannot be loaded any more: {}\n", Escaped(error));
         } else if let Some(why) = peer.summary.as_ref().and_then(|summary| summary.refusal.as_ref()) {
             problems += &format!("  {host}: {}\n", Escaped(why));
+        } else if let Some((done, runs)) = peer.summary.as_ref().and_then(|it| it.lacks.zip(it.deployed)) {
+            problems += &format!("  {host}: {}\n", HostCondition::OlderVersion { done, runs });
         }
         if let Some(standstill) = peer.standstill() {
             problems += &format!("  {host}: {standstill}\n");

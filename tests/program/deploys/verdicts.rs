@@ -82,12 +82,64 @@ fn a_missing_file_keeps_a_host_from_being_good_unless_its_maker_is_untried() {
 #[mgmt_testkit::needs("ssh-keygen")]
 #[test]
 #[ignore = "slow: .ci/run"]
+fn a_late_file_makes_a_host_good_only_when_all_works_with_it() {
+    let fleet = LocalFleet::start(&[]);
+    let graph = format!("{READER}  exec: [{{name: reload, cmd: 'test -e MADE.ok', after: 'file[reader]'}}]\n");
+    let status_has = |text: &str| fleet.wait_until(text, || fleet.anna.run("deploy status").out.contains(text));
+    deploy(&fleet, &graph, "").shows(5, &["1 of 1 host has taken 1, and waits"]);
+    deploy(&fleet, &graph, "").shows(5, &[]);
+    fs::write(fleet.path("lb1", "made"), "x").unwrap();
+    status_has("waits with 2: exec[reload]: exit status 1");
+    fleet.anna.run("deploy continue").shows(5, &["no host is good with it: lb1 waits: exec[reload]"]);
+    for _ in 0..2 {
+        deploy(&fleet, &graph, "").shows(5, &["went back", "exec[reload]"]);
+    }
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn the_checks_of_a_version_judge_a_late_file() {
+    let fleet = LocalFleet::start(&[]);
+    let (made, copy) = (fleet.path("lb1", "made"), fleet.path("lb1", "copy"));
+    let check = format!("checks: ['! grep -qs bad {}'], soak:", copy.display());
+    let graph = fleet.graph(READER).replace("soak:", &check).replace("MADE", &made.to_string_lossy());
+    fleet.anna.write("site/graph.yaml", graph);
+    fleet.anna.run("deploy site").shows(5, &["has taken it, and waits"]);
+    for (content, text) in [("bad", "waits with 1: the check"), ("good", "stopped at 1 of 1")] {
+        fs::write(&made, content).unwrap();
+        fleet.wait_until(text, || fleet.anna.run("deploy status").out.contains(text));
+    }
+    fleet.anna.run("deploy continue").shows(0, &["1 is done"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn a_file_that_was_missing_under_a_done_version_blocks_only_a_change_of_its_reader() {
+    let fleet = LocalFleet::start(&[("web1", "--label role=web")]);
+    let reader = READER.replace("name: reader", "name: reader, hosts: web1");
+    deploy(&fleet, &reader, "--first lb1").shows(0, &["1 is done: 1 of 2"]);
+    assert_untried(&fleet, &format!("{reader}  exec: [{{name: other, cmd: 'true'}}]\n"), &[]);
+    deploy(&fleet, &reader.replace("MADE", "MADE.2"), "--require-all").shows(5, &["web1 would wait"]);
+}
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
 fn an_unfinished_command_fails_each_deploy() {
     let fleet = LocalFleet::start(&[]);
     let graph = "  exec: [{name: half, cmd: 'touch MADE; false', shell: /bin/sh, creates: MADE}]\n";
     for _ in 0..2 {
         deploy(&fleet, graph, "").shows(5, &["went back", "exec[half]"]);
     }
+    let edits = [graph.replace("false", "true"), graph.replace("half", "renamed")];
+    for edited in &edits {
+        let out = deploy(&fleet, edited, "--plan").shows(0, &["no changes", "warning: ", "'exec[half]' --accept"]).out;
+        assert!(!out.contains("untried"), "{out}");
+    }
+    fleet.recipe("lb1").run_command(["resume", "exec[half]", "--accept", "--yes"]).shows(0, &[]);
+    fleet.wait_until("no warning", || edits.iter().all(|it| !deploy(&fleet, it, "--plan").out.contains("halfway")));
 }
 
 #[mgmt_testkit::needs("ssh-keygen")]
@@ -119,7 +171,7 @@ fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
     let on_web1 = |line: &str| fleet.recipe("web1").run_command(line.split(' '));
     fleet.wait_until("web1 is back", || on_web1("status").out.contains("went back"));
     on_web1("status --check").shows(2, &["version 1 is done, and this host runs no version"]);
-    on_web1("doctor").shows(1, &["runs no version"]);
+    on_web1("doctor").shows(1, &["runs no version: it tries again by itself"]);
     on_web1("metrics").shows(0, &["mgmt_converged 0", "{state=\"running\"} 0", "{state=\"done\"} 1"]);
     fleet.anna.run("status").shows(0, &["web1: version 1 is done"]);
     fs::create_dir(fleet.path("web1", "volume")).unwrap();
@@ -127,6 +179,8 @@ fn a_host_that_has_failed_the_done_version_says_so_and_tries_again() {
 
     deploy(&fleet, &ON_VOLUME.replace("volume", "second"), "--first lb1 --failures 1").shows(0, &["2 is done: 1 of 2"]);
     on_web1("status --check").shows(1, &["version 2 is done, and this host went back to 1"]);
+    fleet.anna.run("status").shows(0, &["web1: version 2 is done"]);
+    on_web1("recheck").shows(1, &["went back from 2"]);
     fs::create_dir(fleet.path("web1", "second")).unwrap();
     on_web1("recheck").shows(0, &["runs version 2"]);
     on_web1("status --check").shows(0, &[]);

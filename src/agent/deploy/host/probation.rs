@@ -39,7 +39,7 @@ pub struct ResourceHealth {
 pub struct TrialRemainder {
     /// The host is good without these.
     pub untried: Untried,
-    /// It is not good until these have their secrets and files.
+    /// It is not good until these have their secrets and files, and all has settled with them.
     pub lacking: BTreeSet<String>,
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mgmt_base::verdict::ResourceFacts;
 use mgmt_consensus::mutant::{self, Mutant};
+use mgmt_engine::reason::Reason;
 use mgmt_mesh::messages::printable;
 use serde::{Deserialize, Serialize};
 
@@ -31,8 +33,22 @@ pub struct TrialBaseline {
     /// Those that had not been tried, and that the version leaves as they are.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub untried: BTreeSet<String>,
+    /// Those that lacked a file under a version that is done, and that the version leaves as they are.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_file: BTreeSet<String>,
+    /// Whether a secret or file had come late, and the version before had not proven itself with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_arrival: bool,
     /// The hosts that answered, with what they reached.
     pub witnesses: BTreeMap<String, ReachResult>,
+}
+
+impl TrialBaseline {
+    /// Whether the trial ignores a resource. A version that brings a missing file answers for its use.
+    pub fn excuses(&self, resource: &ResourceFacts) -> bool {
+        self.ignored.contains(&resource.name)
+            || (resource.reason == Some(Reason::HostFile) && self.without_file.contains(&resource.name))
+    }
 }
 
 /// A version that has begun to change the host, and is not good yet.
@@ -73,6 +89,8 @@ pub enum StateChange {
     Settle,
     /// The version on trial is good.
     Confirm(TrialRemainder),
+    /// What the host lacked has come and works. These resources are still untried.
+    EndLack(Untried),
     /// The host begins to go back, for this reason.
     TurnBack(String),
     /// The same, because this operator has said so.
@@ -102,7 +120,7 @@ pub struct HostStanding {
     pub labels: HostLabels,
     /// Those that it was given, and its identity.
     pub pinned: PinnedLabels,
-    /// A resource of its graph that waits for a secret or a file.
+    /// A resource of its graph that waits for a secret or a file, or what is not right since that has come.
     pub lack: Option<String>,
 }
 
@@ -134,6 +152,9 @@ pub struct HostDeployState {
     /// See [`TrialRemainder::lacking`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacking: BTreeSet<String>,
+    /// That of the last trial that has passed, if it has left a secret or a file missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_baseline: Option<TrialBaseline>,
     /// The signed commands that have changed something and have not ended, with their times.
     #[serde(rename = "orders")]
     pub commands: BTreeMap<ContentHash, u64>,
@@ -164,6 +185,32 @@ impl HostDeployState {
     /// The version that is done, if the host has gone back from it, or runs none and is not on its first trial.
     pub fn lacks(&self) -> Option<u64> {
         self.done.filter(|done| self.refuses(*done) || (self.runs.is_none() && self.trial.is_none()))
+    }
+
+    /// The baseline of a trial that begins with these resources, without its witnesses.
+    pub fn baseline<'r>(&self, resources: impl Iterator<Item = &'r ResourceFacts> + Clone) -> TrialBaseline {
+        let lacking: BTreeSet<_> = resources.clone().filter(|it| it.has_lack()).map(|it| it.name.clone()).collect();
+        // What runs with a late secret or file has passed no trial, so its failure is no excuse.
+        let has_arrival = !self.lacking.is_subset(&lacking);
+        let mut baseline = TrialBaseline { has_arrival, ..TrialBaseline::default() };
+        for it in resources {
+            let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
+            let is_unproven = has_arrival || (!lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing());
+            if it.is_wrong() && !it.has_lack() && (was_excused || !is_unproven) {
+                baseline.ignored.insert(it.name.clone());
+            } else if !it.is_tried {
+                baseline.untried.insert(it.name.clone());
+            }
+            if it.reason == Some(Reason::HostFile) && (was_excused || self.way_back.is_none()) {
+                baseline.without_file.insert(it.name.clone());
+            }
+        }
+        baseline
+    }
+
+    /// Whether going back may count the commands of the earlier version as done. That must not hide a late failure.
+    pub fn trusts_earlier_commands(&self) -> bool {
+        self.trial.as_ref().is_none_or(|trial| !trial.baseline.has_arrival)
     }
 
     /// The version whose graph is to run: that on trial, or else the last good one.
@@ -206,10 +253,16 @@ impl HostDeployState {
                 if let Some(VersionTrial { baseline, .. }) = &mut self.trial {
                     baseline.ignored.retain(|id| !changed.contains(id));
                     baseline.untried.retain(|id| !changed.contains(id));
+                    baseline.without_file.retain(|id| !changed.contains(id));
                 }
             }
             StateChange::Settle => self.set_stage(HostStage::Watched, ""),
             StateChange::Confirm(remainder) => self.confirm(remainder),
+            StateChange::EndLack(untried) => {
+                self.lacking.clear();
+                let good = self.tried.iter_mut().filter(|offer| offer.stage == HostStage::Good);
+                good.for_each(|offer| offer.untried.clone_from(untried));
+            }
             StateChange::TakeBack(by) => {
                 self.turn_back(&format!("taken back by {by}"), now_ms);
                 self.taken_back.extend(self.trial.as_ref().map(|trial| trial.manifest.rank()));
@@ -233,6 +286,7 @@ impl HostDeployState {
         self.set_stage(HostStage::Good, "");
         self.tried.iter_mut().for_each(|offer| offer.untried.clone_from(&remainder.untried));
         self.lacking.clone_from(&remainder.lacking);
+        self.last_baseline = Some(trial.baseline).filter(|it| !self.lacking.is_empty() || !it.without_file.is_empty());
     }
 
     /// Begins to go back: from the version on trial, or else from the one that runs, if the way back is kept.
@@ -242,6 +296,9 @@ impl HostDeployState {
             && let Some(manifest) = std::mem::replace(&mut self.runs, runs)
         {
             self.way_back = earlier.pop().map(|runs| WayBack { runs, earlier });
+            if self.way_back.is_none() {
+                (self.lacking, self.last_baseline) = Default::default();
+            }
             self.tried.iter_mut().for_each(|offer| offer.number = manifest.number);
             self.trial = Some(VersionTrial {
                 manifest,

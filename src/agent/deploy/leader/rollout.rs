@@ -61,6 +61,10 @@ impl RolloutHost {
         self.report.offer.as_ref().filter(|offer| offer.number == number)
     }
 
+    fn runs(&self, number: u64) -> bool {
+        self.report.runs.is_some_and(|(runs, _)| runs == number)
+    }
+
     fn group(&self, number: u64) -> Option<&str> {
         let reported = self.offer(number).filter(|offer| offer.stage != HostStage::Waits).map(|offer| &offer.group);
         self.permit.as_ref().map(|(permit, _)| &permit.group).or(reported).map(String::as_str)
@@ -72,6 +76,7 @@ impl RolloutHost {
         let age = match &self.permit {
             Some(_) if stage == Some(HostStage::Good) => return HostProgress::Good,
             Some((permit, age)) if permit.is_open => Some(*age),
+            Some(_) if stage == Some(HostStage::Waits) => return HostProgress::Late(format!("{name} waits: {why}")),
             Some(_) => return HostProgress::Late(format!("{name} is left out")),
             None => None,
         };
@@ -211,7 +216,7 @@ impl<'r> Rollout<'r> {
                 Some((host, HostProgress::Late(why))) if host.permit.is_none() => return (TurnState::Halted, why),
                 Some((host, HostProgress::Late(why))) => {
                     let own = host.offer(self.manifest.number).filter(|offer| !offer.why.is_empty());
-                    let has_taken = host.report.runs.is_some_and(|(number, _)| number == self.manifest.number);
+                    let has_taken = host.runs(self.manifest.number);
                     let state = if has_taken { "has taken it, and waits" } else { "did not begin" };
                     return (
                         TurnState::Stopped,
@@ -246,7 +251,9 @@ impl<'r> Rollout<'r> {
         match obstacle.filter(|_| self.count(&HostProgress::Good) == 0) {
             Some(why) => {
                 let may_come = self.hosts.iter().any(|(host, _)| host.permit.is_none());
-                (if may_come { TurnState::Halted } else { TurnState::Stopped }, format!("no host can take it: {why}"))
+                let is_taken = self.hosts.iter().any(|(host, _)| host.runs(self.manifest.number));
+                let what = if is_taken { "is good with it" } else { "can take it" };
+                (if may_come { TurnState::Halted } else { TurnState::Stopped }, format!("no host {what}: {why}"))
             }
             None => (TurnState::Done, String::new()),
         }

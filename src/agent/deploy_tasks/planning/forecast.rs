@@ -7,6 +7,7 @@ use mgmt_engine::reason::Reason;
 use mgmt_engine::{Graph, Id};
 use mgmt_site::assemble::GraphExchange;
 
+use crate::deploy::host::state::TrialBaseline;
 use crate::run::plan::PlannedResult;
 use crate::service::index::HostIndex;
 
@@ -21,7 +22,12 @@ pub(super) struct PlannedGraph<'g> {
 
 impl PlannedGraph<'_> {
     /// The resources that would still wait when all others have settled. `present` has those of this moment.
-    pub(super) fn forecast(&self, results: &[PlannedResult], present: &BTreeMap<&Id, ResourceFacts>) -> HealthFacts {
+    pub(super) fn forecast(
+        &self,
+        results: &[PlannedResult],
+        present: &BTreeMap<&Id, ResourceFacts>,
+        baseline: &TrialBaseline,
+    ) -> HealthFacts {
         let Some(changed) = &self.changed else { return HealthFacts::default() };
         let mut incoming = vec![Vec::new(); results.len()];
         self.graph.edges().iter().filter(|edge| !edge.order_only).for_each(|edge| incoming[edge.to].push(edge));
@@ -39,7 +45,7 @@ impl PlannedGraph<'_> {
             let stays =
                 before.filter(|it| it.is_wrong() || results[number] == PlannedResult::Ok).and_then(|it| it.reason);
             let reason = deferral.map(|deferral| deferral.reason).filter(lasts).or(stays);
-            let role = match before.filter(|it| it.is_wrong()) {
+            let role = match before.filter(|it| baseline.excuses(it)) {
                 _ if changed.contains(id) => TrialRole::New,
                 Some(_) => TrialRole::Ignored,
                 None if edges.iter().any(|edge| edge.notify && would_change(edge.from)) => TrialRole::New,
@@ -48,7 +54,7 @@ impl PlannedGraph<'_> {
             let earlier = edges.iter().filter_map(|edge| waiting.get(&edge.from));
             let earlier = earlier.filter(|it| it.reason.is_none_or(|reason| !reason.rule().successors_run));
             let waits_for: Vec<_> = earlier.map(|it| it.name.clone()).collect();
-            if reason.is_some() || (!waits_for.is_empty() && role != TrialRole::Known) {
+            if reason.is_some() || (!waits_for.is_empty() && (role != TrialRole::Known || before.is_some())) {
                 let (own, makers) = (reason.filter(|_| waits_for.is_empty()), self.index.inputs.makers_for(id));
                 waiting.insert(
                     number,

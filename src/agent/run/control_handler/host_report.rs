@@ -93,6 +93,7 @@ impl AgentControlHandler {
         let site = self.deploys.obedience();
         HostSummary {
             deployed: site.as_ref().and_then(|_| self.deploys.state().runs.map(|manifest| manifest.number)),
+            lacks: self.deploys.condition().and_then(|_| self.deploys.state().lacks()),
             site: site.map(|site| site.label()),
             last_change: self.records.last_change(),
             refusal: host

@@ -1,12 +1,14 @@
 //! What earlier runs have left to a plan.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mgmt_engine::failed_repairs::FailedRepairs;
 use mgmt_engine::reason::{Deferral, Reason};
-use mgmt_engine::{Id, Vertex};
+use mgmt_engine::{Graph, Id, Vertex};
+use mgmt_mesh::messages::printable;
 
 use super::predict::PlannedResult;
+use crate::service::unfinished::edited_failures;
 
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
@@ -33,23 +35,31 @@ impl EarlierRuns {
 
     /// Corrects a result that is right only because a failed repair has left something behind.
     pub(super) fn doubt(&self, vertex: &Vertex, result: PlannedResult) -> PlannedResult {
-        let is_new = self.kept.as_ref().is_some_and(|kept| !kept.contains(&vertex.id));
-        let mut entries = self.failures.of(&vertex.id).map(|(_, entry)| entry);
-        let other = entries.find(|entry| entry.aftermath.doubts_check() && (entry.owes_refreshes || is_new));
-        let deferral = match (self.failures.get(&vertex.id, vertex.declaration), other) {
-            (Some(own), _) if self.is_unfinished(vertex) && result.is_quiet() => {
-                Deferral::new(Reason::Unfinished, own.unfinished_text(&vertex.id))
+        match self.failures.get(&vertex.id, vertex.declaration) {
+            Some(own) if self.is_unfinished(vertex) && result.is_quiet() => {
+                PlannedResult::Deferred(Deferral::new(Reason::Unfinished, own.unfinished_text(&vertex.id)))
             }
-            (None, Some(other)) if result == PlannedResult::Ok => {
+            _ => result,
+        }
+    }
+
+    /// Names the resources that may be right only by what an earlier declaration has left behind.
+    pub fn warnings(&self, graph: &Graph, results: &[PlannedResult]) -> Vec<String> {
+        let mut warnings = BTreeMap::new();
+        for (old, entry, number) in edited_failures(&self.failures, graph) {
+            let id = &graph.vertices()[number].id;
+            let is_new = self.kept.as_ref().is_some_and(|kept| !kept.contains(id));
+            if results[number] == PlannedResult::Ok && (entry.owes_refreshes || is_new) {
+                let quoted = old.to_string().replace('\'', r"'\''");
+                let [id, fault, quoted] = [&id.to_string(), &entry.fault, &quoted].map(|text| printable(text));
                 let text = format!(
-                    "it counts as right, but an earlier declaration has failed halfway ({}). If that has left a \
-                     marker, such as the path in `creates`, remove it first",
-                    other.fault
+                    "{id} counts as right and will not run, but an earlier declaration has failed halfway ({fault}). \
+                     Only if no run has succeeded since, remove what that has left, such as the path in `creates`. \
+                     If the host is right, `mgmt resume '{quoted}' --accept` on it ends this warning"
                 );
-                Deferral::new(Reason::LeftAloneWarning, text)
+                warnings.insert(old, text);
             }
-            _ => return result,
-        };
-        PlannedResult::Deferred(deferral)
+        }
+        warnings.into_values().collect()
     }
 }

@@ -168,7 +168,7 @@ fn describe(planned: &GraphPlan, hostname: &str, warnings: Vec<String>) -> SiteP
     let pending = lines.iter().map(|line| line.resource.clone()).collect();
     SitePlan {
         pending,
-        summary: HostPlan::of_lines(lines, hostname, LINES_MAX),
+        summary: HostPlan { warnings: planned.warnings.clone(), ..HostPlan::of_lines(lines, hostname, LINES_MAX) },
         warnings,
         diffs,
         record: planned.to_json(),

@@ -368,6 +368,8 @@ pub struct CheckContext {
     pub is_unfinished: bool,
     /// In a plan: whether a restore point would keep what is too large for the undo store.
     pub has_restore_point: bool,
+    /// Whether the last repair of this declaration has failed, also in an earlier graph or run. False in a plan.
+    pub has_failed: bool,
     /// What the check is for.
     pub purpose: Purpose,
     /// In a plan: the effects of earlier resources.
@@ -384,6 +386,7 @@ impl CheckContext {
             cause,
             refresh_pending: false,
             is_unfinished: false,
+            has_failed: false,
             has_restore_point: false,
             purpose: Purpose::Converge,
             planned_effects: PlannedEffects::none(),

@@ -130,6 +130,8 @@ pub struct ScheduledAction {
     pub refresh_pending: bool,
     /// See [`CheckContext::is_unfinished`](crate::resource::CheckContext::is_unfinished).
     pub is_unfinished: bool,
+    /// See [`CheckContext::has_failed`](crate::resource::CheckContext::has_failed).
+    pub has_failed: bool,
     /// For a check.
     pub usage: CheckUse,
     /// For a repair that may cause refreshes: the set that must be on disk before the repair starts.
@@ -329,6 +331,7 @@ impl Schedule {
     fn begin_action(&mut self, ticket: VertexTicket, kind: ActionKind, now: Moment) -> ScheduledAction {
         let slot = ticket.slot;
         let is_trusted = self.trusts_check(slot);
+        let has_failed = self.open_failure(slot).is_some();
         let is_unfinished = self.is_unfinished(slot);
         let vertex = &mut self.vertices[slot as usize];
         let may_change = vertex.after_probe.is_none() && vertex.standstill(self.options.noop).is_none();
@@ -342,6 +345,7 @@ impl Schedule {
             event_age: None,
             refresh_pending: false,
             is_unfinished,
+            has_failed,
             usage: CheckUse { may_change, is_trusted: is_trusted && vertex.after_probe.is_none() },
             pending_refreshes: None,
             fence: vertex.semaphore_claim.as_ref().and_then(|claim| claim.fence),

@@ -1,6 +1,7 @@
 //! The program reads the state of the machine that it is handed, so the empty one of all other tests hides the real one.
 
 use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 
 use mgmt_testkit::directory::ProgramDirectory;
 use mgmt_testkit::process::{MACHINE_ROOT, ProgramOutput, TestProcess};
@@ -32,6 +33,7 @@ fn a_missing_disk_stops_what_reaches_it_indirectly_and_not_what_mounts_it() {
         format!("{{protocol: 1, summary: s, parameters: {{name: {{key: true}}, state: {{default: exists}}}}, writes: [{disk}/]}}"),
     );
     directory.write("kinds/own/run", "#!/bin/sh\n[ $1 = get ] && echo state=exists || mount --fake nothing\n");
+    std::fs::set_permissions(directory.path("kinds/own/run"), PermissionsExt::from_mode(0o755)).unwrap();
     for (resources, waits) in [
         ("file: [{path: ./copy/, source: ./top/disk/, recurse: true, purge: true}]", true),
         ("file: [{path: ./top/, source: ./copy/, recurse: true}]", true),

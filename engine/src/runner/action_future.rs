@@ -31,6 +31,7 @@ pub(super) fn action_future(job: ActionJob, signal: Signal) -> BoxedFuture<Actio
                 cause: action.cause,
                 refresh_pending: action.refresh_pending,
                 is_unfinished,
+                has_failed: action.has_failed,
                 purpose: Purpose::Converge,
                 planned_effects: PlannedEffects::none(),
                 event_age: action.event_age,

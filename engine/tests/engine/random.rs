@@ -53,7 +53,9 @@ impl World {
         random.shuffle(&mut names);
         for name in names {
             let meta = Meta { retry: Some(random.below(2)), ..Meta::default() };
-            let to = graph.add(Vertex::new(Id::new("v", name), Arc::new(Version(0, name.into())), meta)).unwrap();
+            let to = graph
+                .add(Vertex::new(Id::new("v", name), Arc::new(Version(0, name.into())), meta))
+                .expect("the names differ");
             for from in 0..to {
                 match random.below(8_u8) {
                     0 => graph.insert_edge(Edge::order(from, to)),

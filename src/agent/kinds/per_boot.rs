@@ -101,7 +101,8 @@ impl Resource for PerBootExec {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<Self::Drift>, Fault> {
-        let is_first = matches!(context.cause, Cause::First | Cause::Reload) && !context.refresh_pending;
+        let is_first =
+            matches!(context.cause, Cause::First | Cause::Reload) && !context.refresh_pending && !context.has_failed;
         let is_recorded = |record: &PathBuf| record.read_link().is_ok_and(|parameters| parameters == self.parameters);
         if is_first && self.record.as_ref().is_some_and(is_recorded) {
             return Ok(CheckResult::Converged);

@@ -173,6 +173,7 @@ fn check_context(
         planned_effects: earlier.map_or_else(PlannedEffects::none, |changes| PlannedEffects::new((*changes).clone())),
         event_age: None,
         is_unfinished: false,
+        has_failed: false,
         has_restore_point: false,
     }
 }

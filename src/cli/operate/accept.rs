@@ -79,7 +79,7 @@ fn accept_unfinished(
             print_line(format!("{name} has failed: {}", failure.fault))?;
             confirm("Count it as done, unless its check finds a difference?", yes)?;
             file.accept(&failure)?;
-            host.record("accepted", &name, Vec::new(), &format!("counts as done after: {}", failure.fault))?;
+            host.record("accepted", &name, Vec::new(), format!("counts as done after: {}", failure.fault))?;
             announce(host, &name)?;
             has_accepted = true;
         }

@@ -204,3 +204,17 @@ fn the_status_of_any_release_is_judged() {
         assert_eq!(verdict(&facts, Consumer::Check).grade(), grade, "{resource}");
     }
 }
+
+#[mgmt_testkit::needs("ssh-keygen")]
+#[test]
+#[ignore = "slow: .ci/run"]
+fn going_back_does_not_count_a_failed_command_as_done() {
+    let fleet = LocalFleet::start(&[]);
+    let job = "  exec:\n  - {name: job, cmd: 'test ! -e MADE', watchfiles: ['MADE']}\n";
+    deploy(&fleet, job, "").expect_code(0);
+    fs::write(fleet.path("lb1", "made"), "").unwrap();
+    let has_failed = || fleet.anna.run("status --check").out.contains("1 failed: exec[job]");
+    mgmt_testkit::wait::wait_until("the job has failed", has_failed);
+    deploy(&fleet, &format!("{job}  - {{name: bad, cmd: 'false'}}\n"), "").shows(5, &["went back"]);
+    mgmt_testkit::wait::wait_until("the job is still failed", has_failed);
+}

@@ -50,7 +50,7 @@ impl AnsibleAction {
     fn decide(&self, context: &CheckContext) -> Result<CheckResult<DueCall>, Fault> {
         let Invocation { module, host, .. } = &self.invocation;
         let due = |why: &str| Ok(CheckResult::Drifted(DueCall(format!("{module} has to run: {why}"))));
-        let is_first = matches!(context.cause, Cause::First | Cause::Reload);
+        let is_first = matches!(context.cause, Cause::First | Cause::Reload) && !context.has_failed;
         match &self.trigger {
             Trigger::Refresh if context.refresh_pending => due("refreshed"),
             Trigger::Refresh => Ok(CheckResult::Converged),

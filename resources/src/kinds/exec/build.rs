@@ -551,8 +551,7 @@ fn relations(exec: &Exec) -> ResourceRelations {
 fn mount_exemption(exec: &Exec) -> MountExemption {
     let line = &exec.command;
     let cwd = line.cwd.as_deref().or(exec.settings.cwd.as_deref());
-    let mut programs: Vec<_> =
-        line.candidates(exec.settings.path(), cwd.unwrap_or(Path::new("/"))).into_iter().collect();
+    let mut programs: Vec<_> = line.candidates(exec.settings.path(), cwd.unwrap_or(Path::new("/"))).collect();
     programs.extend(line.script.clone());
     programs.extend(line.args.iter().flat_map(|word| paths_in_text(word, cwd)));
     let may_mount = mentions_mounting(&format!("{} {}", line.program, line.args.join(" ")));

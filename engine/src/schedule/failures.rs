@@ -121,7 +121,8 @@ impl Schedule {
         };
         let aftermath = match result {
             Ok(CheckSummary::Converged) if !self.has_mutant(RepairMutant::BlindCheckTrusted) => Aftermath::Hidden,
-            Ok(CheckSummary::Deferred(deferral)) if deferral.reason != Reason::LeftAloneError => return,
+            // What is left alone may be another matter than the failure.
+            Ok(CheckSummary::Deferred(_)) => return,
             // It was cancelled, or a gate has answered in its place.
             Err(fault) if self.draining || fault.reason() != Reason::Failed => return,
             _ => Aftermath::Visible,
@@ -130,7 +131,7 @@ impl Schedule {
     }
 
     /// The failure that takes the place of a result which would let the successors run. They would build on half the
-    /// work, so neither a pause nor a closed window lets them pass.
+    /// work, so no pause, closed window or `meta.noop` lets them pass.
     pub(super) fn unfinished_instead_of(&self, slot: u32, result: &Result<CheckSummary, Fault>) -> Option<Fault> {
         self.unfinished_fault(slot).filter(|_| match result {
             Ok(CheckSummary::Converged) => true,
@@ -138,7 +139,7 @@ impl Schedule {
                 let rule = deferral.reason.rule();
                 rule.successors_run && rule.state != VertexState::Held
             }
-            Ok(CheckSummary::Drifted(..)) | Err(_) => self.vertices[slot as usize].pause.is_some(),
+            Ok(CheckSummary::Drifted(..)) | Err(_) => self.vertices[slot as usize].standstill(false).is_some(),
         })
     }
 

@@ -112,7 +112,7 @@ impl ResourceTraits {
 }
 
 /// The work of the system that makes a resource look wrong for a while.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Disturbance {
     /// Only the unpacking of its own paths.
     Nothing,

@@ -61,12 +61,14 @@ impl Schedule {
 
     /// The counts of each kind.
     pub fn counts(&self) -> BTreeMap<Kind, KindCounts> {
-        let (mut counts, blocked) = (self.counts.clone(), self.blocked_slots());
+        let mut counts = self.counts.clone();
+        let blocked = std::cell::LazyCell::new(|| self.blocked_slots());
         let kind = |slot: &u32| &self.vertices[*slot as usize].id.kind;
         for slots in self.slots.chunk_by(|one, other| kind(one) == kind(other)) {
             let states = &mut counts.entry(kind(&slots[0]).clone()).or_default().states;
             for slot in slots {
-                *states.entry(self.state_of(*slot, blocked[*slot as usize])).or_default() += 1;
+                let is_blocked = self.vertices[*slot as usize].blockers > 0 && blocked[*slot as usize];
+                *states.entry(self.state_of(*slot, is_blocked)).or_default() += 1;
             }
         }
         counts
@@ -127,10 +129,12 @@ impl Schedule {
 
     pub(super) fn state_of(&self, slot: u32, is_blocked: bool) -> VertexState {
         let vertex = &self.vertices[slot as usize];
-        let by_reason = self.reason_of(slot).map(|reason| reason.rule().state).filter(|state| !state.is_right());
+        let by_reason = || self.reason_of(slot).map(|reason| reason.rule().state).filter(|state| !state.is_right());
         match (vertex.phase, vertex.last_check) {
-            (Phase::Idle, _) if vertex.pause.is_some() && by_reason != Some(VertexState::Failed) => VertexState::Paused,
-            (Phase::Idle, LastCheck::Deferred) if let Some(state) = by_reason => state,
+            (Phase::Idle, _) if vertex.pause.is_some() && by_reason() != Some(VertexState::Failed) => {
+                VertexState::Paused
+            }
+            (Phase::Idle, LastCheck::Deferred) if let Some(state) = by_reason() => state,
             _ if vertex.flap_detector.as_ref().is_some_and(|detector| detector.is_contested()) => {
                 VertexState::Contested
             }

@@ -21,7 +21,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 const SCRIPT_BYTES_MAX: u64 = 256 << 10;
 
 /// Why a resource may work without a disk: it would otherwise wait for itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct MountExemption {
     /// The mount points that are mounted after it.
     pub later_mounts: Vec<PathBuf>,

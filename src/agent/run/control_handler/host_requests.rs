@@ -10,7 +10,7 @@ use mgmt_base::control::status::HostOverview;
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::json::to_json;
-use mgmt_base::verdict::{Consumer, verdict};
+use mgmt_base::verdict::{Consumer, HealthFacts, verdict};
 use mgmt_engine::Id;
 use mgmt_engine::report::VertexState;
 use mgmt_engine::resource::CheckEffect;
@@ -149,12 +149,16 @@ impl AgentControlHandler {
 
     async fn metrics(&self) -> Result<String, Failure> {
         let mesh = self.mesh.figures().await;
+        let kinds = self.engine.counts();
+        // A second pass over a large graph would double the time of a scrape.
+        let is_all_right = kinds.values().flat_map(|counts| counts.states.keys()).all(|state| state.is_right());
+        let health = if is_all_right { HealthFacts::new(self.conditions(), &[]) } else { self.health() };
         let figures = AgentFigures {
             mesh,
-            kinds: self.engine.counts(),
+            kinds,
             repairs: &self.records.repairs,
             host: &self.host,
-            is_converged: self.engine.convergence().1 && !verdict(&self.health(), Consumer::Run).is_stuck(),
+            is_converged: self.engine.convergence().1 && !verdict(&health, Consumer::Run).is_stuck(),
             deploy: self.deploys.status().unwrap_or_default(),
             is_loaded: self.refusal().is_none(),
             started: self.started,

@@ -1,10 +1,11 @@
 //! The one ordered list of gates. They follow from the traits of a resource and the paths that it writes, never from the
 //! name of its kind.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::gate::{Gate, Gates};
 use mgmt_engine::graph::{Graph, Vertex};
@@ -20,7 +21,7 @@ use mgmt_resources::kind::ResourceRelations;
 use crate::assemble::model::VertexTable;
 
 /// All that decides on the gates of a resource, apart from its times.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct GateNeeds<'a> {
     directories: Vec<&'a Path>,
     exemption: MountExemption,
@@ -87,19 +88,14 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
 /// Gives each vertex its gates. The graph has to have all of its edges.
 pub(in crate::assemble) fn add_gates(graph: &mut Graph, vertices: &mut VertexTable, host: &Arc<HostServices>) {
     let mut later_mounts = later_mounts(graph, &vertices.relations);
-    // Neighbours in a large graph mostly have the same needs, and then share their gates.
-    let mut last: Option<(GateNeeds<'_>, Gates)> = None;
+    // The files of one directory have the same needs, and share their gates.
+    let mut shared: HashMap<GateNeeds<'_>, Gates> = HashMap::default();
     for (number, relations) in vertices.relations.iter().enumerate() {
         let needs =
             GateNeeds::of(&graph.vertices()[number], relations, later_mounts.remove(&number).unwrap_or_default());
-        let gates = match (vertices.timetables.remove(&number), &last) {
-            (Some(timetable), _) => gates_for(&needs, Some(timetable), host),
-            (None, Some((known, gates))) if *known == needs => gates.clone(),
-            (None, _) => {
-                let gates = gates_for(&needs, None, host);
-                last = Some((needs, gates.clone()));
-                gates
-            }
+        let gates = match vertices.timetables.remove(&number) {
+            None => shared.entry(needs).or_insert_with_key(|needs| gates_for(needs, None, host)).clone(),
+            timetable => gates_for(&needs, timetable, host),
         };
         graph.set_gates(number, gates);
     }
@@ -107,7 +103,7 @@ pub(in crate::assemble) fn add_gates(graph: &mut Graph, vertices: &mut VertexTab
 
 /// For each vertex, the mount points whose resource it is, or depends on it.
 fn later_mounts(graph: &Graph, relations: &[ResourceRelations]) -> HashMap<usize, Vec<PathBuf>> {
-    let mut later: HashMap<usize, Vec<PathBuf>> = HashMap::new();
+    let mut later: HashMap<usize, Vec<PathBuf>> = HashMap::default();
     let dependencies = std::cell::LazyCell::new(|| {
         BTreeSet::from_iter(graph.edges().iter().filter(|edge| !edge.order_only).map(|edge| (edge.to, edge.from)))
     });

@@ -33,6 +33,8 @@ pub enum Forecast {
 pub enum FaultEffect {
     /// It may have done a part of its work.
     Partial,
+    /// The same, in a step that the check does not see whole, although it is proof of the others.
+    Unseen,
     /// Nothing: a draft was refused, or a program never started. No notification is owed.
     Untouched,
     /// It ran to its end, and has not helped. Only an operator or a changed predecessor makes it run again.
@@ -82,7 +84,7 @@ impl Fault {
     #[must_use]
     pub fn untouched_if(self, is_untouched: bool) -> Self {
         match self.effect {
-            FaultEffect::Futile | FaultEffect::Outdated => self,
+            FaultEffect::Unseen | FaultEffect::Futile | FaultEffect::Outdated => self,
             _ if is_untouched => self.untouched(),
             _ => self.with_effect(FaultEffect::Partial),
         }

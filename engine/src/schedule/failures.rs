@@ -74,7 +74,8 @@ impl Schedule {
         }
         self.slow_repairs(slot, fault, next, now);
         let vertex = &mut self.vertices[slot as usize];
-        let aftermath = if vertex.traits.check_is_proof { Aftermath::Visible } else { Aftermath::Unchecked };
+        let is_proof = vertex.traits.check_is_proof && fault.effect() != FaultEffect::Unseen;
+        let aftermath = if is_proof { Aftermath::Visible } else { Aftermath::Unchecked };
         let may_check = !vertex.has_lost_semaphores();
         vertex.after_probe = may_check.then_some(next);
         let owes_refreshes = !self.has_mutant(RepairMutant::OwedRefreshDropped);

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use mgmt_engine::Clock;
-use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, Urgency};
+use mgmt_engine::resource::{Applied, ApplyContext, Cause, Fault, FaultEffect, Urgency};
 use mgmt_host::safety::change::{EarlierState, Keep, PathChange};
 use mgmt_host::system::systemd::{ActiveState, JobResult, JobType, LinkChange, SystemdUnit, UnitActivity};
 use mgmt_host::system::tools::Tool;
@@ -104,7 +104,10 @@ impl Svc {
             Some(false) => (LinkChange::Disable, "disabled"),
             Some(true) => (LinkChange::DisableRuntime, "disabled"),
         };
-        let has_changed = self.manager().change_links_and_reload(&unit, change).await?;
+        let linked = self.manager().change_links_and_reload(&unit, change).await;
+        // systemd calls a unit enabled as soon as one of its links exists.
+        let has_changed =
+            linked.map_err(|fault| if drift.enable { fault.with_effect(FaultEffect::Unseen) } else { fault })?;
         if !has_changed && drift.enable {
             self.history.record_not_enabled(&unit);
         }

@@ -1,4 +1,4 @@
-//! What is remembered of failed repairs, across graphs and restarts.
+//! The record of failed repairs. It outlasts new graphs and restarts.
 //!
 //! A failed repair may have changed the host, so its notifications are owed, and its check may no longer tell the truth.
 //! An entry belongs to one declaration, and counts whenever that declaration runs.

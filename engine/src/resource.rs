@@ -479,7 +479,7 @@ impl Applied {
         Self::Changed { summary: summary.into(), refreshed: false }
     }
 
-    /// What is still wrong after the change `done` is [left alone](CheckResult::left_alone).
+    /// The change `done` was made, and the remaining difference is [left alone](CheckResult::left_alone).
     pub fn left_alone(severity: LeftAlone, text: impl Into<Arc<str>>, done: Option<String>) -> Self {
         Self::Deferred { deferral: Deferral::new(severity.reason(), text), done }
     }

@@ -122,7 +122,7 @@ impl Schedule {
         };
         let aftermath = match result {
             Ok(CheckSummary::Converged) if !self.has_mutant(RepairMutant::BlindCheckTrusted) => Aftermath::Hidden,
-            // What is left alone may be another matter than the failure.
+            // A deferral does not show whether the check sees the damage.
             Ok(CheckSummary::Deferred(_)) => return,
             // It was cancelled, or a gate has answered in its place.
             Err(fault) if self.draining || fault.reason() != Reason::Failed => return,

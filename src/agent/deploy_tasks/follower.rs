@@ -45,7 +45,7 @@ pub(super) struct SiteFollower {
     /// When something that has failed is to be tried again.
     retry_after: Option<Duration>,
     pinned: PinnedLabels,
-    /// What is wrong since a secret or file has come after the trial.
+    /// The problem that appeared when a secret or file arrived after the trial.
     pub(super) late_failure: Option<String>,
 }
 

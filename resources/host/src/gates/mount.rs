@@ -84,7 +84,7 @@ impl MountGate {
     }
 
     fn missing_point(&self, question: &GateQuestion<'_>) -> Option<PathBuf> {
-        // What is known may be used only if it is newer than the event, which may be that of the unmount.
+        // The last look must be newer than the event, because an unmount may have caused that event.
         let age_max = match question.stage {
             Stage::BeforeCheck => question.context.event_age.map_or(LOOK_REUSE_TIME, |age| age.min(LOOK_REUSE_TIME)),
             Stage::AfterFailedCheck | Stage::BeforeChange(_) => Duration::ZERO,

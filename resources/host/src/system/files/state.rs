@@ -17,7 +17,7 @@ use super::{Durability, create_private_directories, ignore_missing, replace_file
 /// Far above the largest file, the list of all resources.
 const STATE_BYTES_MAX: u64 = 256 << 20;
 
-/// What it means if a file is there, but is not in its format.
+/// The rule for a file that exists and cannot be decoded.
 #[derive(Debug, Clone, Copy)]
 pub enum Damage {
     /// It is an error, with this sentence as the remedy.

@@ -71,7 +71,7 @@ fn regular_file_id(path: &Path) -> Option<(u32, u32, u64)> {
     is_regular.then_some((file.stx_dev_major, file.stx_dev_minor, file.stx_ino))
 }
 
-/// The process that holds a write lock on this file. Shared locks do not count: whoever may read a file can take one.
+/// The process that holds a write lock on this file. Shared locks do not count: any reader can take one.
 pub(crate) fn lock_holder(path: &Path) -> Option<OtherProcess> {
     // A pipe or a lease would block the opening. The watches take no notice of a file that is only read.
     let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;

@@ -211,7 +211,7 @@ impl Drop for SystemdHostAgent {
     }
 }
 
-fn scripts(name: &str) -> PathBuf {
+pub(crate) fn scripts(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/scripts").join(name)
 }
 

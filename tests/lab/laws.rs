@@ -1,0 +1,172 @@
+//! Holds every kind, and the examples of everyday setups, to the same laws. The cases are data, and the real tools are the
+//! judges. `docs/internals/laws.md` has the laws and the format.
+
+mod agent;
+mod case;
+mod host;
+mod roots;
+mod runs;
+mod trial;
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::Command;
+use std::sync::Mutex;
+
+use mgmt_testkit::process::MGMT;
+use mgmt_testkit::random::first_seed;
+
+use self::case::{Case, CaseFile, DeclaredState, Law, all_files, kind_files, load_file};
+use self::host::LawHost;
+use self::trial::Trial;
+use crate::debian_releases::RELEASE_NEEDS;
+use crate::tools::requirements::{Requirement, print_result, require};
+use crate::tools::slots::{LIGHT, MEDIUM, TakenSlots};
+use crate::tools::systemd_host::SYSTEMD_NEEDS;
+
+/// Each host keeps its disk in memory.
+const HOSTS_AT_ONCE: usize = 6;
+
+fn is_selected(law: Law) -> bool {
+    let parse = |word| serde_yaml::from_str::<Law>(word).expect("MGMT_LAWS lists laws");
+    let list = std::env::var("MGMT_LAWS").ok();
+    list.as_deref().is_none_or(|list| list.split(',').map(parse).any(|it| it == law))
+}
+
+/// Runs a step, and notes its failure, so that one does not hide the others.
+fn attempt<T>(failures: &Mutex<Vec<String>>, name: String, step: impl FnOnce() -> T) -> Option<T> {
+    let result = catch_unwind(AssertUnwindSafe(step));
+    if let Err(panic) = &result {
+        let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
+        print_result(&format!("BROKEN {name}: {}", message.unwrap_or("a panic")));
+        failures.lock().unwrap().push(name);
+    }
+    result.ok()
+}
+
+fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec<String>>) {
+    let name = |part: &str| format!("{}/{}: {part}", file.name, case.name);
+    let applies = |law| case.is_held_to(law) && is_selected(law);
+    let start = || Trial::start(host, file, case);
+    let first_run = || {
+        assert_eq!(case.defect(), None);
+        let trial = start();
+        runs::check_first_run(&trial);
+        trial
+    };
+    let Some(trial) = attempt(failures, name("the first run"), first_run) else { return };
+
+    // These steps share a host for as long as they leave it in the first state.
+    let mut converged = Some(trial);
+    let mut continue_with = |part: &str, is_due: bool, is_host_reusable: bool, check: &dyn Fn(&Trial<'_>)| {
+        if is_due {
+            let step = || Some(converged.take().unwrap_or_else(first_run)).inspect(check);
+            converged = attempt(failures, name(part), step).flatten().filter(|_| is_host_reusable);
+        }
+    };
+    continue_with("others", applies(Law::Others) && case.converges(), true, &runs::check_spellings);
+    continue_with("transitions", applies(Law::Transitions), true, &runs::check_transitions);
+    // A damage may destroy what `kept` prints.
+    let is_kept = !applies(Law::Damage) || case.kept.is_none();
+    continue_with("rest and damage", applies(Law::Rest) || applies(Law::Damage), is_kept, &|trial| {
+        agent::start_agent(trial);
+        if applies(Law::Damage) {
+            agent::check_damages(trial);
+        }
+        if applies(Law::Rest) {
+            agent::check_rest(trial);
+        }
+        host.sh("systemctl stop mgmt");
+        trial.was_notified();
+    });
+    continue_with("reboot", case.reboot && is_selected(Law::Success), case.kept.is_none(), &runs::check_reboot);
+    continue_with("absent", applies(Law::Absent), false, &runs::check_absent);
+
+    for other in case.states.iter().filter(|_| applies(Law::Transitions)) {
+        let alone = || start().converge(&DeclaredState { plan_says: String::new(), ..case.other_state(other) });
+        attempt(failures, name("transitions, a state alone"), alone);
+    }
+    if applies(Law::Interruption) {
+        attempt(failures, name("interruption"), || runs::check_interruption(&start()));
+    }
+    if applies(Law::GoingBack) {
+        attempt(failures, name("going_back"), || agent::check_going_back(&start()));
+    }
+}
+
+/// Returns the steps that broke a law.
+fn check_files(suite: &str, mut files: Vec<CaseFile>) -> Vec<String> {
+    require(&[SYSTEMD_NEEDS, RELEASE_NEEDS, &[Requirement::Strace, Requirement::Program("mke2fs", "e2fsprogs")]]);
+    files.retain(|file| file.only_on.as_deref().is_none_or(|only| only == suite));
+    assert!(!files.is_empty(), "no case is selected for {suite}");
+    let (queue, failures) = (Mutex::new(files.iter()), Mutex::default());
+    let next_file = || queue.lock().unwrap().next();
+    let work = || {
+        while let Some(file) = next_file() {
+            // Each case takes its own turn, and so has the lab's time limit to itself.
+            let share = if file.root.is_large_download() { MEDIUM } else { LIGHT };
+            let take_turn = |what: &str| TakenSlots::take(format!("laws: {}/{what}", file.name).leak(), share.long());
+            let prepare = || (take_turn("prepare"), LawHost::prepare(file, suite)).1;
+            let Some(host) = attempt(&failures, format!("{}: prepare", file.name), prepare) else { continue };
+            for case in &file.cases {
+                let _slots = take_turn(&case.name);
+                check_case(&host, file, case, &failures);
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..HOSTS_AT_ONCE).for_each(|_| drop(scope.spawn(work))));
+    failures.into_inner().unwrap()
+}
+
+/// All files, or the cases that `MGMT_CASES` names.
+fn selected_files() -> Vec<CaseFile> {
+    let Ok(list) = std::env::var("MGMT_CASES") else { return all_files().iter().map(|name| load_file(name)).collect() };
+    let wishes: Vec<_> = list.split(',').map(|wish| wish.split_once('/').unwrap_or((wish, ""))).collect();
+    let select = |name| {
+        let mut file = load_file(name);
+        file.cases.retain(|case| wishes.iter().any(|(wished, part)| *wished == name && case.name.contains(part)));
+        assert!(!file.cases.is_empty(), "{name} has no such case");
+        file
+    };
+    wishes.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>().into_iter().map(select).collect()
+}
+
+#[test]
+fn each_kind_has_a_case_or_a_reason_for_each_law() {
+    let output = Command::new(&*MGMT).args(["explain", "--json"]).output().unwrap();
+    let explained: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let kinds = explained["kinds"].as_array().unwrap().iter().map(|kind| kind["name"].as_str().unwrap().to_owned());
+    assert_eq!(kind_files(), kinds.collect());
+    let mut gaps = Vec::new();
+    for CaseFile { name, cases, .. } in all_files().iter().map(|name| load_file(name)) {
+        gaps.extend(cases.iter().filter_map(|case| Some(format!("{name}/{}: {}", case.name, case.defect()?))));
+        let is_covered = |law: &Law| {
+            cases.iter().any(|case| case.is_held_to(*law) || case.except.contains_key(law)) || name.contains('.')
+        };
+        gaps.extend(Law::ALL.iter().filter(|law| !is_covered(law)).map(|law| format!("{name} lacks {law:?}")));
+    }
+    assert_eq!(gaps, [""; 0]);
+}
+
+#[test]
+fn a_case_of_each_small_kind_keeps_the_laws() {
+    let mut files: Vec<_> = kind_files().iter().map(|name| load_file(name)).collect();
+    files.retain(|file| !file.root.is_large_download());
+    for file in &mut files {
+        let chosen = usize::try_from(first_seed()).unwrap() % file.cases.len();
+        file.cases = vec![file.cases.swap_remove(chosen)];
+    }
+    assert_eq!(check_files("bookworm", files), [""; 0], "MGMT_SEED={}", first_seed());
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn all_cases_on_debian_12() {
+    assert_eq!(check_files("bookworm", selected_files()), [""; 0]);
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn all_cases_on_debian_13() {
+    assert_eq!(check_files("trixie", selected_files()), [""; 0]);
+}

@@ -1,0 +1,52 @@
+# shellcheck shell=bash
+# The side of the harness that runs on the host. Only `apply` is meant for cases.
+
+apply() {
+  printf 'resources:\n  %s\n' "${1//$'\n'/$'\n  '}" >/srv/site/graph.yaml
+  mgmt apply /srv/site/graph.yaml
+}
+
+laws_start_agent() { systemd-run --quiet --collect --unit mgmt /usr/local/bin/mgmt run "$@"; }
+
+# Sets `processes` to those of the agent, each with the page faults of its ended children, and `ticks` to their CPU time.
+laws_sample() {
+  local pid stat fields
+  processes='' ticks=0
+  while read -r pid; do
+    processes+=" $pid"
+    read -r stat 2>/dev/null <"/proc/$pid/stat" || continue
+    read -ra fields <<<"${stat##*) }"
+    processes+=":${fields[8]}" ticks=$((ticks + fields[11] + fields[12]))
+  done </sys/fs/cgroup/system.slice/mgmt.service/cgroup.procs
+}
+
+# laws_rests SECONDS: no process of the agent starts or ends, and together they compute for at most 20 ms.
+laws_rests() {
+  laws_sample
+  local first_processes=$processes first_ticks=$ticks
+  sleep "$1"
+  laws_sample
+  echo "processes$first_processes became$processes, in $((ticks - first_ticks)) ticks"
+  [[ $processes && $processes == "$first_processes" ]] && ((ticks - first_ticks <= 2))
+}
+
+# Puts `failing-tool` in the place of these programs, and answers its questions with the function `laws_judge`.
+laws_break_tools() {
+  local tool path state before
+  before=$(laws_judge 2>&1)
+  mkdir /usr/lib/laws/real
+  mkfifo -m 666 /run/laws/{question,answer}
+  for tool; do
+    path=$(type -P "$tool") || { echo "there is no tool $tool"; return 1; }
+    if [[ -L $path ]]; then ln -s "$(readlink -f "$path")" "/usr/lib/laws/real/${path##*/}"; else cp -p "$path" /usr/lib/laws/real; fi
+    cp --remove-destination /usr/lib/laws/failing-tool "$path"
+  done
+  exec 5<>/run/laws/question 6<>/run/laws/answer
+  echo >/run/laws/armed
+  while read -r tool <&5; do
+    if [[ ! -s /run/laws/armed ]]; then echo pass >&6; continue; fi
+    : >/run/laws/armed
+    state=$(laws_judge 2>&1)
+    if [[ $state == "$before" ]]; then echo >/run/laws/armed; echo pass; else echo "$tool" >/run/laws/failed-tool; echo fail; fi >&6
+  done &
+}

@@ -44,6 +44,8 @@ pub(super) struct TypeDescription {
     pub error: Option<String>,
     /// It makes further resources, so it has to know the others of its catalog.
     pub generates: bool,
+    /// The code of its type goes through the resources of the catalog.
+    pub searches: bool,
     /// A refresh does something.
     pub refreshes: bool,
     /// Its automatic relations: a word such as `require`, and a reference. The other resource need not exist.

@@ -42,20 +42,32 @@ pub(super) fn declaration(resource: &CatalogResource, parameters: &Map<String, V
     json!({"type": resource.type_name, "title": resource.title, "parameters": parameters})
 }
 
-/// A resource as others see it. No type reads the contents of a file, which are most of a catalog.
+/// The `File` that a `Concat_file` makes.
+fn made_file(resource: &CatalogResource) -> Option<Value> {
+    managed_path(resource).filter(|_| resource.type_name != "File").map(|path| mention("File", &path))
+}
+
+/// A resource in the `context` of an imported graph. It lacks the contents of a file, which are most of a catalog.
 fn known_as(resource: &CatalogResource) -> Vec<Value> {
     let mut parameters = applied_parameters(resource);
     if resource.type_name == "File" {
         parameters.remove("content");
     }
-    let made = managed_path(resource).filter(|_| resource.type_name != "File").map(|path| mention("File", &path));
-    [declaration(resource, &parameters)].into_iter().chain(made).collect()
+    [declaration(resource, &parameters)].into_iter().chain(made_file(resource)).collect()
 }
 
-/// All resources of a catalog, also those that are not chosen.
+/// All of a catalog, also what is not chosen. A type may read any part of it.
 pub(super) fn whole_catalog(index: &CatalogIndex<'_>) -> KnownResources {
-    let members = index.resources.iter().zip(&index.is_container).filter(|(_, is_container)| !**is_container);
-    KnownResources::new(members.flat_map(|(resource, _)| known_as(resource)))
+    let whole = |(number, resource): (usize, &CatalogResource)| {
+        let mut data = declaration(resource, &marked_parameters(resource));
+        data["tags"] = json!(resource.tags);
+        data["is_container"] = index.is_container[number].into();
+        data["containers"] = index.parents[number].iter().map(|parent| index.resources[*parent].reference()).collect();
+        data
+    };
+    KnownResources::new(
+        index.resources.iter().enumerate().map(whole).chain(index.resources.iter().filter_map(made_file)),
+    )
 }
 
 /// Takes the conditions from the items, and adds what Puppet needs if one does not hold.

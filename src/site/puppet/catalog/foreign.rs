@@ -1,6 +1,6 @@
 //! Resources that only Puppet can apply. Puppet is asked what it knows about them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
@@ -47,8 +47,15 @@ pub(super) fn leave_to_puppet(
     }
     let descriptions = ask_puppet(index, modules, &foreign);
     let (fragments, mut relations) = (FragmentTable::new(index), Vec::new());
+    let mut searching_types = BTreeSet::new();
     for (position, (number, reason)) in foreign.into_iter().enumerate() {
         let (resource, description) = (&index.resources[number], descriptions.as_ref().map(|all| &all[position]));
+        let searches = options.is_for_import && reason.is_none() && description.is_ok_and(|it| it.searches);
+        if searches && searching_types.insert(&resource.type_name) {
+            let message = "its type searches the catalog. In a graph file it finds no tags and no classes, and of mgmt's \
+                           own kinds only the names. Check `mgmt plan` before the first run";
+            problems.push(CatalogProblem::warning(index.subject(number), message));
+        }
         problems.extend(judge(index, number, reason, description));
         let mut item = puppet_item(resource, &applied_parameters(resource));
         let module_path: Vec<_> = modules.0.iter().map(|path| path.to_string_lossy()).collect();

@@ -1,5 +1,6 @@
 # One transaction. Only the resources of the batch are applied, and each of them sees the whole graph as its catalog.
 require 'delegate'
+require 'set'
 
 module PuppetMgmt
   # The catalog as a type sees it: the batch, and behind it the resources that the batch does not have.
@@ -7,7 +8,7 @@ module PuppetMgmt
     def initialize(own, known, hidden)
       super(own)
       @known = known
-      @hidden = hidden
+      @hidden = hidden.to_set
     end
 
     def resource(*key)
@@ -19,10 +20,20 @@ module PuppetMgmt
       found unless found.nil? || @hidden.include?(found.ref)
     end
 
+    # In the order of the catalog, whichever of them are due.
     def resources
-      __getobj__.resources + (@others ||= @known.catalog.resources.reject { |other| @hidden.include?(other.ref) })
+      own = __getobj__.resources.to_h { |resource| [resource.ref, resource] }
+      @known.catalog.resources.filter_map { |other| @hidden.include?(other.ref) ? own.delete(other.ref) : other } + own.values
     end
     alias vertices resources
+
+    def classes
+      @known.catalog.classes
+    end
+
+    def container_of(resource)
+      @known.catalog.container_of(@known.catalog.resource(resource.ref) || resource)
+    end
 
     def resource_keys
       __getobj__.resource_keys | @known.catalog.resource_keys
@@ -72,7 +83,7 @@ module PuppetMgmt
     def add(data)
       makes_resources = PuppetMgmt.makes_resources?(data)
       refuse_blind_purge(data) if makes_resources
-      resource = @declarations.add(@catalog, data)
+      resource = @declarations.add(@catalog, @known.with_tags(data))
       whole = @whole
       resource.define_singleton_method(:catalog) { whole }
       %i[generate eval_generate].each { |name| spare_declared(resource, name) } if makes_resources

@@ -109,13 +109,21 @@ class Puppet::Application::Mgmt < Puppet::Application
     catalog = PuppetMgmt.new_catalog
     added = resources.map do |data|
       type = PuppetMgmt.type_of(data) or next [{ unknown: true }]
-      description = { generates: PuppetMgmt.generates?(type), refreshes: type.method_defined?(:refresh) }
+      description = { generates: PuppetMgmt.generates?(type), refreshes: type.method_defined?(:refresh), searches: searches?(type) }
       # A deferred function may have effects, so it does not run for a description.
       [description, PuppetMgmt.deferred?(data['parameters']) ? nil : @declarations.add(catalog, data)]
     rescue StandardError => e
       [{ error: PuppetMgmt.text(e.message) }]
     end
     added.map { |description, resource| resource ? description.merge(relations: relations(resource)) : description }
+  end
+
+  def searches?(type)
+    (@searches ||= {}).fetch(type.name) do |name|
+      modules = Puppet.lookup(:current_environment).modules
+      files = modules.flat_map { |found| Dir["#{found.path}/lib/puppet/{type/#{name},provider/#{name}/*}.rb"] }
+      @searches[name] = files.any? { |file| File.binread(file).match?(/catalog\.(resources|vertices|classes)/) }
+    end
   end
 
   def relations(resource)

@@ -38,8 +38,9 @@ fn attempt<T>(failures: &Mutex<Vec<String>>, name: String, step: impl FnOnce() -
     let result = catch_unwind(AssertUnwindSafe(step));
     if let Err(panic) = &result {
         let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-        print_result(&format!("BROKEN {name}: {}", message.unwrap_or("a panic")));
-        failures.lock().unwrap().push(name);
+        let failure = format!("{name}: {}", message.unwrap_or("a panic"));
+        print_result(&format!("BROKEN {failure}"));
+        failures.lock().unwrap().push(failure);
     }
     result.ok()
 }
@@ -48,6 +49,15 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
     let name = |part: &str| format!("{}/{}: {part}", file.name, case.name);
     let applies = |law| case.is_held_to(law) && is_selected(law);
     let start = || Trial::start(host, file, case);
+    let go_back = || {
+        if applies(Law::GoingBack) {
+            attempt(failures, name("going_back"), || agent::check_going_back(&start()));
+        }
+    };
+    if case.needs_mesh {
+        attempt(failures, name("in a mesh"), || agent::check_in_mesh(&start()));
+        return go_back();
+    }
     let first_run = || {
         assert_eq!(case.defect(), None);
         let trial = start();
@@ -89,9 +99,7 @@ fn check_case(host: &LawHost, file: &CaseFile, case: &Case, failures: &Mutex<Vec
     if applies(Law::Interruption) {
         attempt(failures, name("interruption"), || runs::check_interruption(&start()));
     }
-    if applies(Law::GoingBack) {
-        attempt(failures, name("going_back"), || agent::check_going_back(&start()));
-    }
+    go_back();
 }
 
 /// Returns the steps that broke a law.
@@ -169,4 +177,17 @@ fn all_cases_on_debian_12() {
 #[ignore = "long: .ci/release setups"]
 fn all_cases_on_debian_13() {
     assert_eq!(check_files("trixie", selected_files()), [""; 0]);
+}
+
+#[test]
+#[ignore = "long: .ci/release setups"]
+fn a_deliberate_defect_against_each_law_is_found() {
+    let cases = || case::parse(include_str!("laws/flawed.yaml")).unwrap();
+    // Most of them wait for a time limit, so each gets a host of its own.
+    let files = cases().cases.into_iter().map(|case| CaseFile { name: "flawed".into(), cases: vec![case], ..cases() });
+    let failures = check_files("bookworm", files.collect());
+    for Case { name, .. } in cases().cases {
+        let mut messages = failures.iter().filter_map(|failure| failure.strip_prefix(&format!("flawed/{name}: ")));
+        assert!(messages.any(|message| message.contains(&name)), "no failure says {name:?}");
+    }
 }

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::case::{Cost, Damage, Trigger};
+use super::case::{Cost, Damage, Law, Trigger};
 use super::host::quoted;
 use super::trial::{Trial, expect_words, retry_within};
 use crate::tools::requirements::print_result;
@@ -92,15 +92,20 @@ pub(super) fn check_damages(trial: &Trial<'_>) {
             Damage::Detailed { run, noticed_by } => (run, *noticed_by),
         };
         // Otherwise a check that the last repair has caused could find the damage.
-        if trial.case.is_held_to(super::case::Law::Rest) {
+        if trial.case.is_held_to(Law::Rest) {
             wait_for_rest(trial, 1);
         }
         let polled_before = polled_repairs();
-        // The agent is suspended until a judge has seen the damage. Its events wait in the kernel.
-        signal("STOP");
-        host.sh(command);
-        assert!(trial.ask(&probes).is_err(), "no judge notices `{command}`");
-        signal("CONT");
+        if trial.case.needs_mesh {
+            // The command needs the agent, so the repair may come before any judge.
+            host.sh(command);
+        } else {
+            // The agent is suspended until a judge has seen the damage. Its events wait in the kernel.
+            signal("STOP");
+            host.sh(command);
+            assert!(trial.ask(&probes).is_err(), "no judge notices `{command}`");
+            signal("CONT");
+        }
         if trigger == Trigger::Recheck {
             host.sh("mgmt recheck");
         }
@@ -110,6 +115,28 @@ pub(super) fn check_damages(trial: &Trial<'_>) {
         wait_until_settled(trial);
         assert!(trigger != Trigger::Event || polled_repairs() == polled_before, "only a poll noticed `{command}`");
     }
+}
+
+/// `apply` has no mesh, so an agent brings such a case through its states.
+pub(super) fn check_in_mesh(trial: &Trial<'_>) {
+    let case = trial.case;
+    trial.declare(&case.declare);
+    start_agent(trial);
+    trial.expect_agreement(&case.first_state().probes, "the start");
+    assert!(trial.was_notified(), "the start has changed nothing");
+    trial.host.sh("systemctl restart mgmt");
+    wait_until_settled(trial);
+    assert!(!trial.was_notified(), "the second start has changed something");
+    check_damages(trial);
+    if case.is_held_to(Law::Rest) {
+        check_rest(trial);
+    }
+    let others = case.states.iter().flat_map(|other| [case.other_state(other), case.first_state()]);
+    for state in others.chain(case.absent.iter().map(|absent| case.other_state(absent))) {
+        trial.declare(&state.declare);
+        trial.expect_agreement(&state.probes, &state.declare.to_string());
+    }
+    trial.expect_kept();
 }
 
 /// Makes the host a mesh of its own, which obeys a site without a version.

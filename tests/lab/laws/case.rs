@@ -56,6 +56,7 @@ pub(super) struct Case {
     #[serde(skip)]
     pub(super) example: Option<String>,
     pub(super) options: String,
+    pub(super) needs_mesh: bool,
     pub(super) judge: Option<String>,
     pub(super) prints: Option<String>,
     pub(super) probes: Vec<Probe>,
@@ -143,6 +144,7 @@ pub(super) struct DeclaredState {
 impl Case {
     pub(super) fn is_held_to(&self, law: Law) -> bool {
         let applies = match law {
+            Law::Plan | Law::Interruption if self.needs_mesh => false,
             Law::Plan | Law::Success => true,
             Law::Others => self.kept.is_some() || !self.spellings.is_empty() || self.expect == Outcome::Same,
             Law::Transitions => self.converges() && !self.states.is_empty(),
@@ -203,7 +205,7 @@ pub(super) fn merged(base: &Value, over: &Value) -> Value {
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab/laws");
 
-fn parse(text: &str) -> Result<CaseFile, serde_yaml::Error> {
+pub(super) fn parse(text: &str) -> Result<CaseFile, serde_yaml::Error> {
     let mut yaml: serde_yaml::Value = serde_yaml::from_str(text)?;
     yaml.apply_merge()?;
     let mut file: Value = serde_yaml::from_value(yaml)?;

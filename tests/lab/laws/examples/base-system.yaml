@@ -1,4 +1,5 @@
 prepare: |
+  # These two need a kernel of their own.
   sed -i '/^  kernel_module:/,$d' /srv/site/graph.yaml
   if grep swap_file /srv/site/graph.yaml; then exit 1; fi
   apt-get install -qq nano

@@ -17,7 +17,7 @@ prepare: |
   printf '{"schemaVersion":2,"config":%s,"layers":[%s]}' $(blob config config.v1+json) $(blob layer layer.v1.tar) >manifests/1.37
   touch ../index.html
   echo .37:application/vnd.oci.image.manifest.v1+json >/etc/httpd.conf
-  systemd-run -p Type=forking busybox httpd -p 127.0.0.1:5000 -h /srv/registry
+  keep_running server busybox httpd -f -p 127.0.0.1:5000 -h /srv/registry
   mkdir -p /etc/containers/registries.conf.d
   printf '[[registry]]\nlocation="127.0.0.1:5000"\ninsecure=true\n' >/etc/containers/registries.conf.d/lab.conf
   sed -i 's|docker.io/library|127.0.0.1:5000|' /srv/site/graph.yaml
@@ -49,7 +49,7 @@ cases:
     Volume=/srv/www:/www:ro
     ContainerName=web
     Image = 127.0.0.1:5000/busybox:1.37
-    PublishPort=8080:80/tcp
+    PublishPort=127.0.0.1:8080:80/tcp
     Environment='TZ=UTC'
     StopSignal=SIGKILL
     Exec=httpd -f \

@@ -1,12 +1,3 @@
-prepare: |
-  for version in 1 2; do
-    mkdir -p /tmp/tool/DEBIAN /tmp/tool/etc /tmp/tool/usr/bin; cd /tmp/tool
-    printf 'Package: tool\nVersion: %s\nArchitecture: all\nMaintainer: lab\nDescription: tool\n' $version >DEBIAN/control
-    echo /etc/tool.conf >DEBIAN/conffiles
-    echo $version | tee etc/tool.conf usr/bin/tool
-    dpkg-deb --build . /srv/tool-$version.deb
-  done
-  dpkg -i /srv/tool-1.deb
 defaults:
   probes:
   - {run: dpkg-divert --listpackage /etc/issue, prints: LOCAL}

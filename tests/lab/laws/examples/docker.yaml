@@ -29,7 +29,7 @@ prepare: |
   printf 'HTTP/1.0 200 OK\r\nContent-Type: application/vnd.oci.image.manifest.v1+json\r\nContent-Length: %s\r\n\r\n' $(wc -c <$file)
   [ $method = HEA ] || cat $file
   END
-  systemd-run -u registry systemd-socket-activate -l 127.0.0.1:5000 --accept --inetd bash /srv/serve
+  keep_running server systemd-socket-activate -l 127.0.0.1:5000 --accept --inetd bash /srv/serve
   sed -i 's|docker.io/library|127.0.0.1:5000|' /srv/site/graph.yaml
 defaults:
   probes:
@@ -47,8 +47,19 @@ cases:
     apt-get install -qq --no-install-recommends docker.io $(apt-cache pkgnames docker-cli)
     systemctl start docker
     mkdir -p /srv/www; echo hello >/srv/www/index.html
-    docker run -d --name web --restart always -p 0.0.0.0:8080:80/tcp -e TZ=UTC -e MORE=1 \
+    docker run -d --name web --restart always -p 127.0.0.1:8080:80/tcp -e TZ=UTC -e MORE=1 \
       --mount type=bind,src=/srv/www/,dst=/www,readonly 127.0.0.1:5000/busybox:1.37 httpd -f -p 80 -h /www
   expect: same
   kept: |
     docker inspect -f '{{.Id}} {{.State.Pid}}' web
+- name: a pull replaces the container only for a new image
+  before: |
+    mgmt apply /srv/site
+    first=$(docker inspect -f '{{.State.Pid}}' web)
+    echo '    pull_interval: 3600' >>/srv/site/graph.yaml; mgmt apply /srv/site
+    test "$(docker inspect -f '{{.State.Pid}}' web)" = "$first"
+    docker exec web sh -c 'echo orders >/data/file'
+    sh /srv/publish 2; touch -d yesterday /var/cache/mgmt-docker-pulls/web
+  changes: ['docker_container[web]']
+  probes:
+  - {run: "docker exec web sh -c 'echo $BUILD; cat /data/file'", prints: 2 orders}

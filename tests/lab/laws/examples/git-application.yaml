@@ -1,7 +1,5 @@
 prepare: |
-  mkdir -p /srv/wheels /tmp/tools /tmp/source
-  dpkg-deb --extract /srv/offered/git_*.deb /tmp/tools
-  PATH=$PATH:/tmp/tools/usr/bin
+  mkdir -p /srv/wheels /tmp/source
   commit() { git add .; git -c user.name=lab -c user.email=lab@example.com -c maintenance.auto=false commit -qm "$1"; git tag "$1"; }
   wheel() {
     cd "$(mktemp -d)"; git init -q; info=$1-$2.dist-info; mkdir $info

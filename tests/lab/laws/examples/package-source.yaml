@@ -1,7 +1,7 @@
 files_from: maker-repo
 prepare: |
   apt-get install -qq busybox-static
-  systemd-run -p Type=forking busybox httpd -p 127.0.0.1:8000 -h /srv/made/www
+  keep_running server busybox httpd -f -p 127.0.0.1:8000 -h /srv/made/www
   echo 'Acquire::http::Proxy::127.0.0.1 DIRECT;' >/etc/apt/apt.conf.d/lab
   echo 'deb [trusted=yes] file:/srv/made/distribution ./' >>/etc/apt/sources.list
   apt-get update -qq
@@ -20,7 +20,7 @@ cases:
 - name: set up by hand
   before: |
     echo 'deb [signed-by=/srv/made/www/maker.asc] http://127.0.0.1:8000/debian/ stable main' >/etc/apt/sources.list.d/maker.list
-    printf 'Package: webd\nPin: version 2.*\nPin-Priority: 700\n' >/etc/apt/preferences.d/webd
+    printf 'Package: webd\nPin: version 2.*\nPin-Priority: 900\n' >/etc/apt/preferences.d/webd
     apt-get update -qq
     apt-get install -qq webd ca-certificates
     printf 'port=8080\nown=1\n' >/etc/webd/webd.ini

@@ -1,9 +1,15 @@
 # shellcheck shell=bash
-# The side of the harness that runs on the host. Only `apply` is meant for cases.
+# The side of the harness that runs on the host. The first two functions are meant for cases.
 
 apply() {
   printf 'resources:\n  %s\n' "${1//$'\n'/$'\n  '}" >/srv/site/graph.yaml
   mgmt apply /srv/site/graph.yaml
+}
+
+# keep_running NAME COMMAND...: now, and after each boot.
+keep_running() {
+  printf '[Service]\nExecStart=/usr/bin/env %s\n[Install]\nWantedBy=multi-user.target\n' "${*:2}" >"/etc/systemd/system/$1.service"
+  systemctl enable --quiet --now "$1"
 }
 
 laws_start_agent() { systemd-run --quiet --collect --unit mgmt /usr/local/bin/mgmt run "$@"; }
@@ -50,3 +56,13 @@ laws_break_tools() {
     if [[ $state == "$before" ]]; then echo >/run/laws/armed; echo pass; else echo "$tool" >/run/laws/failed-tool; echo fail; fi >&6
   done &
 }
+
+# fill_disk DIRECTORY: puts it on a full disk of its own, until `free_disk`.
+fill_disk() {
+  mkdir /run/laws/disk
+  mount -t tmpfs -o size=2m full /run/laws/disk
+  cp -a "$1" /run/laws/disk/data
+  mount --bind /run/laws/disk/data "$1"
+  ! cat /dev/zero >/run/laws/disk/filler
+}
+free_disk() { rm /run/laws/disk/filler; }

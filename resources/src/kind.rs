@@ -14,8 +14,12 @@ use mgmt_host::safety::removals::RemovalOwner;
 use mgmt_host::system::checksum::short_digest;
 
 use crate::traits::KindTraits;
+use crate::vocabulary::TimeUnit;
 
 pub use crate::relations::*;
+
+/// The text that stands in a nested parameter for a member which an expression has left out.
+pub const OMITTED: &str = "__mgmt_omitted__";
 
 /// The heading of [`KindInfo::watches`], also in the notes of a script kind.
 pub const WATCHES_HEADING: &str = "What is watched";
@@ -76,8 +80,10 @@ pub enum ParamType {
     Bool,
     /// A whole number, 0 or more.
     Count,
-    /// A finite number of seconds, 0 or more; a fraction is allowed.
+    /// A time. A bare number is in seconds, and may have a fraction.
     Seconds,
+    /// A time that is a whole number of this unit. Its value is a [`ParamValue::Count`].
+    WholeTime(TimeUnit),
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A list of texts. A single text counts as a list of one.
@@ -255,7 +261,7 @@ pub struct BuildContext<'a> {
     /// The limit of `meta.removals`.
     pub removals: Option<u32>,
     /// The paths of all resources of the graph. Empty in the first build; a resource that sets
-    /// [`ResourceRelations::purges`] or [`ResourceRelations::manages_members`] is built a second time with them.
+    /// [`ResourceRelations::needs_graph_paths`] is built a second time with them.
     pub graph_paths: &'a Arc<GraphPaths>,
     /// The directory that the resource must not leave, because another host chose its path. Normalised. The resource's
     /// path starts with it and has no `.` or `..` part. Only `file` supports this.

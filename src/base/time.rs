@@ -39,21 +39,38 @@ pub fn unix_ms() -> u64 {
 /// The longest time that an option accepts: a year.
 const TIMEOUT_SECONDS_MAX: f64 = 366.0 * 86_400.0;
 
-/// Parses a time such as `5`, `0.5`, `5s`, `10m`, `1h` or `200ms`. A bare number is in seconds.
+/// Parses a time such as `5`, `0.5s` or `1h 30min` to seconds, with the units of systemd.time(7) up to weeks. A bare
+/// number is in seconds.
+pub fn parse_time_span(text: &str) -> Result<f64, String> {
+    let (mut total, mut rest) = (0.0, text.trim().trim_start_matches('+'));
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
+        let after = after.trim_start();
+        let (unit, after) = after.split_at(after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len()));
+        let factor = match unit {
+            "" | "s" | "sec" | "second" | "seconds" => 1.0,
+            "us" | "usec" => 0.000_001,
+            "ms" | "msec" => 0.001,
+            "m" | "min" | "minute" | "minutes" => 60.0,
+            "h" | "hr" | "hour" | "hours" => 3600.0,
+            "d" | "day" | "days" => 86_400.0,
+            "w" | "week" | "weeks" => 604_800.0,
+            other => return Err(format!("unknown unit '{other}': use ms, s, m, h or d")),
+        };
+        total += factor * number.parse::<f64>().map_err(|_| "expected a number of seconds, such as 5 or 0.5 or 10m")?;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Ok(total);
+        }
+    }
+}
+
+/// The same for an option. `1h30` is refused, because it would mean 30 seconds.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let factor = match unit {
-        "" | "s" => 1.0,
-        "ms" => 0.001,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        other => return Err(format!("unknown unit '{other}': use ms, s, m, h or d")),
-    };
-    let number: f64 =
-        number.trim().parse().map_err(|_| "expected a number of seconds, such as 5 or 0.5 or 10m".to_owned())?;
-    let time = number * factor;
+    let time = parse_time_span(text)?;
+    if !text.trim().ends_with(char::is_alphabetic) && text.trim().parse::<f64>().is_err() {
+        return Err("the last number has no unit: write it as in 1h30m".to_owned());
+    }
     if (0.0..=TIMEOUT_SECONDS_MAX).contains(&time) {
         Ok(Duration::from_secs_f64(time))
     } else {

@@ -110,7 +110,7 @@ fn value_from_json(value: &Json, param_type: ParamType) -> Option<ParamValue> {
         ParamType::Path => ParamValue::Text(text(value).filter(|path| path.is_empty() || path.starts_with('/'))?),
         ParamType::Choice(words) => ParamValue::Text(text(value).filter(|word| words.contains(&word.as_str()))?),
         ParamType::Bool => ParamValue::Bool(value.as_bool()?),
-        ParamType::Count => ParamValue::Count(value.as_u64()?),
+        ParamType::Count | ParamType::WholeTime(_) => ParamValue::Count(value.as_u64()?),
         ParamType::Seconds => {
             ParamValue::Seconds(value.as_f64().filter(|seconds| seconds.is_finite() && *seconds >= 0.0)?)
         }

@@ -152,7 +152,7 @@ fn advice_names_the_service() {
 #[test]
 fn a_mistake_is_reported_once_and_with_its_remedy() {
     let directory = ProgramDirectory::new();
-    directory.write("pkg.yaml", "resources: {pkg: [{name: a, state: present}]}");
+    directory.write("pkg.yaml", "resources: {pkg: [{name: a, state: install}]}");
     for verb in ["validate", "plan"] {
         let errors = directory.mgmt([verb, "pkg.yaml"]).shows(65, &["write 'installed'"]).err;
         assert_eq!(errors.matches("pkg[a]: state").count(), 1, "{errors}");

@@ -70,7 +70,7 @@ impl TestBed {
             let value = match field.param_type {
                 ParamType::Path => ParamValue::Text(path(value)),
                 ParamType::Bool => ParamValue::Bool(*value == "true"),
-                ParamType::Count => ParamValue::Count(value.parse().unwrap()),
+                ParamType::Count | ParamType::WholeTime(_) => ParamValue::Count(value.parse().unwrap()),
                 ParamType::Seconds => ParamValue::Seconds(value.parse().unwrap()),
                 ParamType::TextMap => ParamValue::Map(map(value)),
                 _ => ParamValue::Text((*value).to_owned()),

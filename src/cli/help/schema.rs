@@ -8,6 +8,7 @@ use mgmt_base::failure::{Exit, Failure};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
 use mgmt_resources::traits::Subject;
+use mgmt_resources::vocabulary::{COMMON_STATES, own_word};
 use serde_json::{Map, Value, json};
 
 use super::explain::topics::{KeyDoc, META_KEY_DOCS};
@@ -110,8 +111,13 @@ fn parameter(param_type: ParamType) -> Value {
         ParamType::Count => {
             or_expression(json!({"type": ["integer", "string"], "minimum": 0, "pattern": "^[0-9]+(_[0-9]+)+$"}))
         }
-        ParamType::Seconds => or_expression(json!({"type": "number", "minimum": 0})),
-        ParamType::Choice(words) => or_expression(json!({"enum": words})),
+        ParamType::Seconds | ParamType::WholeTime(_) => {
+            or_expression(json!({"type": ["number", "string"], "minimum": 0, "pattern": "^[0-9.][0-9._a-z ]*$"}))
+        }
+        ParamType::Choice(words) => {
+            let common = COMMON_STATES.iter().filter(|word| own_word(word, words).is_some_and(|own| own != **word));
+            or_expression(json!({"enum": words.iter().chain(common).collect::<Vec<_>>()}))
+        }
         ParamType::Texts | ParamType::Paths => json!({"anyOf": [list_of(scalar.clone()), scalar]}),
         ParamType::TextMap => or_expression(json!({"type": "object", "additionalProperties": scalar})),
         ParamType::Nested => or_expression(json!({"type": ["object", "null"]})),

@@ -11,13 +11,12 @@ use mgmt_base::diagnostic::{Printable, Severity, suggest_word};
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_engine::dyn_resource::AnyResource;
 use mgmt_engine::redaction::blank_secrets;
-use mgmt_engine::resource::Fault;
 use mgmt_host::HostServices;
 use mgmt_host::Machine;
 use mgmt_host::system::watches::FileWatches;
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::ParamType;
-use mgmt_resources::kinds::script::exercise::exercise;
+use mgmt_resources::kinds::script::exercise::{StepResult, TestVariants, exercise};
 use mgmt_resources::kinds::script::program::RUN_FILE;
 use mgmt_resources::kinds::script::{LIBRARY, LibraryKind};
 use mgmt_site::assemble::{self, AssembleOptions, KnownExports, check_kind_name};
@@ -28,8 +27,12 @@ use crate::cli::args::{KindCommand, KindTestArgs};
 use crate::cli::operate::dialog::confirm;
 use crate::cli::print;
 
-const EXAMPLE: LibraryKind =
-    LibraryKind { name: "example", manifest: include_str!("kind/kind.yaml"), run: include_str!("kind/run") };
+const EXAMPLE: LibraryKind = LibraryKind {
+    name: "example",
+    manifest: include_str!("kind/kind.yaml"),
+    run: include_str!("kind/run"),
+    included: &[],
+};
 
 /// Runs `mgmt kind`.
 ///
@@ -59,7 +62,8 @@ fn write_new(name: &str, from: Option<&str>, site: &Path, out: &mut dyn Write) -
         // The service refuses what the group may write, whatever the umask allows.
         fs::DirBuilder::new().mode(0o755).recursive(true).create(site.join(KINDS_FOLDER))?;
         fs::DirBuilder::new().mode(0o755).create(&folder)?;
-        [(RUN_FILE, source.run, 0o755), (KIND_MANIFEST, &manifest, 0o644)].into_iter().try_for_each(
+        let included = source.included.iter().map(|&(file, text)| (file, text, 0o644));
+        [(RUN_FILE, source.run, 0o755), (KIND_MANIFEST, &manifest, 0o644)].into_iter().chain(included).try_for_each(
             |(file, text, mode)| {
                 OpenOptions::new()
                     .write(true)
@@ -95,7 +99,9 @@ fn build<'a>(
     let mut item = if has_name { json!({}) } else { json!({"name": "test"}) };
     for (name, text) in parameters {
         item[name] = match info.fields.iter().find(|field| field.name == name).map(|field| field.param_type) {
-            Some(ParamType::Count | ParamType::Bool) => text.parse::<Value>().unwrap_or_else(|_| json!(text)),
+            Some(ParamType::Count | ParamType::WholeTime(_) | ParamType::Bool) => {
+                text.parse::<Value>().unwrap_or_else(|_| json!(text))
+            }
             Some(ParamType::Texts) => {
                 item[name].as_array().into_iter().flatten().cloned().chain([json!(text)]).collect()
             }
@@ -115,6 +121,22 @@ fn build<'a>(
     })
 }
 
+/// The assignments in the argument of `--state`. A word that assigns no parameter belongs to the value before it.
+fn assignments(info: &KindInfo, text: &str) -> Result<Vec<(String, String)>, Failure> {
+    let mut all: Vec<(String, String)> = Vec::new();
+    for word in text.split(' ') {
+        let assignment = word.split_once('=').filter(|(name, _)| info.fields.iter().any(|field| field.name == *name));
+        match (assignment, all.last_mut()) {
+            (Some((name, value)), _) => all.push((name.to_owned(), value.to_owned())),
+            (None, Some((_, value))) => value.extend([" ", word]),
+            (None, None) => {
+                return Err(usage(format!("--state needs PARAMETER=VALUE, for one of `mgmt explain {}`", info.name)));
+            }
+        }
+    }
+    Ok(all)
+}
+
 fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     let (kinds, site) = (args.site.kinds(Some(&args.name))?, args.site.path()?);
     let Some(info) = kinds.iter().find(|info| info.name == args.name) else {
@@ -128,13 +150,23 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
     for other @ (key, value) in &args.spelling {
         spellings.push((format!("{key}={value}"), build(info, args.parameters.iter().chain([other]), &site, &host)?));
     }
+    let mut states = Vec::new();
+    for words in &args.state {
+        let changed = assignments(info, words)?;
+        let kept = args.parameters.iter().filter(|(name, _)| changed.iter().all(|(other, _)| other != name));
+        states.push((words.clone(), build(info, kept.chain(&changed), &site, &host)?));
+    }
+    let variants = TestVariants { spellings, states, may_interrupt: args.interrupt };
     confirm("The test changes this host, and then takes the change back. Continue?", args.yes)?;
     crate::cli::graph::run::prepare_process()?;
     let (mut failures, mut printed) = (0, Ok(()));
-    let mut report = |step: &str, result: &Result<(), Fault>| {
-        failures += usize::from(result.is_err());
-        let line =
-            result.as_ref().map_or_else(|fault| format!("FAILED  {step}: {fault}\n"), |()| format!("ok      {step}\n"));
+    let mut report = |step: &str, result: StepResult| {
+        failures += usize::from(matches!(result, StepResult::Failed(_)));
+        let line = match result {
+            StepResult::Held => format!("ok      {step}\n"),
+            StepResult::Failed(fault) => format!("FAILED  {step}: {fault}\n"),
+            StepResult::Untried => format!("untried {step}\n"),
+        };
         // The host is cleaned up also when the output is closed.
         if let Err(failure) = print::text(&blank_secrets(&line), out) {
             printed = Err(failure);
@@ -145,7 +177,7 @@ fn test(args: &KindTestArgs, out: &mut dyn Write) -> Result<Exit, Failure> {
             tokio::select! {
                 biased;
                 Ok(()) = tokio::signal::ctrl_c() => Err("interrupted: what the test has set so far stays".to_owned()),
-                result = Box::pin(exercise(&resource, &spellings, &mut report)) => {
+                result = Box::pin(exercise(&resource, &variants, &mut report)) => {
                     result.map_err(|fault| format!("nothing was tested: {}", blank_secrets(&fault.to_string())))
                 }
             }

@@ -5,12 +5,15 @@ pub(super) mod nested;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
+use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word};
 use mgmt_base::host_name::normalize_hostname;
+use mgmt_base::time::parse_time_span;
 use mgmt_engine::id::Id;
 use mgmt_host::system::paths::glob;
 use mgmt_resources::kind::{ParamType, ParamValue};
+use mgmt_resources::vocabulary::{TimeUnit, own_word};
 
 use crate::assemble::foreign_words;
 use crate::assemble::kinds::KindTable;
@@ -76,6 +79,7 @@ pub(super) fn convert(
         ParamType::Bool => ParamValue::Bool(boolean(node)?),
         ParamType::Count => ParamValue::Count(count(node)?),
         ParamType::Seconds => ParamValue::Seconds(seconds(node)?),
+        ParamType::WholeTime(unit) => ParamValue::Count(whole_time(node, unit)?),
         ParamType::Choice(words) => match choice(node, words)? {
             None => return Ok(None),
             Some(word) => ParamValue::Text(word),
@@ -189,9 +193,28 @@ pub(super) fn float(node: YamlNode<'_>, wanted: &str) -> Result<f64, ValueError>
     number.ok_or_else(|| ValueError::expected(node, wanted))
 }
 
+/// The seconds of a time that is written with its unit.
+fn time_with_unit(node: YamlNode<'_>, wanted: &str) -> Result<f64, ValueError> {
+    let text = Some(scalar(node, wanted)?.text).filter(|text| text.ends_with(char::is_alphabetic));
+    let seconds = text.and_then(|text| parse_time_span(text).ok()).filter(|seconds| *seconds <= f64::from(u32::MAX));
+    seconds.ok_or_else(|| ValueError::expected(node, wanted))
+}
+
 fn seconds(node: YamlNode<'_>) -> Result<f64, ValueError> {
-    const WANTED: &str = "a number of seconds, not below 0";
-    Some(float(node, WANTED)?).filter(|number| number.is_finite()).ok_or_else(|| ValueError::expected(node, WANTED))
+    const WANTED: &str = "a time such as 30s, 5m, 2h or 7d, or a number of seconds";
+    float(node, WANTED).ok().filter(|number| number.is_finite()).map_or_else(|| time_with_unit(node, WANTED), Ok)
+}
+
+/// A time as a whole number of `unit`, which is also the unit of a bare number.
+pub fn whole_time(node: YamlNode<'_>, unit: TimeUnit) -> Result<u64, ValueError> {
+    count(node).or_else(|_| {
+        let examples = if unit == TimeUnit::Days { "30d or 2w" } else { "30s, 5m, 2h or 7d" };
+        let wanted = format!("a time such as {examples}, or a whole number of {}", unit.name());
+        let nanos = |seconds| Duration::from_secs_f64(seconds).as_nanos();
+        let (time, step) = (nanos(time_with_unit(node, &wanted)?), nanos(unit.seconds()));
+        let whole = u64::try_from(time / step).ok().filter(|_| time % step == 0);
+        whole.ok_or_else(|| ValueError::expected(node, &format!("a time in whole {}", unit.name())))
+    })
 }
 
 /// One of the given words. An empty text, as written by old exporters, counts as missing.
@@ -200,8 +223,8 @@ fn choice(node: YamlNode<'_>, words: &[&str]) -> Result<Option<String>, ValueErr
     if text.is_empty() {
         return Ok(None);
     }
-    if words.contains(&text) {
-        return Ok(Some(text.to_owned()));
+    if let Some(word) = own_word(text, words) {
+        return Ok(Some(word.to_owned()));
     }
     let wanted = words.join(", ");
     let mut error = ValueError::new(node.place(), format!("expected one of {wanted}, found '{}'", Printable(text)));

@@ -142,7 +142,7 @@ const VALUES: &[(&str, &str, &str, &str)] = &[
     ("mount", "state", "present exists fstab", "write 'mounted', or 'in_fstab' for the entry alone"),
     ("file", "state", "directory", "write 'exists'; a path that ends with a slash is a directory"),
     ("file", "state", "link symlink", "write 'exists' and `symlink: true`"),
-    ("", "state", "present file touch installed created true", "write 'exists'"),
+    ("", "state", "file touch installed created true", "write 'exists'"),
     ("", "state", "removed deleted purged missing false", "write 'absent'"),
 ];
 
@@ -252,7 +252,7 @@ mod tests {
     fn values_are_explained_for_their_kind() {
         assert_eq!(value_remedy("svc", "state", "started"), Some("write 'running'"));
         assert_eq!(value_remedy("pkg", "state", "latest"), Some("write 'newest'"));
-        assert_eq!(value_remedy("user", "state", "present"), Some("write 'exists'"));
+        assert_eq!(value_remedy("user", "state", "created"), Some("write 'exists'"));
         assert_eq!(value_remedy("pkg", "state", "1.2.3"), None);
     }
 

@@ -8,6 +8,7 @@ use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocati
 use mgmt_base::time_window::TimeWindow;
 use mgmt_engine::graph::meta::{Limit, Meta, Semaphore};
 use mgmt_engine::id::Id;
+use mgmt_resources::vocabulary::TimeUnit;
 use mgmt_store::Key;
 use mgmt_store::model::limits::LOCK_HOLDERS_MAX;
 
@@ -195,9 +196,11 @@ fn read_meta_key(
     if value.is_null() {
         return Ok(());
     }
+    let seconds = || convert::whole_time(value, TimeUnit::Seconds).map(Duration::from_secs);
+    let milliseconds = || convert::whole_time(value, TimeUnit::Milliseconds).map(Duration::from_millis);
     match pair.key {
         "hidden" => keys.hidden = convert::boolean(value)?,
-        "period" => keys.times.period = Some(Duration::from_secs(convert::count(value)?)).filter(|t| !t.is_zero()),
+        "period" => keys.times.period = Some(seconds()?).filter(|t| !t.is_zero()),
         "pass_refresh" => meta.pass_refresh = convert::boolean(value)?,
         "noop" => meta.noop = convert::boolean(value)?,
         "removals" => meta.removals = Some(convert::removal_limit(value)?),
@@ -207,9 +210,9 @@ fn read_meta_key(
         "retry" => {
             meta.retry = Some(read_u32(value).map_err(|error| error.hint("-1 means \"forever\""))?);
         }
-        "delay" => meta.delay = Duration::from_millis(convert::count(value)?),
-        "timeout" => meta.timeout = Some(Duration::from_millis(convert::count(value)?)).filter(|t| !t.is_zero()),
-        "poll" => meta.poll = Some(Duration::from_secs(convert::count(value)?)).filter(|t| !t.is_zero()),
+        "delay" => meta.delay = milliseconds()?,
+        "timeout" => meta.timeout = Some(milliseconds()?).filter(|t| !t.is_zero()),
+        "poll" => meta.poll = Some(seconds()?).filter(|t| !t.is_zero()),
         "burst" => *burst = Some(read_u32(value)?),
         "limit" => {
             let wanted = "a number of events a second above 0, or .inf";

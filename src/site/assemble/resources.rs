@@ -7,6 +7,7 @@ use mgmt_engine::id::{Id, Kind};
 use mgmt_resources::KindInfo;
 use mgmt_resources::kind::{ParamInfo, ParamType};
 use mgmt_resources::traits::Subject;
+use mgmt_resources::vocabulary::{PACKAGE_STATES, TimeUnit};
 
 use super::model::ResourceNote;
 use super::unknown_keys::DELETE_GRAPH_LINE;
@@ -329,8 +330,19 @@ impl<'a, 'd> ResourceReader<'a, 'd> {
         let subject = || declared.id.to_string();
         // Old exec resources have their own interval, from before meta.poll existed.
         if pair.key == "pollint" && declared.info.traits.subject == Subject::Command && !pair.value.is_null() {
-            let seconds = convert::count(pair.value).map_err(|error| error.into_problem(&subject(), pair.key))?;
+            let seconds = convert::whole_time(pair.value, TimeUnit::Seconds)
+                .map_err(|error| error.into_problem(&subject(), pair.key))?;
             *poll = Some(std::time::Duration::from_secs(seconds)).filter(|poll| !poll.is_zero());
+            return Ok(());
+        }
+        // The state of a package is a text, because it may be a version. Hosts run files with `graph:` in which these
+        // words keep the resource from being applied, and an upgrade must not uninstall anything there.
+        if (declared.info.traits.subject, field.name) == (Subject::Package, "state")
+            && self.options.strict
+            && let Ok(Some(word)) =
+                convert::convert(pair.value, ParamType::Choice(&PACKAGE_STATES), &self.options.directory)
+        {
+            declared.params.set(field.name, word);
             return Ok(());
         }
         let value = convert::convert(pair.value, field.param_type, &self.options.directory);

@@ -5,6 +5,7 @@ use std::path::Path;
 use mgmt_base::host_name;
 use mgmt_etcd::access::{self, Rights};
 use mgmt_mesh::discovery::seeds::{parse_listen_address, parse_seeds};
+use mgmt_resources::vocabulary::TimeUnit;
 use mgmt_site::assemble::convert::{self, ValueError};
 use mgmt_site::document::{YamlNode, YamlValue};
 use serde_json::{Value, json};
@@ -36,7 +37,8 @@ pub(super) fn convert_setting(key: &str, node: YamlNode<'_>, directory: &Path) -
         ),
         "obey" => json!(text()?.parse::<ObeyedSite>().map_err(invalid)?),
         "removals" => json!(convert::removal_limit(node)?),
-        "undo.versions" | "undo.files" | "undo.days" | "history.days" => json!(convert::count(node)?),
+        "undo.versions" | "undo.files" => json!(convert::count(node)?),
+        "undo.days" | "history.days" => json!(convert::whole_time(node, TimeUnit::Days)?),
         "undo.file_size" | "undo.size" | "history.size" => json!(
             parse_size(text()?).ok_or_else(|| invalid("expected a size with its unit, such as 64MiB".to_owned()))?
         ),

@@ -25,7 +25,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc(
             "parameters.P.type",
             "text",
-            "`text`, `count`, `boolean`, `path`, `set`, `secret`, or a list of words.",
+            "`text`, `count`, `boolean`, `path`, `set`, `secret`, or a list of words. `seconds` and `days` are counts that a graph may write as `2w`.",
         ),
         key_doc("parameters.P.doc", "", "What the parameter means."),
         key_doc("parameters.P.required", "false", "Whether a graph has to give it."),
@@ -42,6 +42,7 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
             "`subset`: the host may have further members. `script`: `get` answers `same`, `differs` or \
              `differs: WORDS`, as it does for a secret. `never`: it is only an option of the script.",
         ),
+        key_doc("parameters.P.rare", "false", "`mgmt explain` lists it apart from the common ones."),
         key_doc("needs.programs", "", "While one is missing, the resource waits for packages, and then fails."),
         key_doc("needs.paths", "", "The same for files and directories. They are watched."),
         key_doc("needs.units", "", "The `svc` and the package of each come first. They are watched."),
@@ -57,13 +58,20 @@ pub const SCRIPT_KINDS: ProseTopic = ProseTopic {
         key_doc("watch.paths", "", "A change of one leads to a check. With a slash at its end, that of a member too."),
         key_doc("watch.units", "", "The same for units of systemd."),
         key_doc("watch.command", "", "A line for the shell that keeps running. Its output leads to a check."),
-        key_doc("watch.poll", "300", "Seconds between the checks that no event asks for."),
-        key_doc("timeout.get", "60", "Seconds until `get` or `predict` is stopped."),
-        key_doc("timeout.set", "600", "Seconds until `set` is stopped."),
+        key_doc("watch.poll", "5m", "The time between the checks that no event asks for."),
+        key_doc("timeout.get", "1m", "The time until `get` or `predict` is stopped."),
+        key_doc("timeout.set", "10m", "The time until `set` is stopped."),
         key_doc("read_only", "true", "Whether `get` and `predict` see the files read-only, if mgmt runs as root."),
         key_doc("serial", "false", "One call at a time, in place of 16. Kinds with the same word here take turns."),
-        key_doc("undo", "false", "A deploy that goes back calls `set` with the earlier answer of `get`."),
+        key_doc(
+            "undo",
+            "false",
+            "A deploy that goes back calls `run undo`, or `set` with the earlier answer of `get`.",
+        ),
         key_doc("predict", "false", "While its needs are only planned, `run predict` prints what `get` will answer."),
+        key_doc("refresh", "false", "A notification calls `run refresh`."),
+        key_doc("batch", "false", "One `run get` answers for all resources that are due."),
+        key_doc("sees", "", "Script kinds. Each call also gets the parameters of all their resources in the graph."),
     ],
     example: "\
 protocol: 1

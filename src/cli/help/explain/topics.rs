@@ -46,9 +46,17 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
         "0",
         "Attempts after a failure, for the watch and for each check and repair; -1: forever. Reset by a success.",
     ),
-    key_doc("delay", "0", "Milliseconds between attempts."),
-    key_doc("timeout", "0", "Milliseconds that one check or repair may take; 0: no limit."),
-    key_doc("poll", "0", "If above 0: check every N seconds instead of watching for events."),
+    key_doc("delay", "0", "The time between attempts, such as `2s`. A bare number is in milliseconds."),
+    key_doc(
+        "timeout",
+        "0",
+        "The time that one check or repair may take; 0: no limit. A bare number is in milliseconds.",
+    ),
+    key_doc(
+        "poll",
+        "0",
+        "If above 0: check at this interval instead of watching for events. A bare number is in seconds.",
+    ),
     key_doc("limit", ".inf", "Events to handle a second, on average. A finite limit needs a `burst` of 1 or more."),
     key_doc("burst", "0", "Events to handle at once, with a finite `limit`."),
     key_doc(
@@ -74,7 +82,7 @@ pub const META_KEY_DOCS: [KeyDoc; 15] = [
     key_doc(
         "period",
         "0",
-        "If above 0: after a success, it counts as right for N seconds, also in later runs, and is then checked again. \
+        "If above 0: after a success, it counts as right for this time or number of seconds, also in later runs, and is then checked again. \
          A refresh does not wait.",
     ),
     key_doc(
@@ -135,8 +143,8 @@ Example:
       creates: /srv/data.json
       meta:
         retry: 3
-        delay: 2000
-        timeout: 30000
+        delay: 2s
+        timeout: 30s
 ";
 
 /// The text of the topic.

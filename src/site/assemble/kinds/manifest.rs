@@ -3,18 +3,21 @@
 use std::time::Duration;
 
 use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Printable, SourceLocation, closest_word, suggest_word};
+use mgmt_base::time::parse_seconds;
 use mgmt_host::system::lines::pattern::LinePattern;
 use mgmt_host::system::watches::polls::USUAL_POLL;
 use mgmt_resources::kinds::script::manifest::{
     CallRules, Comparison, Manifest, Needs, Parameter, VARIABLE_PREFIX, ValueType, Watches, fill_in,
 };
+use mgmt_resources::vocabulary::TimeUnit;
 
+use crate::assemble::convert::whole_time;
 use crate::document::{Document, YamlNode, YamlPair, YamlValue};
 
 /// The only version so far.
 const PROTOCOL: &str = "1";
-const TOP_KEYS: &str =
-    "protocol summary notes example parameters needs owns writes watch timeout read_only serial undo predict";
+const TOP_KEYS: &str = "protocol summary notes example parameters needs owns writes watch timeout read_only serial undo \
+ predict refresh batch sees";
 /// Keys that mean something in every resource.
 const TAKEN_NAMES: &str = "names meta hosts after order_after notify sensitive for when";
 /// The range of a poll or a timeout, in seconds.
@@ -96,8 +99,14 @@ impl ManifestReader<'_> {
     }
 
     fn time(&mut self, map: Section<'_>, key: &str) -> Option<Duration> {
-        let parse = |text: &str| text.parse().ok().filter(|it| SECONDS.contains(it)).map(Duration::from_secs_f64);
-        self.scalar(map, key, &format!("seconds, from {} to {}", SECONDS.start(), SECONDS.end()), parse)
+        let parse = |text: &str| {
+            text.parse()
+                .or_else(|_| parse_seconds(text).map(|time| time.as_secs_f64()))
+                .ok()
+                .filter(|it| SECONDS.contains(it))
+                .map(Duration::from_secs_f64)
+        };
+        self.scalar(map, key, &format!("a time, from {} to {} seconds", SECONDS.start(), SECONDS.end()), parse)
     }
 
     /// A single text counts as a list of one.
@@ -169,6 +178,7 @@ impl ManifestReader<'_> {
                 get: self.time(timeout, "get").unwrap_or(usual.get),
                 set: self.time(timeout, "set").unwrap_or(usual.set),
                 read_only: self.flag(top, "read_only").unwrap_or(usual.read_only),
+                batch: self.flag(top, "batch") == Some(true),
             },
             serial: self.text(top, "serial").and_then(|word| match parse_flag(&word) {
                 Some(is_serial) => is_serial.then(|| kind.to_owned()),
@@ -176,18 +186,21 @@ impl ManifestReader<'_> {
             }),
             undo: self.flag(top, "undo") == Some(true),
             predict: self.flag(top, "predict") == Some(true),
+            refresh: self.flag(top, "refresh") == Some(true),
+            sees: self.list(top, "sees").into_iter().map(|(kind, _)| kind).collect(),
             parameters: std::mem::take(&mut self.parameters),
         }
     }
 
     fn parameter(&mut self, YamlPair { key: name, location, value, .. }: YamlPair<'_>) -> Parameter {
-        let map = self.section(Some(value), "type doc required default key match compare");
+        let map = self.section(Some(value), "type doc required default key match compare rare");
         let value_type = self.value_type(value);
         let parameter = Parameter {
             name: name.to_owned(),
             comparison: self.comparison(value, &value_type),
             doc: self.text(map, "doc").unwrap_or_default(),
             is_required: self.flag(map, "required") == Some(true),
+            is_rare: self.flag(map, "rare") == Some(true),
             default: self.default(value, &value_type),
             pattern: self.text(map, "match").and_then(|text| {
                 let whole =
@@ -218,13 +231,15 @@ impl ManifestReader<'_> {
         let parse = |word: &str| match word {
             "text" => Some(ValueType::Text),
             "count" => Some(ValueType::Count),
+            "seconds" => Some(ValueType::Time(TimeUnit::Seconds)),
+            "days" => Some(ValueType::Time(TimeUnit::Days)),
             "boolean" => Some(ValueType::Boolean),
             "path" => Some(ValueType::Path),
             "set" => Some(ValueType::Set),
             "secret" => Some(ValueType::Secret),
             _ => None,
         };
-        let wanted = "text, count, boolean, path, set, secret, or a list of words";
+        let wanted = "text, count, seconds, days, boolean, path, set, secret, or a list of words";
         self.scalar(Some(parameter), "type", wanted, parse).unwrap_or(ValueType::Text)
     }
 
@@ -253,6 +268,10 @@ impl ManifestReader<'_> {
             ValueType::Text => self.text(map, key),
             ValueType::Secret => self.scalar(map, key, "no default for a secret", |_| None),
             ValueType::Boolean => self.flag(map, key).map(|flag| flag.to_string()),
+            ValueType::Time(unit) => {
+                let time = whole_time(map?.get(key)?, *unit).ok();
+                self.scalar(map, key, &format!("a time in whole {}", unit.name()), |_| Some(time?.to_string()))
+            }
             ValueType::Count => {
                 self.scalar(map, key, "a whole number", |text| Some(text.parse::<u64>().ok()?.to_string()))
             }

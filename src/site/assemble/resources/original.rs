@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use mgmt_base::diagnostic::{GraphProblem, SourceLocation};
+use mgmt_base::time::parse_time_span;
 use mgmt_host::shell::quoted;
 use mgmt_resources::kind::{ParamType, ParamValue, Params};
 
@@ -148,7 +149,7 @@ impl Reader {
         for (key, field) in [("accuracysec", "accuracy"), ("randomizeddelaysec", "delay")] {
             let Some(pair) = find(key) else { continue };
             let Some(text) = self.text(Some(pair)).filter(|text| !text.is_empty()) else { continue };
-            match parse_time_span(text) {
+            match parse_time_span(text).ok() {
                 Some(seconds) => self.result.params.set(field, ParamValue::Seconds(seconds)),
                 None => self.unsupported(pair.location, "the time span is not understood", "write it in seconds"),
             }
@@ -198,31 +199,6 @@ fn mount_options(node: YamlNode<'_>) -> Result<Vec<String>, ValueError> {
             value => Ok(format!("{}={value}", pair.key)),
         })
         .collect()
-}
-
-/// A time span of systemd.time(7) in seconds, such as `5min 20s`. A number without a unit means seconds.
-fn parse_time_span(text: &str) -> Option<f64> {
-    let mut total = 0.0;
-    let mut rest = text.trim();
-    while !rest.is_empty() {
-        let number_length = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..number_length].parse().ok()?;
-        rest = rest[number_length..].trim_start();
-        let unit_length = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
-        let factor = match &rest[..unit_length] {
-            "" | "s" | "sec" | "second" | "seconds" => 1.0,
-            "us" | "usec" => 0.000_001,
-            "ms" | "msec" => 0.001,
-            "m" | "min" | "minute" | "minutes" => 60.0,
-            "h" | "hr" | "hour" | "hours" => 3600.0,
-            "d" | "day" | "days" => 86_400.0,
-            "w" | "week" | "weeks" => 604_800.0,
-            _ => return None,
-        };
-        total += number * factor;
-        rest = rest[unit_length..].trim_start();
-    }
-    Some(total)
 }
 
 #[cfg(test)]
@@ -289,13 +265,5 @@ mod tests {
         assert!(show("cron", "{trigger: OnBootSec, time: 5min}").contains("only the trigger OnCalendar"));
         assert!(show("cron", "{time: daily, session: true}").contains("timers of users"));
         assert!(show("cron", "{time: daily, accuracysec: soon}").contains("not understood"));
-    }
-
-    #[test]
-    fn time_spans_are_read_as_systemd_does() {
-        for (text, seconds) in [("5", 5.0), ("1h 30min", 5400.0), ("2min30s", 150.0), ("1.5s", 1.5), ("250ms", 0.25)] {
-            assert_eq!(parse_time_span(text), Some(seconds), "{text}");
-        }
-        assert_eq!(parse_time_span("soon"), None);
     }
 }

@@ -127,7 +127,7 @@ fn take_params(params: &mut Params, info: &KindInfo) -> TakenParams {
                 ParamValue::Text(params.text(name)?)
             }
             ParamType::Bool => ParamValue::Bool(params.bool(name)?),
-            ParamType::Count => ParamValue::Count(params.count(name)?),
+            ParamType::Count | ParamType::WholeTime(_) => ParamValue::Count(params.count(name)?),
             ParamType::Seconds => ParamValue::Seconds(params.seconds(name)?),
             ParamType::Texts | ParamType::Paths => ParamValue::Texts(params.texts(name)),
             ParamType::TextMap => ParamValue::Map(params.map(name)),

@@ -123,7 +123,7 @@ fn top_level_mistakes_refuse_the_file() {
         (format!("graph: g\nresources: {{copy: {item}}}"), "write 'file'"),
         (format!("graph: g\nresources: {{lineinfile: {item}}}"), "write 'line'"),
         ("graph: g\nresources: {svc: [{name: a, state: started}]}".to_owned(), "write 'running'"),
-        ("graph: g\nresources: {file: [{name: /a, state: present}]}".to_owned(), "write 'exists'"),
+        ("graph: g\nresources: {file: [{name: /a, state: touch}]}".to_owned(), "write 'exists'"),
         ("- hosts: all\n  tasks: []".to_owned(), "below `resources`"),
         ("Graph: g\nresources: {}".to_owned(), "did you mean 'graph'?"),
         (format!("resources: {{file: {{a: {item}}}}}"), "begin each resource with a dash"),

@@ -1,0 +1,68 @@
+//! The words and units that all kinds share. The reader of graphs translates them, so a kind sees only its own.
+
+/// The unit of a time that is written as a bare number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum TimeUnit {
+    /// Only in `meta`.
+    Milliseconds,
+    /// The usual one.
+    Seconds,
+    /// For keys with `days` in their name.
+    Days,
+}
+
+impl TimeUnit {
+    /// Its length.
+    pub const fn seconds(self) -> f64 {
+        match self {
+            Self::Milliseconds => 0.001,
+            Self::Seconds => 1.0,
+            Self::Days => 86_400.0,
+        }
+    }
+
+    /// Its name in the plural.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Milliseconds => "milliseconds",
+            Self::Seconds => "seconds",
+            Self::Days => "days",
+        }
+    }
+}
+
+/// The words for states that every kind understands, if they can mean only one of its own.
+pub const COMMON_STATES: [&str; 3] = ["present", "exists", "absent"];
+/// A package has these besides its versions.
+pub const PACKAGE_STATES: [&str; 2] = ["installed", "uninstalled"];
+
+/// The one of `words` that `text` means.
+pub fn own_word<'w>(text: &str, words: &[&'w str]) -> Option<&'w str> {
+    let first_of = |wanted: &[&str]| wanted.iter().find_map(|word| words.iter().copied().find(|own| own == word));
+    first_of(&[text]).or_else(|| match (text, words) {
+        ("present" | "exists", ["absent", other] | [other, "absent"]) => Some(*other),
+        ("present" | "exists", _) => first_of(&["present", "exists", "installed", "loaded"]),
+        ("absent", _) => first_of(&["uninstalled"]),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_common_word_counts_where_it_has_one_meaning() {
+        let cases: [(&[&str], _); 6] = [
+            (&["exists", "absent"], "exists exists absent"),
+            (&["active", "absent"], "active active absent"),
+            (&["loaded", "blocked", "absent"], "loaded loaded absent"),
+            (&PACKAGE_STATES, "installed installed uninstalled"),
+            (&["running", "stopped", "absent"], "- - absent"),
+            (&["enabled", "disabled"], "- - -"),
+        ];
+        for (words, expected) in cases {
+            assert_eq!(COMMON_STATES.map(|text| own_word(text, words).unwrap_or("-")).join(" "), expected);
+        }
+    }
+}

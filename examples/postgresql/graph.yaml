@@ -28,8 +28,6 @@ resources:
     - svc[postgresql@{{ version }}-main]
   # Debian lets the system user of the same name log in through the socket.
   - name: backup
-    member_of:
-    - pg_read_all_data
     after:
     - svc[postgresql@{{ version }}-main]
 
@@ -39,3 +37,6 @@ resources:
     encoding: UTF8
     extensions:
     - citext
+    # They read all tables of this database, also future ones.
+    readers:
+    - backup

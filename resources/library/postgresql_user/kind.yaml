@@ -1,15 +1,20 @@
 protocol: 1
 summary: keeps a role of PostgreSQL, with its password and rights
 notes: |
-  Works on the server of this host, through its socket, as the user postgres. Parameters that are not given are not
-  managed, so a role loses a right only by `false`, `not_member_of` or `state: absent`. A role that still owns something
-  is not dropped: put it `after` its database. Rights on tables are left to the owner of the database.
+  Works on the server of this host, through its socket, as the user postgres. If that needs a password, put it into
+  ~postgres/.pgpass. Parameters that are not given are not managed. A role that still owns something is not dropped: put it
+  `after` its database.
 
-  The password is compared with the stored hash, SCRAM or MD5, without a login. It is in no statement, so the server
-  does not log it. A password that changes under Unicode normalization (NFKC) never compares as equal.
+  With `purge: true`, `member_of` is the whole list: other memberships and each `ADMIN OPTION` end, under the limit on removals.
+  Attributes such as `superuser`, rights on tables, and what `readers` of a `postgresql_database` gives all stay. `not_member_of`
+  ends single memberships, and fails if one goes on through another role. Since PostgreSQL 16, a membership that the role has
+  passed on to others cannot end before theirs.
 
-  `VALID UNTIL`, `INHERIT` and pg_hba.conf are not compared. So a role counts as right although its password has expired, or
-  although it does not inherit from a role in `member_of`.
+  The password is compared with the stored hash, without a login. It is in no statement, so the server does not log it. An MD5 hash
+  is replaced if `password_encryption` is `scram-sha-256`, or if pg_hba.conf takes passwords only by that method. A password that
+  changes under Unicode normalization, such as one with `²`, needs the encoding UTF8 in the database postgres.
+
+  An expired password is a warning. `INHERIT` is not compared, nor whether pg_hba.conf admits the role.
 
   On a standby nothing is written, and a difference is a warning that blocks no other resource. So one graph serves the primary
   and its standbys.
@@ -31,7 +36,7 @@ parameters:
     doc: The name of the role. Upper and lower case differ.
     required: true
     key: true
-    match: '[ -~]{1,63}'
+    match: '[ -~\x80-\xff]{1,63}'
   port:
     type: count
     doc: The port of the server, which selects one of several on the host.
@@ -65,15 +70,20 @@ parameters:
     doc: Whether it may copy the whole server, as a standby or a backup does.
   member_of:
     type: set
-    doc: Roles of which it is a member. It stays in its other roles. Use `after` for a role that the graph creates.
-    match: '[ -~]{1,63}'
+    doc: Roles of which it is a member. It waits for those that the graph creates.
+    match: '[ -~\x80-\xff]{1,63}'
     compare: subset
   not_member_of:
     type: set
-    doc: Roles that it leaves, if it is a direct member.
-    match: '[ -~]{1,63}'
+    doc: Roles of which it is no member.
+    match: '[ -~\x80-\xff]{1,63}'
+    compare: script
+  purge:
+    type: boolean
+    doc: Whether it leaves all roles that are not in `member_of`.
     compare: script
 needs:
+  resources: ['postgresql_user[$p_member_of $p_port]']
   programs: [psql, pg_isready, setpriv]
   units: [postgresql.service]
   paths: [$p_password_file]
@@ -83,3 +93,5 @@ watch:
   poll: 60
 serial: postgresql
 predict: true
+batch: true
+sees: [postgresql_user, password]

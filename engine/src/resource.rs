@@ -82,6 +82,11 @@ pub struct ResourceTraits {
     pub planned_refresh: Option<&'static str>,
     /// Whether a refresh reaches its own notify edges, although it changes nothing.
     pub passes_refresh: bool,
+    /// Whether it gets no refresh from a repair that only restores what was right before, nor from the refreshes that
+    /// such a repair causes.
+    pub ignores_restorations: bool,
+    /// Whether only later installations need it, so that its failure holds no reboot back.
+    pub only_supplies_packages: bool,
     /// While it installs a package, other resources wait for what they lack instead of failing.
     pub installs_package: bool,
     /// Whether it changes something that packages ship, such as a unit or a file to edit. Then it does not start during
@@ -101,6 +106,8 @@ impl ResourceTraits {
         check_starts_processes: false,
         planned_refresh: None,
         passes_refresh: false,
+        ignores_restorations: false,
+        only_supplies_packages: false,
         installs_package: false,
         uses_shipped_things: false,
         disturbed_by: Disturbance::Nothing,
@@ -144,6 +151,15 @@ pub trait Drift: Display + Debug + Send + 'static {
         None
     }
 
+    /// What a sensitive resource shows in place of its text. That something is deleted is no secret.
+    fn sensitive_text(&self) -> String {
+        match (&self.planned_effects()[..], self.removals().map_or(0, |removals| removals.items.len())) {
+            ([(_, PlannedEffect::Absent)], _) => "exists, wanted absent (sensitive)".to_owned(),
+            (_, 0) => "differs (sensitive)".to_owned(),
+            (_, count) => format!("differs (sensitive); {count} will be deleted"),
+        }
+    }
+
     /// Contents before and after, for a diff; `None` if there are none to show.
     fn content_change(&self) -> Option<ContentChange> {
         self.inner()?.content_change()
@@ -157,6 +173,10 @@ pub trait Drift: Display + Debug + Send + 'static {
     /// How the repair may get in the way of a package, which decides whether it waits for installations.
     fn package_overlap(&self) -> PackageOverlap {
         self.inner().map_or(PackageOverlap::None, Drift::package_overlap)
+    }
+
+    fn target(&self) -> RepairTarget {
+        self.inner().map_or(RepairTarget::Moving, Drift::target)
     }
 
     /// What the repair would do to paths, so that a plan can judge the resources that come after it.
@@ -177,9 +197,15 @@ pub trait Drift: Display + Debug + Send + 'static {
     fn removals(&self) -> Option<&Removals> {
         self.inner()?.removals()
     }
+
+    /// Whether an earlier release called the host right as it is: each difference was found by a rule that has been
+    /// mended since. The upgrade hold then holds the repair. With any other difference beside them, the answer is false.
+    fn by_mended_rule(&self) -> bool {
+        self.inner().is_some_and(Drift::by_mended_rule)
+    }
 }
 
-/// The files that a repair would remove, although the graph does not name them.
+/// The files or other things that a repair would remove, although the graph does not name them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removals {
     pub items: BTreeSet<String>,
@@ -189,6 +215,17 @@ pub struct Removals {
     pub unkept: usize,
     /// Why even a few of them need consent.
     pub suspicion: Option<String>,
+    /// For things other than files: how many the host has.
+    pub among: Option<usize>,
+}
+
+/// What decides the state that a repair leads to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairTarget {
+    /// The parameters alone. If the resource was right before, the repair only restores that state.
+    Fixed,
+    /// Perhaps something else too, such as a source file or a repository.
+    Moving,
 }
 
 /// Contents before and after a repair.

@@ -58,6 +58,7 @@ use crate::settings::RunSettings;
 use crate::deploy::agent_state::HostDeploys;
 use crate::deploy::agent_state::graph_choice::SiteSwitchRequest;
 use crate::upgrade::UpgradeHold;
+use crate::upgrade::mended_rules::{DeployedVersions, MendedRuleHold};
 use control_handler::AgentControlHandler;
 use engine_start::{operation_failure, start_engine};
 use event_reporter::RunCounters;
@@ -158,9 +159,11 @@ pub fn run(mut settings: RunSettings, host: &Arc<HostServices>, program_start: I
         }
     }
     let graph = graph.map(with_logged_problems).transpose().map_err(|problems| loading::invalid_graph(&problems))?;
+    let mended_rules = MendedRuleHold::open(&settings.host_directory);
     let outcome: Result<RunOutcome, Failure> = runtime.block_on(async {
         let mut agent = Agent::start(settings, site, Arc::clone(host), program_start, exchange_state, deploys)?;
         agent.upgrade = upgrade;
+        agent.mended_rules = mended_rules;
         agent.start_operator_inputs().await;
         agent.follow_source_code();
         match graph {
@@ -199,6 +202,7 @@ struct Agent {
     /// The files of the current graph.
     site: GraphSite,
     upgrade: UpgradeHold,
+    mended_rules: MendedRuleHold,
     site_watch: SiteWatch,
     source_code: Option<CodeFollower>,
     /// False in a service whose graph has been empty or invalid since its start.
@@ -268,6 +272,7 @@ impl Agent {
             refresh_file,
             site,
             upgrade: UpgradeHold::default(),
+            mended_rules: MendedRuleHold::default(),
             site_watch: SiteWatch::default(),
             source_code: None,
             mesh: None,
@@ -285,7 +290,7 @@ impl Agent {
 
     /// Gives the engine a new graph.
     fn apply_graph(&mut self, loaded: LoadedGraph) {
-        let LoadedGraph { cause, graph, index, exchange, exports_version, declares_name, problems, .. } = loaded;
+        let LoadedGraph { cause, graph, mut index, exchange, exports_version, declares_name, problems, .. } = loaded;
         self.has_graph = true;
         self.notify_ready();
         self.exchange.set_problems(&problems);
@@ -309,10 +314,16 @@ impl Agent {
             let size = counted(graph.vertices().len() as u64, "resource");
             self.control.records.note("graph", format!("{} with {size}", self.settings.options.file));
         }
+        let inheritance = self.mended_rules.note_graph(&self.site, &graph, self.deployed_versions(), &mut index);
+        // The resources of both graphs are held during the switch.
+        self.host.safety.inherited.add(inheritance.clone());
         let difference = self.control.pauses.with_new_graph(index, || match cause {
             GraphCause::InputsChanged => self.engine.update(graph),
             GraphCause::FileRead => self.engine.replace(graph, &pending_refreshes),
         });
+        if self.host.safety.inherited.hold_only(inheritance.held) {
+            self.control.pauses.recheck_held();
+        }
         self.control.guards.graph_changed.notify_one();
         self.exchange.log_withdrawn();
         self.exchange.state.set_applied(exports_version);
@@ -323,6 +334,14 @@ impl Agent {
         } else if kept + removed + replaced > 0 {
             tracing::info!("graph replaced: {kept} kept, {replaced} changed, {added} new, {removed} removed");
         }
+    }
+
+    /// `None` unless the graph is that of a deployed version.
+    fn deployed_versions(&self) -> Option<DeployedVersions> {
+        let deploys = &self.control.deploys;
+        let state = deploys.state();
+        let active = state.active().filter(|_| deploys.takes_versions)?.number;
+        Some(DeployedVersions { active, last_good: state.runs.map_or(0, |runs| runs.number) })
     }
 
     fn note_graph_start(&mut self, cause: GraphCause) {

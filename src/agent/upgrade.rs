@@ -1,8 +1,10 @@
 //! Keeps an upgrade alone from changing the host.
 //!
 //! If the rules of an earlier release gave another result for a graph that it may have run, the differences are held
-//! until an operator accepts them, the graph is edited, or a new version is deployed.
+//! until an operator accepts them, the graph is edited, or a new version is deployed. This file does that for the
+//! rules of the language, and `mended_rules` for those of kinds.
 
+pub mod mended_rules;
 pub(crate) mod record;
 
 use std::collections::BTreeSet;
@@ -10,15 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mgmt_base::diagnostic::Severity;
+use mgmt_host::safety::inherited::UPGRADE_HOLD;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 use mgmt_site::assemble::{AssembledGraph, EarlierRules, GraphSite};
 
-use crate::service::index::IndexRules;
-use record::{FileDigests, GraphUpgrade, UpgradeRecord};
+use crate::service::index::{IndexRules, RuleSet};
+use record::{FileDigests, GraphUpgrade, UpgradeRecord, digests_of, is_unedited};
 
-/// The released format of `held/` has no field for what is held. These beginnings of the name and the reason tell, so
-/// they are part of that format.
-const UPGRADE_HOLD: &str = "the upgrade of ";
+/// Like [`UPGRADE_HOLD`], this beginning of the reason is part of the format of `held/`.
 const NEEDS_EDIT: &str = "needs an edit of the graph, which has an error now: ";
 
 /// What a record in `held/` stands for.
@@ -64,8 +65,8 @@ pub struct UpgradeHold {
 impl UpgradeHold {
     /// The hold for the state in this directory.
     pub(crate) fn open(host_directory: &Path) -> Self {
-        let is_upgraded =
-            UpgradeRecord::file(host_directory).path().exists() || UpgradeRecord::load(host_directory).is_some();
+        let is_upgraded = UpgradeRecord::file(host_directory, RuleSet::Language).path().exists()
+            || UpgradeRecord::load(host_directory, RuleSet::Language).is_some();
         let directory = is_upgraded.then(|| host_directory.to_owned());
         Self { directory, state: Mutex::default() }
     }
@@ -95,7 +96,8 @@ impl UpgradeHold {
     ) -> (AssembledGraph, IndexRules) {
         let (mut state, path) = (self.state(), site.path().map(Path::to_string_lossy).unwrap_or_default().into_owned());
         let directory = self.directory.as_deref().filter(|_| state.ended.as_ref() != Some(&path));
-        let Some((directory, mut record)) = directory.zip(directory.and_then(UpgradeRecord::load)) else {
+        let record = directory.and_then(|directory| UpgradeRecord::load(directory, RuleSet::Language));
+        let Some((directory, mut record)) = directory.zip(record) else {
             return (assemble(site), IndexRules::Current);
         };
         if !state.is_decided
@@ -112,12 +114,11 @@ impl UpgradeHold {
             site.earlier_rules = EarlierRules::Ignore;
             // A broken or half-written file ends nothing.
             let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Earlier) };
-            let mut files = site.digests();
-            files.retain(|path, _| path.to_str().is_some());
-            let is_same_graph = state.held.as_ref().map_or_else(
-                || record.may_have_run(graph, &files),
-                |known| files.iter().all(|(path, digest)| known.get(path).is_none_or(|known| known == digest)),
-            );
+            let mut files = digests_of(site);
+            let is_same_graph = state
+                .held
+                .as_ref()
+                .map_or_else(|| record.may_have_run(graph, &files), |known| is_unedited(known, &files));
             files.extend(state.held.take().unwrap_or_default());
             state.is_decided = true;
             if is_same_graph && hold.continues(&assembled, || assemble(site)) {
@@ -130,7 +131,7 @@ impl UpgradeHold {
         });
         let Some(graph) = &assembled.graph else { return (assembled, IndexRules::Current) };
         record.set(&path, state.held.clone().map_or(GraphUpgrade::Ended, GraphUpgrade::Held), graph);
-        match UpgradeRecord::file(directory).save_if_changed(&record) {
+        match UpgradeRecord::file(directory, RuleSet::Language).save_if_changed(&record) {
             Ok(()) => {
                 state.ended = state.held.is_none().then_some(path);
                 (assembled, IndexRules::Current)

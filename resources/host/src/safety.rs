@@ -3,6 +3,7 @@
 //! They know no kind.
 
 pub mod change;
+pub mod inherited;
 pub mod mounts;
 pub mod open_writers;
 pub mod programs;
@@ -28,6 +29,7 @@ pub struct Safeguards {
     pub restore_point: restore_point::RestorePoint,
     /// The mount points that should have a file system.
     pub mounts: mounts::ExpectedMounts,
+    pub inherited: inherited::SharedInheritance,
     pub open_writers: open_writers::OpenWriters,
     pub programs: programs::YieldedPrograms,
     pub(crate) waiters: waiters::GateWaiters,
@@ -44,6 +46,7 @@ impl Safeguards {
             undo: None,
             restore_point: restore_point::RestorePoint::default(),
             mounts: mounts::ExpectedMounts::new(machine),
+            inherited: inherited::SharedInheritance::default(),
             open_writers: open_writers::OpenWriters::default(),
             programs: programs::YieldedPrograms::new(machine),
             waiters: waiters::GateWaiters::default(),

@@ -213,13 +213,13 @@ impl AgentControlHandler {
         let verdict = verdict(&forecast, Consumer::Trial);
         let [untried, lacking] = [Grade::Untried, Grade::Unmet]
             .map(|grade| verdict.resources_with(grade).map(|it| it.name.clone()).collect::<BTreeSet<_>>());
+        let is_postponed =
+            |id: &Id| self.pauses.state().paused.contains(id) || present[id].reason == Some(Reason::UpgradeHold);
         let mut lines = Vec::new();
         for (id, result) in graph.order().into_iter().map(|number| (&graph.vertices()[number].id, &results[number])) {
             let (outcome, text) = match result {
                 // An earlier failure is no change of this version.
-                _ if is_new && kept.contains(id) && unwell.contains(id) && !self.pauses.state().paused.contains(id) => {
-                    continue;
-                }
+                _ if is_new && kept.contains(id) && unwell.contains(id) && !is_postponed(id) => continue,
                 _ if let Some(reason) = exchange.waiting.get(id) => {
                     (PlannedOutcome::Unknown, format!("it waits for {reason}"))
                 }

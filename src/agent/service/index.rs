@@ -121,6 +121,28 @@ pub enum IndexRules {
     Current,
 }
 
+/// The revision of the rules by which kinds have judged the host. The default is that of this release.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KindRules(u32);
+
+impl KindRules {
+    /// That of the releases that did not write it.
+    pub(crate) const EARLIEST: Self = Self(0);
+}
+
+impl Default for KindRules {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+/// The rules that an upgrade may have changed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RuleSet {
+    Language,
+    Kinds,
+}
+
 /// All resources of a graph.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct HostIndex {
@@ -131,6 +153,8 @@ pub struct HostIndex {
     /// The rules by which it was read.
     #[serde(default)]
     pub rules: IndexRules,
+    #[serde(default)]
+    pub kind_rules: KindRules,
     /// Only the process that has loaded the graph knows them.
     #[serde(skip)]
     pub inputs: inputs::LateInputs,
@@ -158,7 +182,7 @@ impl HostIndex {
         }
         inputs.add_edges(graph, |number| !resources[number].traits.writes_contents());
         let exports = exchange.exports.iter().map(|export| StoredId(export.id.clone())).collect();
-        Self { resources, exports, rules: IndexRules::Current, inputs, numbers: OnceLock::new() }
+        Self { resources, exports, rules: IndexRules::Current, inputs, ..Self::default() }
     }
 
     /// The resource with this id.
@@ -202,17 +226,20 @@ impl HostIndex {
     }
 
     /// When the index in a state directory was written, if that was by the earlier rules.
-    pub(crate) fn written_by_earlier_release(directory: &Path) -> Option<SystemTime> {
+    pub(crate) fn written_by_earlier_release(directory: &Path, rules: RuleSet) -> Option<SystemTime> {
         #[derive(Serialize, Deserialize)]
         struct OnlyRules {
             #[serde(default)]
             rules: IndexRules,
+            kind_rules: Option<KindRules>,
         }
         let file = Self::file::<OnlyRules>(directory);
-        match file.load_or_warn()?.rules {
-            IndexRules::Earlier => file.path().metadata().ok()?.modified().ok(),
-            IndexRules::Current => None,
-        }
+        let written = file.load_or_warn()?;
+        let is_earlier = match rules {
+            RuleSet::Language => matches!(written.rules, IndexRules::Earlier),
+            RuleSet::Kinds => written.kind_rules < Some(KindRules::default()),
+        };
+        is_earlier.then(|| file.path().metadata().ok()?.modified().ok()).flatten()
     }
 
     /// Writes the index into a state directory, unless it is there.

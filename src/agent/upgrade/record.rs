@@ -6,9 +6,10 @@ use std::time::SystemTime;
 
 use mgmt_engine::{Clock, Graph};
 use mgmt_host::system::files::state::{Damage, StateFile};
+use mgmt_site::assemble::GraphSite;
 use serde::{Deserialize, Serialize};
 
-use crate::service::index::HostIndex;
+use crate::service::index::{HostIndex, RuleSet};
 
 /// A hash of each file of a graph.
 pub(super) type FileDigests = BTreeMap<PathBuf, String>;
@@ -26,33 +27,57 @@ pub(crate) struct UpgradeRecord {
     /// When the earlier release last wrote a list of resources.
     listed_at: SystemTime,
     /// The resources in its lists, except those of graphs whose hold has ended.
-    managed: BTreeSet<String>,
+    pub(super) managed: BTreeSet<String>,
     /// The graphs that this release has read, by their paths.
     graphs: BTreeMap<String, GraphUpgrade>,
+    /// For the rules of kinds: the digests of the declarations in the graphs that were held.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) declarations: BTreeMap<String, u64>,
+    /// For the rules of kinds: the last good deployed version at the upgrade, or 0 if there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<u64>,
+}
+
+/// The files of a site that a record can name.
+pub(super) fn digests_of(site: &GraphSite) -> FileDigests {
+    site.digests().into_iter().filter(|(path, _)| path.to_str().is_some()).collect()
+}
+
+/// A file that was not read before is no edit: a value of another host may have led to it.
+pub(super) fn is_unedited(known: &FileDigests, files: &FileDigests) -> bool {
+    files.iter().all(|(path, digest)| known.get(path).is_none_or(|known| known == digest))
 }
 
 impl UpgradeRecord {
-    pub(crate) fn file(host_directory: &Path) -> StateFile<Self> {
-        StateFile::bare(host_directory.join("upgrade"), Damage::Refuse("It is written anew"))
+    const fn new(listed_at: SystemTime, managed: BTreeSet<String>) -> Self {
+        Self { listed_at, managed, graphs: BTreeMap::new(), declarations: BTreeMap::new(), version: None }
+    }
+
+    pub(crate) fn file(host_directory: &Path, rules: RuleSet) -> StateFile<Self> {
+        let name = match rules {
+            RuleSet::Language => "upgrade",
+            RuleSet::Kinds => "upgrade-kinds",
+        };
+        StateFile::bare(host_directory.join(name), Damage::Refuse("It is written anew"))
     }
 
     /// The saved record, or a new one if an earlier release has run since. `None` on a host that never had one.
-    pub(super) fn load(host_directory: &Path) -> Option<Self> {
-        let saved = Self::file(host_directory).load().unwrap_or_else(|error| {
+    pub(super) fn load(host_directory: &Path, rules: RuleSet) -> Option<Self> {
+        let saved = Self::file(host_directory, rules).load().unwrap_or_else(|error| {
             // Nothing tells which holds have ended, so the earlier release may have run any graph that exists now.
             tracing::warn!("{error}; what the upgrade has changed is held again");
-            Some(Self { listed_at: Clock::wall(), managed: BTreeSet::new(), graphs: BTreeMap::new() })
+            Some(Self::new(Clock::wall(), BTreeSet::new()))
         });
         let lists = [host_directory.to_owned(), host_directory.join("apply")];
         let earlier: Vec<_> =
-            lists.iter().filter_map(|list| Some((list, HostIndex::written_by_earlier_release(list)?))).collect();
+            lists.iter().filter_map(|list| Some((list, HostIndex::written_by_earlier_release(list, rules)?))).collect();
         let last = earlier.iter().map(|(_, time)| *time).max();
         let Some(listed_at) = last.filter(|last| saved.as_ref().is_none_or(|saved| saved.listed_at < *last)) else {
             return saved;
         };
         let resources = earlier.iter().flat_map(|(list, _)| HostIndex::load(list).resources);
         let managed = resources.map(|resource| resource.id.0.to_string()).collect();
-        Some(Self { listed_at, managed, graphs: BTreeMap::new() })
+        Some(Self::new(listed_at, managed))
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&GraphUpgrade> {
@@ -62,11 +87,14 @@ impl UpgradeRecord {
     /// Whether the earlier release may have run a graph. Its lists name only the graph that it ran last, so any other
     /// one counts if none of its files is newer than they are.
     pub(super) fn may_have_run(&self, graph: &Graph, files: &FileDigests) -> bool {
+        graph.vertices().iter().any(|vertex| self.managed.contains(&vertex.id.to_string())) || self.is_newer_than(files)
+    }
+
+    pub(super) fn is_newer_than(&self, files: &FileDigests) -> bool {
         let is_older = |path: &PathBuf| {
             path.metadata().and_then(|file| file.modified()).is_ok_and(|modified| modified <= self.listed_at)
         };
-        graph.vertices().iter().any(|vertex| self.managed.contains(&vertex.id.to_string()))
-            || (!files.is_empty() && files.keys().all(is_older))
+        !files.is_empty() && files.keys().all(is_older)
     }
 
     pub(super) fn set(&mut self, path: &str, upgrade: GraphUpgrade, graph: &Graph) {

@@ -13,6 +13,7 @@ use mgmt_agent::run::pending_refreshes::{PendingRefreshFile, RefreshOwner};
 use mgmt_agent::run::plan::{EarlierRuns, PlanAnswer, PlannedResult, plan_graph};
 use mgmt_agent::service::index::HostIndex;
 use mgmt_agent::service::pauses::{HostPause, PauseFile, paused_vertices};
+use mgmt_agent::upgrade::mended_rules::planned_inheritance;
 use mgmt_base::diagnostic::{Escaped, Printable};
 use mgmt_base::diff::{DIFF_LINES_MAX, format_diff};
 use mgmt_base::failure::{Exit, Failure};
@@ -100,6 +101,9 @@ pub(in crate::cli) fn make(
     let mut site = assemble::GraphSite::open(path);
     let assembled = assemble::assemble(&mut site, &options, &known_exports, KINDS, &host);
     source::warn_of_writers(&site);
+    if let Some(graph) = &assembled.graph {
+        host.safety.inherited.add(planned_inheritance(&host_dir.path(), &site, graph));
+    }
     drop(site);
     inspect(&assembled)?;
     let age = KnownExportsAge::describe(age, &assembled.exchange);

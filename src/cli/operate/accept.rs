@@ -12,6 +12,7 @@ use mgmt_agent::settings::ConsentPrompt;
 use mgmt_agent::upgrade::HoldKind;
 use mgmt_base::failure::{Exit, Failure};
 use mgmt_base::host_dir::HostDir;
+use mgmt_host::safety::inherited::UPGRADE_HOLD;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalGuard};
 use mgmt_host::system::paths::RealPaths;
 
@@ -117,7 +118,8 @@ fn is_upgrade(held: &HeldRemoval) -> bool {
 
 fn is_about(held: &HeldRemoval, names: &BTreeSet<String>) -> bool {
     let names_item = |item: &String| item.match_indices("] at ").any(|(end, _)| names.contains(&item[..=end]));
-    names.contains(&held.resource) || (is_upgrade(held) && held.items.iter().any(names_item))
+    names.contains(held.resource.strip_prefix(UPGRADE_HOLD).unwrap_or(&held.resource))
+        || (is_upgrade(held) && held.items.iter().any(names_item))
 }
 
 fn held_removals(host: &OperatedHost, names: BTreeSet<String>) -> Result<Vec<HeldRemoval>, Failure> {
@@ -134,7 +136,7 @@ fn accept(host: &OperatedHost, removal: &HeldRemoval, yes: bool) -> Result<(), F
         return Err(Failure::new(Exit::Graph, format!("{} {}", removal.resource, removal.reason)));
     }
     show(removal)?;
-    confirm(if is_upgrade(removal) { "Change all of them?" } else { "Remove them?" }, yes)?;
+    confirm(if is_upgrade(removal) { "Make these changes?" } else { "Remove them?" }, yes)?;
     let result = RemovalGuard::in_directory(&host.directory).accept(removal);
     result.map_err(|error| Failure::path("save the consent in", &host.directory, &error))?;
     host.record("accepted", &removal.resource, Vec::new(), &removal.reason)

@@ -118,3 +118,66 @@ fn a_graph_with_a_new_error_cannot_be_accepted() {
     assert_has(&site.ends(65, "resume --accept").err, &["needs an edit of the graph", "graph.yaml:"]);
     site.ends(1, "apply . --hostname web1");
 }
+
+/// A kind that keeps the word `right` in a file. Its earlier release also accepted `lax`.
+const MENDED_KIND: &str = r#"#!/bin/sh
+[ "$1" = get ] || { printf right >"$p_path"; exit; }
+echo "word=$(cat "$p_path")"
+[ "$(cat "$p_path")" != lax ] || echo '!mended_rule=lax is wrong'
+"#;
+
+fn left_with_a_lax_word(command: &str) -> SiteDirectory {
+    let site = site("resources: {word: [{name: a, path: a, word: right}]}");
+    site.shell("mkdir -p kinds/word");
+    site.write(
+        "kinds/word/kind.yaml",
+        "{protocol: 1, summary: keeps a word, parameters: {path: {key: true, type: path}, word: {type: text}}}",
+    );
+    site.write("kinds/word/run", MENDED_KIND);
+    site.shell("chmod +x kinds/word/run");
+    for _ in 0..2 {
+        site.write("a", "lax");
+        site.ok(command);
+        assert_eq!(site.read("a"), "right", "a fresh host holds nothing");
+    }
+    site.shell(r#"printf lax >a; find . -name resources -exec sed -i 's/,"kind_rules":1//' {} +"#);
+    site
+}
+
+fn end_hold(site: &SiteDirectory, is_edited: bool) {
+    match is_edited {
+        true => site.edit("graph.yaml", "]}", "]} # read"),
+        false => assert_has(&site.ok("resume word[a] --accept"), &["lax", "accepted"]),
+    }
+}
+
+#[test]
+fn a_run_from_cron_holds_only_what_a_mended_rule_finds() {
+    let apply = "apply . --hostname web1";
+    for is_edited in [true, false] {
+        let site = left_with_a_lax_word(apply);
+        assert_has(&site.ok("plan . --hostname web1"), &["lax", "held since the upgrade"]);
+        for (before, exit, after) in [("lax", 1, "lax"), ("wrong", 0, "right"), ("lax", 1, "lax")] {
+            site.write("a", before);
+            site.ends(exit, apply);
+            assert_eq!(site.read("a"), after);
+        }
+        end_hold(&site, is_edited);
+        site.ok(apply);
+        assert_eq!(site.read("a"), "right");
+        site.ends(1, "resume --accept");
+    }
+}
+
+#[test]
+fn an_agent_holds_what_a_mended_rule_finds() {
+    for is_edited in [true, false] {
+        let site = left_with_a_lax_word("run . --hostname web1 --no-network --converged-timeout 0");
+        let agent = site.start(". --hostname web1 --no-network");
+        assert_has(&site.mgmt(["status"]).out, &["word[a]", "mgmt resume --accept"]);
+        assert_eq!(site.read("a"), "lax");
+        end_hold(&site, is_edited);
+        site.wait_for_file("a", "right");
+        agent.stop();
+    }
+}

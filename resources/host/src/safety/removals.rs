@@ -103,12 +103,21 @@ impl RemovalGuard {
 
     /// Forgets the held or accepted removal of a resource.
     pub fn release(&self, resource: &str) {
-        for path in [self.path(resource, "held"), self.path(resource, "accepted")] {
-            if path.exists()
-                && let Err(error) = HeldRemoval::file(path).remove()
-            {
-                tracing::warn!("{error}");
-            }
+        self.remove(resource, "held");
+        self.remove(resource, "accepted");
+    }
+
+    /// Forgets that something is held. Consent to it stays.
+    pub fn withdraw(&self, resource: &str) {
+        self.remove(resource, "held");
+    }
+
+    fn remove(&self, resource: &str, ending: &str) {
+        let path = self.path(resource, ending);
+        if path.exists()
+            && let Err(error) = HeldRemoval::file(path).remove()
+        {
+            tracing::warn!("{error}");
         }
     }
 
@@ -155,7 +164,7 @@ impl RemovalGuard {
         }
     }
 
-    fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
+    pub(crate) fn write(&self, removal: &HeldRemoval, ending: &str) -> io::Result<()> {
         Ok(HeldRemoval::file(self.path(&removal.resource, ending)).save(removal)?)
     }
 

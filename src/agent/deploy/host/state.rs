@@ -193,7 +193,8 @@ impl HostDeployState {
         // What runs with a late secret or file has passed no trial, so its failure is no excuse.
         let has_arrival = !self.lacking.is_subset(&lacking);
         let mut baseline = TrialBaseline { has_arrival, ..TrialBaseline::default() };
-        for it in resources {
+        // A new version ends the upgrade hold, so it answers for the changes that were held.
+        for it in resources.filter(|it| it.reason != Some(Reason::UpgradeHold)) {
             let was_excused = self.last_baseline.as_ref().is_some_and(|last| last.excuses(it));
             let is_unproven = has_arrival || (!lacking.is_empty() && !it.waits_for.is_empty() && !it.is_failing());
             if it.is_wrong() && !it.has_lack() && (was_excused || !is_unproven) {

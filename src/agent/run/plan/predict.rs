@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use mgmt_engine::Graph;
-use mgmt_engine::gate::CheckUse;
+use mgmt_engine::dyn_resource::PendingRepair;
+use mgmt_engine::gate::{CheckUse, GatedResource};
 use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::report::VertexState;
@@ -126,12 +127,27 @@ fn without_secrets(change: ContentChange) -> ContentChange {
     ContentChange { before: change.before.map(blank), after: change.after.map(blank), ..change }
 }
 
+/// An operator accepts what an upgrade holds after reading the plan, so the plan shows the change, with a remark.
+async fn check_behind_upgrade_hold(
+    resource: GatedResource,
+    context: CheckContext,
+    remark: &mut &'static str,
+) -> Result<CheckResult<Box<dyn PendingRepair>>, Fault> {
+    let check = |may_change| resource.check(context.clone(), CheckUse { may_change, is_trusted: false }, None);
+    match check(true).await {
+        Ok(CheckResult::Deferred(deferral)) if deferral.reason == Reason::UpgradeHold => {}
+        result => return result,
+    }
+    *remark = " (held since the upgrade of mgmt, until `mgmt resume --accept`, an edit or a deploy)";
+    check(false).await
+}
+
 /// Predicts the result for one vertex.
 pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext) -> Prediction {
     let vertex = &graph.vertices()[number];
     let refresh_pending = context.refresh_pending;
-    let resource = vertex.gated();
-    let check = resource.check(context, CheckUse { may_change: true, is_trusted: false }, None);
+    let mut remark = "";
+    let check = check_behind_upgrade_hold(vertex.gated(), context, &mut remark);
     let result = match vertex.meta.timeout {
         None => check.await,
         Some(limit) => tokio::time::timeout(limit, check)
@@ -162,10 +178,10 @@ pub(super) async fn predict(graph: &Graph, number: usize, context: CheckContext)
             let lacks_something = drift.package_overlap() == PackageOverlap::Creates;
             let text = match drift.undo_refusal() {
                 _ if !vertex.meta.sensitive => blank_secrets(&drift.to_string()).into_owned(),
-                Some(why) => format!("differs (sensitive); {NO_UNDO}: {why}"),
-                None => "differs (sensitive)".to_owned(),
+                Some(why) => format!("{}; {NO_UNDO}: {why}", drift.sensitive_text()),
+                None => drift.sensitive_text(),
             };
-            let result = PlannedResult::WouldChange { drift: text, change, noop };
+            let result = PlannedResult::WouldChange { drift: text + remark, change, noop };
             Prediction { effects, lacks_something, ..Prediction::new(result) }
         }
         Err(fault) if fault.forecast().is_some() => {

@@ -6,7 +6,7 @@ use mgmt_host::safety::removals::RemovalGuard;
 use mgmt_host::system::files::state::StateError;
 
 use crate::run::pending_refreshes::PendingRefreshFile;
-use crate::service::index::HostIndex;
+use crate::service::index::{HostIndex, RuleSet};
 use crate::service::limits::RetentionLimits;
 use crate::service::pauses::PauseFile;
 use crate::service::record::ServiceRecord;
@@ -18,7 +18,8 @@ use crate::upgrade::record::UpgradeRecord;
 /// # Errors
 /// One of them is too new.
 pub fn refuse_newer(directory: &Path) -> Result<(), StateError> {
-    UpgradeRecord::file(directory).refuse_newer()?;
+    UpgradeRecord::file(directory, RuleSet::Language).refuse_newer()?;
+    UpgradeRecord::file(directory, RuleSet::Kinds).refuse_newer()?;
     RetentionLimits::file(directory).refuse_newer()?;
     ServiceRecord::file(directory).refuse_newer()?;
     HostIndex::file::<HostIndex>(directory).refuse_newer()?;
@@ -71,7 +72,8 @@ mod tests {
     fn each_file_follows_its_rule_when_it_is_missing_empty_damaged_too_new_or_unreadable() {
         let directory = tempfile::tempdir().unwrap();
         let (top, deploy) = (directory.path(), DeployDirectory::new(directory.path()));
-        check(top, &UpgradeRecord::file(top), REFUSED, REFUSED);
+        check(top, &UpgradeRecord::file(top, RuleSet::Language), REFUSED, REFUSED);
+        check(top, &UpgradeRecord::file(top, RuleSet::Kinds), REFUSED, REFUSED);
         check(top, &ServiceRecord::file(top), REFUSED, REFUSED);
         check(top, &PauseFile::in_directory(top).file(), REFUSED, REFUSED);
         check(top, &HeldRemoval::file(top.join("held/a.held")), REFUSED, REFUSED);

@@ -10,13 +10,14 @@ use mgmt_consensus::mutant::{self, Mutant};
 use mgmt_engine::gate::{Gate, Gates};
 use mgmt_engine::graph::{Graph, Vertex};
 use mgmt_engine::resource::Disturbance;
+use mgmt_host::gates::rights::{RightsGate, is_root};
 use mgmt_host::gates::{
     AgentRestartGate, MountExemption, MountGate, OpenWriterGate, PackageToolGate, ProgramGate, RemovalGate,
-    ShutdownGate,
+    ShutdownGate, UpgradeGate,
 };
 use mgmt_host::system::paths::split_path;
 use mgmt_host::{HostRef, HostServices};
-use mgmt_resources::kind::ResourceRelations;
+use mgmt_resources::kind::{DependencyKey, ResourceRelations};
 
 use crate::assemble::model::VertexTable;
 
@@ -28,9 +29,13 @@ struct GateNeeds<'a> {
     /// Empty if its drift names them.
     paths: Vec<&'a Path>,
     runs_commands: bool,
+    /// The accounts that its commands work for.
+    users: Vec<String>,
+    groups: Vec<String>,
     disturbed_by: Disturbance,
     purges: bool,
     removals_max: Option<u32>,
+    is_sensitive: bool,
 }
 
 impl<'a> GateNeeds<'a> {
@@ -42,14 +47,25 @@ impl<'a> GateNeeds<'a> {
         directories.extend(relations.copies_from.as_deref().filter(|_| relations.purges.is_some()));
         directories.dedup();
         let own = relations.mount_exemption.as_deref().cloned().unwrap_or_default();
+        let (mut users, mut groups) = (Vec::new(), Vec::new());
+        for wanted in relations.wants.iter().filter(|_| relations.traits.runs_commands) {
+            match wanted {
+                DependencyKey::User(name) => users.push(name.clone()),
+                DependencyKey::Group(name) => groups.push(name.clone()),
+                _ => {}
+            }
+        }
         Self {
+            users,
+            groups,
             directories,
             exemption: MountExemption { later_mounts, ..own },
             paths: relations.written_paths().filter(|_| !relations.traits.writes_contents()).collect(),
             runs_commands: relations.traits.runs_commands,
             disturbed_by: vertex.resource.traits().disturbed_by,
-            purges: relations.purges.is_some(),
+            purges: relations.purges.is_some() || relations.traits.reports_removals,
             removals_max: vertex.meta.removals,
+            is_sensitive: vertex.meta.sensitive,
         }
     }
 }
@@ -64,6 +80,8 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
     let disturbed_by = needs.disturbed_by;
     let writes = !directories.is_empty();
     let is_disturbed = disturbed_by != Disturbance::Nothing;
+    let rights =
+        || RightsGate { host: host(), paths: owned(paths), users: needs.users.clone(), groups: needs.groups.clone() };
     let gates = [
         timetable,
         gate(
@@ -81,6 +99,9 @@ fn gates_for(needs: &GateNeeds<'_>, timetable: Option<Arc<dyn Gate>>, host: &Arc
         gate(is_disturbed, ShutdownGate { host: host(), disturbed_by }, Mutant::ShutdownIgnored),
         gate(writes, OpenWriterGate(host()), Mutant::OpenWriterIgnored),
         gate(needs.purges, RemovalGate { host: host(), limit: needs.removals_max }, Mutant::RemovalLimitIgnored),
+        // It is the last one, because a plan looks behind it.
+        Some(Arc::new(UpgradeGate { host: host(), is_sensitive: needs.is_sensitive }) as _),
+        (needs.runs_commands && !is_root()).then(|| Arc::new(rights()) as Arc<dyn Gate>),
     ];
     gates.into_iter().flatten().collect()
 }

@@ -1,0 +1,55 @@
+//! Holds the repair of a difference that an earlier release called right, so that an upgrade alone changes no host.
+
+use mgmt_engine::Id;
+use mgmt_engine::gate::{Gate, GateAnswer, GateQuestion, Stage};
+use mgmt_engine::reason::{Deferral, Reason};
+use mgmt_engine::redaction::blank_secrets;
+use mgmt_engine::resource::{BoxedFuture, Fault};
+
+use crate::safety::inherited::{MENDED_RULE, UPGRADE_HOLD};
+use crate::safety::removals::{HeldRemoval, RemovalGuard};
+use crate::services::HostRef;
+
+#[derive(Debug)]
+pub struct UpgradeGate {
+    pub host: HostRef,
+    pub is_sensitive: bool,
+}
+
+impl UpgradeGate {
+    /// The place and the name of its record, if the hold covers the resource.
+    fn record_of(&self, id: &Id) -> Option<(&RemovalGuard, String)> {
+        let guard = self.host.safety.removals.as_ref()?;
+        self.host.safety.inherited.is_held(id).then(|| (guard, format!("{UPGRADE_HOLD}{id}")))
+    }
+}
+
+impl Gate for UpgradeGate {
+    fn ask(&self, question: &GateQuestion<'_>) -> GateAnswer {
+        let Stage::BeforeChange(Some(drift)) = question.stage else { return GateAnswer::Open };
+        let record = drift.by_mended_rule().then(|| self.record_of(question.id)).flatten();
+        // Consent is to the mended rule, so it covers later differences of the resource too.
+        let Some((guard, resource)) = record.filter(|(guard, name)| guard.accepted(name).is_empty()) else {
+            return GateAnswer::Open;
+        };
+        let difference = match self.is_sensitive {
+            true => "differs (sensitive)".to_owned(),
+            false => blank_secrets(&drift.to_string()).into_owned(),
+        };
+        let text = format!(
+            "the upgrade of mgmt {MENDED_RULE} ({difference}). See `mgmt plan`. To continue: mgmt resume --accept"
+        );
+        let held = HeldRemoval { resource, reason: MENDED_RULE.to_owned(), items: [difference].into() };
+        // A plan stores nothing.
+        match question.signal.map_or(Ok(()), |_| guard.write(&held, "held")) {
+            Ok(()) => GateAnswer::Closed(Deferral::new(Reason::UpgradeHold, text)),
+            Err(error) => GateAnswer::Failed(Fault::new(format!("cannot note that the upgrade holds it: {error}"))),
+        }
+    }
+
+    fn note_success(&self, id: &Id) -> Option<BoxedFuture<Result<(), Fault>>> {
+        let (guard, name) = self.record_of(id).filter(|_| !self.host.noop)?;
+        guard.withdraw(&name);
+        None
+    }
+}

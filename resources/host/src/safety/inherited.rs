@@ -1,0 +1,51 @@
+//! What an earlier release has run on this host. The agent finds that out; gates and kinds only ask.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The released format of `held/` has no field for what is held. This beginning of the name tells, so it is part of that
+/// format. A graph or a resource follows it.
+pub const UPGRADE_HOLD: &str = "the upgrade of ";
+/// The reason in the record of a single resource. It is part of that format too.
+pub const MENDED_RULE: &str = "has found a difference that the earlier release called right";
+
+/// Resources are written as `kind[name]`.
+#[derive(Debug, Clone, Default)]
+pub struct Inheritance {
+    /// The resources whose graph is still the one that the earlier release ran.
+    pub held: BTreeSet<String>,
+    /// The digest of each declaration at the upgrade. It outlasts edits of the graph.
+    pub declarations: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Default)]
+pub struct SharedInheritance(Mutex<Inheritance>);
+
+impl SharedInheritance {
+    fn lock(&self) -> MutexGuard<'_, Inheritance> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Holds these resources too.
+    pub fn add(&self, more: Inheritance) {
+        let mut present = self.lock();
+        present.held.extend(more.held);
+        present.declarations = more.declarations;
+    }
+
+    /// Ends the hold of all other resources. Returns whether there was one.
+    pub fn hold_only(&self, held: BTreeSet<String>) -> bool {
+        let mut present = self.lock();
+        std::mem::replace(&mut present.held, held) != present.held
+    }
+
+    pub(crate) fn is_held(&self, resource: &impl ToString) -> bool {
+        let present = self.lock();
+        !present.held.is_empty() && present.held.contains(&resource.to_string())
+    }
+
+    /// Whether the earlier release ran the resource with the parameters that have this digest.
+    pub fn has_run(&self, resource: &str, digest: &str) -> bool {
+        self.lock().declarations.get(resource).is_some_and(|start| digest.starts_with(&format!("{start:016x}")))
+    }
+}

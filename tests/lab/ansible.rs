@@ -68,6 +68,7 @@ fn modules_of_ansible_core_are_run_or_refused() {
     check_failures(&host);
     check_edits_of_one_file(&host);
     actions::check_triggers(&host);
+    check_first_calls(&host);
     check_agent(&host);
     check_deploy_plan(&host);
 }
@@ -134,13 +135,30 @@ fn check_edits_of_one_file(host: &SystemdHost) {
     assert_eq!((writes, host.read("/srv/shared").unwrap().lines().count()), (24, 24), "{output}");
 }
 
+/// A declaration that an earlier release has run counts as called, and `noop` calls nothing.
+fn check_first_calls(host: &SystemdHost) {
+    let apply = |values: &[&str]| {
+        let call = |value| format!("module: probe, args: {{act: log, path: /srv/calls, value: {value}}}");
+        mgmt(host, "apply --prefix /srv/state", &graph_of(values.iter().map(call))).expect_code(0);
+        host.sh("xargs </srv/calls")
+    };
+    assert_eq!(apply(&["a"]), "a\n");
+    host.sh(r#"find /srv/state -name 'ansible-*' -delete -o -name resources -exec sed -i 's/,"kind_rules":1//' {} +"#);
+    assert_eq!(apply(&["a"]), "a\n");
+    assert_eq!(apply(&["a", "b"]), "a b\n");
+    let noop = graph_of(["module: probe, args: {act: log, path: /srv/calls, value: c}, meta: {noop: true}"]);
+    mgmt(host, "apply --prefix /srv/state", &noop).expect_text("has to run");
+    assert_eq!(apply(&["d", "b"]), "a b d\n");
+    assert_eq!(apply(&["a", "b"]), "a b d a\n");
+}
+
 fn check_agent(host: &SystemdHost) {
     host.write("/srv/growing", "a\n");
     let agent = host.agent(&graph_of([
         "module: lineinfile, args: {path: /srv/kept, line: right, create: yes}, poll: 9999",
         "module: replace, args: {path: /srv/growing, regexp: a, replace: ab}",
         "module: probe, args: {act: hang, password: hunter-two}, timeout: 9999, watchfiles: [/srv/released]",
-        "module: probe, args: {act: open, path: /srv/opened}",
+        "module: probe, args: {act: open, path: /srv/opened}, read_only: false",
     ]));
     let kill_resident = "kill -KILL $(pgrep -P $(cat /run/agent.pid) -f 'mgmt-ansibl[e]$')";
     host.wait_for(COUNT_HANGING, "<1>");
@@ -180,11 +198,11 @@ fn check_agent(host: &SystemdHost) {
 fn check_deploy_plan(host: &SystemdHost) {
     host.become_site();
     let write = |calls: &[&str]| host.write("/srv/site/graph.yaml", &(graph_of(calls) + DEPLOY_POLICY));
-    let known = "module: probe, args: {act: open, path: /srv/known}";
+    let known = "module: probe, args: {act: open, path: /srv/known}, read_only: false";
     let always = "module: tempfile, args: {path: /srv/empty}, always: true";
     write(&[known, always]);
     host.deploy_site("").expect_code(0);
-    write(&[known, always, "module: probe, args: {act: open, path: /srv/untried}"]);
+    write(&[known, always, "module: probe, args: {act: open, path: /srv/untried}, read_only: false"]);
     let plan = host.deploy_site("--plan").shows(0, &["ansible[r2]", "counts as a guard"]).out;
     assert!(!plan.contains("[r0]") && !plan.contains("[r1]") && host.read("/srv/untried").is_none(), "{plan}");
     host.deploy_site("").expect_code(0);

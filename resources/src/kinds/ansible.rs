@@ -5,6 +5,7 @@ mod installation;
 mod invocation;
 mod modules;
 mod paths;
+mod record;
 mod resident;
 mod task;
 
@@ -18,13 +19,15 @@ use mgmt_host::system::watches::polls::USUAL_POLL;
 use serde_json::{Map, Value};
 
 use crate::kind::{
-    BuildContext, BuiltResource, DependencyKey, KindInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
+    BuildContext, BuiltResource, DependencyKey, KindInfo, OMITTED, ParamProblem, ParamType, Params, ResourceRelations,
+    field,
 };
 use crate::traits::{Identity, KindTraits};
 
 use action::{AnsibleAction, Trigger};
 use invocation::{Invocation, plugin_refusal};
 use paths::CallPaths;
+use record::CallRecord;
 use task::{AnsibleTask, SharedCallHistory};
 
 /// A year, which keeps every deadline within the range of the clock.
@@ -39,15 +42,21 @@ pub static INFO: KindInfo = KindInfo {
     summary: "keeps the state that a module of the installed Ansible describes",
     notes: "\
 For things that mgmt has no kind for. `module` and `args` are those of a task, and values mean what they mean in a
-playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt.
+playbook: `yes` is true, `0644` is an octal number, `'0644'` is a text. Expressions are those of mgmt. An argument
+such as `{{ x if x is defined }}` is left out if it has no value.
 
 ## Check mode
 
-The check is the module's check mode, also in `mgmt plan`. A plan is only as true as that mode, and a few modules
-create an empty file even then. After a change, the module is asked again. If it reports a change every time, as
-`file` does with `state: touch`, the resource fails, and the module is not run again until the resource or one before
-it changes, `mgmt recheck` is typed, or the agent restarts. After any other failure, the module is called again, even if
-check mode then finds nothing.
+A new or changed declaration gets one real call, as in a playbook, and so does one whose last call has failed. That is a
+repair: it waits for a pause, and `noop` makes none. It notifies only if the module reports a change. A plan says
+`unknown`, unless check mode finds a difference. After that call, the module runs only when its check mode finds one.
+
+Check mode makes no backups. Under root it sees the files read-only, except for `/tmp`, `/run`, `/dev`, `/proc` and
+`/sys`. `ufw`, `mount`, `zfs` and the modules of podman cannot work like that, and have `read_only: false`.
+
+If check mode needs to write, or reports a change that the real call does not make, each `apply` and each poll makes the
+real call. If both report a change every time, as `file` does with `state: touch`, the resource fails. The module is then
+not run again until the resource or one before it changes, `mgmt recheck` is typed, or the agent restarts.
 
 A module that always reports a change, or has no check mode, needs one of `refreshonly`, `creates` and `always`. It is
 then like a command: a plan does not call it, its result is not checked, and no drift is found. With `refreshonly` or
@@ -122,17 +131,20 @@ resources:
             "that of the program `ansible`",
             "The Python in which Ansible is installed, such as `/opt/ansible/bin/python`.",
         ),
+        field("read_only", ParamType::Bool, "true for most modules", "Whether check mode sees the files read-only."),
     ],
-    rare_fields: &["env", "watchfiles", "poll", "timeout", "python"],
+    rare_fields: &["env", "watchfiles", "poll", "timeout", "python", "read_only"],
     build,
 };
 
 fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResource, Vec<ParamProblem>> {
+    let declaration_digest = params.digest();
     let module = params.text("module").unwrap_or_default();
     let mut problems = Vec::from_iter(module_problem(&module).map(|why| ParamProblem::new("module", why)));
     let args = params.text("args").unwrap_or_else(|| "{}".to_owned());
-    let arguments: Map<String, Value> =
+    let mut arguments: Map<String, Value> =
         serde_json::from_str(&args).map_err(|error| vec![ParamProblem::new("args", error.to_string())])?;
+    arguments.retain(|_, value| value.as_str() != Some(OMITTED));
     if arguments.keys().any(|key| key.starts_with("_ansible_")) {
         problems.push(ParamProblem::new("args", "a key that starts with _ansible_ is set by mgmt: remove it"));
     }
@@ -144,6 +156,7 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let poll = parse_time(params, "poll", &mut problems);
     let invocation = Invocation {
         paths: Arc::new(CallPaths::new(&module, &arguments, params.texts("watchfiles"))),
+        read_only: params.bool("read_only").unwrap_or_else(|| modules::checks_read_only(&module)),
         module,
         args,
         env,
@@ -164,7 +177,14 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
             warnings,
         });
     }
-    let task = AnsibleTask { invocation, poll: poll.unwrap_or(USUAL_POLL), history: SharedCallHistory::default() };
+    let record = CallRecord {
+        name: context.name.to_owned(),
+        call_digest: invocation.digest(),
+        declaration_digest,
+        host: invocation.host.clone(),
+    };
+    let task =
+        AnsibleTask { invocation, record, poll: poll.unwrap_or(USUAL_POLL), history: SharedCallHistory::default() };
     Ok(BuiltResource { relations, resource: Arc::new(task), warnings })
 }
 

@@ -28,6 +28,8 @@ pub(crate) struct Datum {
     pub(crate) place: SourceLocation,
     /// Whether it was written in quotes, and so is no number even where one is wanted.
     pub(crate) is_quoted: bool,
+    /// Whether it is nothing because an `if` has no `else`. In a nested parameter, that differs from a null.
+    is_omitted: bool,
 }
 
 /// A key of a map, which is a text, with its value.
@@ -135,7 +137,7 @@ struct DataMap {
 impl Datum {
     /// A text, number or boolean; `()` is nothing.
     pub(crate) fn new(scalar: impl Into<Value>, place: SourceLocation) -> Self {
-        Self { value: scalar.into(), marks: Marks::NONE, place, is_quoted: false }
+        Self { value: scalar.into(), marks: Marks::NONE, place, is_quoted: false, is_omitted: false }
     }
 
     /// The value of a text without quotes. Only whole numbers, `true` and `false` have a type. `no` and `1.10` are words.
@@ -241,8 +243,13 @@ impl Datum {
         match (self.items(), self.entries()) {
             (Some(_), _) => self.map_items(Self::with_quoted_texts).marked(self.marks),
             (_, Some(entries)) => Self::map(entries.iter().map(quoted).collect(), self.place).marked(self.marks),
+            _ if self.is_omitted => self.with_text(mgmt_resources::kind::OMITTED),
             _ => Self { is_quoted: self.data_type() == DataType::Text && !self.value.is_safe(), ..self.clone() },
         }
+    }
+
+    pub(crate) fn omitted(place: SourceLocation) -> Self {
+        Self { is_omitted: true, ..Self::new((), place) }
     }
 
     pub(crate) fn data_type(&self) -> DataType {

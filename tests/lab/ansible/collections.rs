@@ -9,6 +9,7 @@ use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 const PACKAGES: &str = "ansible python3-lxml python3-venv acl attr libcap2-bin git e2fsprogs iproute2";
 
 const PREPARATION: &str = "mkdir -p /etc/network /etc/sudoers.d /etc/modprobe.d; truncate -s 16M /srv/disk
+    touch /etc/crypttab
     echo '<server><data>kept</data><port>80</port></server>' >/srv/server.xml
     printf 'iface eth7 inet dhcp\\n' >/etc/network/interfaces";
 
@@ -101,7 +102,7 @@ fn cpu_seconds(host: &SystemdHost, command: &str, expected: &str) -> f64 {
 
 fn compare_costs(host: &SystemdHost, release: &str) {
     let [once, repeated] = [1, ROUNDS].map(|rounds| {
-        host.write("/srv/graph.yaml", &write_tasks(host, rounds));
+        mgmt(host, "apply", &write_tasks(host, rounds)).expect_code(0);
         let count = rounds * TASKS.len();
         [
             cpu_seconds(host, "mgmt plan --detailed-exitcode /srv/graph.yaml", &count.to_string()),

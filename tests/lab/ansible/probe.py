@@ -17,6 +17,9 @@ if act == 'fail':
     module.fail_json(msg=f'cannot log in\nwith {password}')
 if act == 'open':
     open(path, 'a').close()
+if act == 'log' and not module.check_mode:
+    with open(path, 'a') as file:
+        print(module.params['value'], file=file)
 if act == 'write' and not os.path.exists(path):
     if not module.check_mode:
         with open(path, 'w') as file:

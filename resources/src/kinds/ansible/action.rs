@@ -10,7 +10,7 @@ use mgmt_engine::resource::{
 };
 use mgmt_host::system::watches::polls;
 
-use super::invocation::{CallMode, Invocation, differences_text};
+use super::invocation::{Invocation, differences_text};
 use super::resident::CallTurn;
 use crate::kinds::exec::creates::path_exists;
 
@@ -111,7 +111,7 @@ impl Resource for AnsibleAction {
     async fn apply(&self, _: DueCall, context: &ApplyContext) -> Result<Applied, Fault> {
         let (module, _locks) = (&self.invocation.module, self.invocation.lock(&context.stop).await?);
         // A fault of something missing would lead to a second call, and the first may have done half of the work.
-        let result = self.invocation.call(&mut CallTurn::default(), CallMode::Change, &context.stop).await;
+        let result = self.invocation.run(&mut CallTurn::default(), &context.stop).await;
         let result = result.map_err(|fault| Fault::new(fault.to_string()).with_effect(fault.effect()))?;
         match &self.trigger {
             Trigger::EachCheck if !result.changed => return Ok(Applied::Unchanged),

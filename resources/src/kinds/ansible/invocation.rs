@@ -16,6 +16,7 @@ use super::installation::Installation;
 use super::modules::replacing_kind;
 use super::paths::CallPaths;
 use super::resident::{CallOutcome, CallTurn, ModuleCall, ModuleResult};
+use crate::kind::OMITTED;
 use crate::kinds::file::edited::lock_edits;
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
@@ -32,6 +33,8 @@ pub(super) struct Invocation {
     pub(super) python: Option<PathBuf>,
     pub(super) paths: Arc<CallPaths>,
     pub(super) timeout: Option<Duration>,
+    /// Whether checks see the files read-only.
+    pub(super) read_only: bool,
     pub(super) sensitive: bool,
     pub(super) host: HostRef,
 }
@@ -46,13 +49,26 @@ impl fmt::Debug for Invocation {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallMode {
     Check,
+    /// As releases up to 0.1.0 checked: with writable files, and with a null for each omitted argument.
+    EarlierCheck,
     Change,
 }
 
+/// What the check mode of a module says.
+pub(super) enum CheckAnswer {
+    Right,
+    Differs(ModuleResult),
+    /// It cannot answer in the read-only view.
+    NeedsWriting,
+    /// The module has accepted its arguments, and has failed.
+    Fails(Fault),
+}
+
 impl Invocation {
-    /// Equal for calls that run the same code on the same input.
+    /// Equal for calls that run the same code on the same input. It is stored, so it has to be the same in every release.
     pub(super) fn digest(&self) -> String {
-        short_digest(format!("{:?}", (&self.module, &self.args, &self.env, &self.user, &self.python)))
+        let python = self.python.as_ref().map(|python| python.to_string_lossy());
+        short_digest(serde_json::json!([self.module, self.args, self.env, self.user, python]).to_string())
     }
 
     pub(super) async fn installation(&self) -> Result<Installation, Fault> {
@@ -71,18 +87,51 @@ impl Invocation {
         }
     }
 
-    pub(super) async fn call(
+    async fn call(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CallOutcome, Fault> {
+        let check = mode != CallMode::Change;
+        let earlier_args = (mode == CallMode::EarlierCheck).then(|| self.args.replace(&format!("{OMITTED:?}"), "null"));
+        let call = ModuleCall {
+            module: &self.module,
+            args: earlier_args.as_ref().unwrap_or(&self.args),
+            env: &self.env,
+            user: self.user.as_deref(),
+            check,
+            read_only: self.read_only && mode == CallMode::Check,
+            omitted: OMITTED,
+            time_max: self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX }),
+        };
+        call.run(turn, &self.installation().await?, stop).await
+    }
+
+    pub(super) async fn check(
         &self,
         turn: &mut CallTurn,
         mode: CallMode,
         stop: &StopSignal,
-    ) -> Result<ModuleResult, Fault> {
-        let (Self { module, args, env, .. }, check) = (self, mode == CallMode::Check);
-        let time_max = self.timeout.unwrap_or(if check { CHECK_TIME_MAX } else { CHANGE_TIME_MAX });
-        let call = ModuleCall { module, args, env, user: self.user.as_deref(), check, time_max };
-        let result = async { result_of(module, mode, call.run(turn, &self.installation().await?, stop).await?) }.await;
+    ) -> Result<CheckAnswer, Fault> {
+        let outcome = self.call(turn, mode, stop).await?;
+        let has_failed = match outcome {
+            CallOutcome::NeedsWriting(_) if self.read_only && mode == CallMode::Check => {
+                return Ok(CheckAnswer::NeedsWriting);
+            }
+            CallOutcome::NeedsWriting(_) | CallOutcome::Failed(_) => true,
+            _ => false,
+        };
+        match result_of(&self.module, mode, outcome) {
+            Ok(result) if result.changed => Ok(CheckAnswer::Differs(result)),
+            Ok(_) => Ok(CheckAnswer::Right),
+            Err(fault) if has_failed => Ok(CheckAnswer::Fails(fault)),
+            Err(fault) => Err(fault),
+        }
+    }
+
+    /// Makes the real call.
+    pub(super) async fn run(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<ModuleResult, Fault> {
+        let module = &self.module;
+        let outcome = self.call(turn, CallMode::Change, stop).await;
+        let result = outcome.and_then(|outcome| result_of(module, CallMode::Change, outcome));
         let result = result.map_err(|fault| fault.untouched_if(!turn.has_started))?;
-        for warning in result.warnings.iter().filter(|_| !check && !self.sensitive) {
+        for warning in result.warnings.iter().filter(|_| !self.sensitive) {
             tracing::warn!("{module} warns: {}", one_line(warning));
         }
         Ok(result)
@@ -111,7 +160,9 @@ fn result_of(module: &str, mode: CallMode, outcome: CallOutcome) -> Result<Modul
     Err(match outcome {
         CallOutcome::Done(result) => return Ok(result),
         // A module does not tell whether it lacks a library, a program or a file that a package is about to bring.
-        CallOutcome::Failed(reason) => Fault::missing(format!("{module}: {}", one_line(&reason))),
+        CallOutcome::Failed(reason) | CallOutcome::NeedsWriting(reason) => {
+            Fault::missing(format!("{module}: {}", one_line(&reason)))
+        }
         CallOutcome::Invalid(reason) | CallOutcome::Broken(reason) => {
             Fault::new(format!("{module}: {}", one_line(&reason)))
         }

@@ -75,6 +75,17 @@ pub(super) fn replacing_kind(module: &str) -> Option<&'static str> {
     REPLACED.iter().find(|(names, _)| is_among(module, names)).map(|(_, kind)| *kind)
 }
 
+/// Whether the check mode of a module can answer in a read-only view of the files. The tools of ufw and podman refuse to
+/// start there, and the others would describe the mounts of the view.
+pub(super) fn checks_read_only(module: &str) -> bool {
+    !is_among(module, "mount ufw zfs") && !module.starts_with("containers.podman.")
+}
+
+/// Whether the check mode of a module is known to report a change, with some arguments, where the real call makes none.
+pub(super) fn overstates_changes(module: &str) -> bool {
+    is_among(module, "apt get_url git pip")
+}
+
 /// The absolute paths that a call works on.
 pub(super) fn paths_of(module: &str, args: &Map<String, Value>) -> (Vec<String>, PathCoverage) {
     let known = PATHS.iter().find(|(names, ..)| is_among(module, names));

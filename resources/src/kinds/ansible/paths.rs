@@ -10,6 +10,9 @@ use serde_json::{Map, Value};
 
 use super::modules::{PathCoverage, paths_of};
 
+/// The inode and the time of the last change of each watched path.
+pub(super) type PathVersions = Vec<Option<(u64, i64, i64)>>;
+
 #[derive(Debug, PartialEq)]
 pub(super) struct CallPaths {
     /// The paths that the module works on.
@@ -35,6 +38,17 @@ impl CallPaths {
 
     pub(super) fn read(&self) -> &[PathBuf] {
         &self.read
+    }
+
+    /// Whether the module works on nothing but these files.
+    pub(super) fn are_complete(&self) -> bool {
+        self.coverage == PathCoverage::Complete
+    }
+
+    /// May block.
+    pub(super) fn versions(&self) -> PathVersions {
+        let version = |path| std::fs::metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()));
+        self.watched.iter().map(version).collect()
     }
 
     pub(super) fn has_watches(&self) -> bool {
@@ -73,7 +87,7 @@ impl CallPaths {
     /// Whether the module's diff is that of files which all users may read, also afterwards. May block.
     pub(super) fn are_public(&self) -> bool {
         let is_public = |path: &PathBuf| path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o004 != 0);
-        self.coverage == PathCoverage::Complete && !self.sets_mode && self.written.iter().all(is_public)
+        self.are_complete() && !self.sets_mode && self.written.iter().all(is_public)
     }
 }
 

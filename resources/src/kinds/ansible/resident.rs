@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::installation::Installation;
+use crate::kinds::exec::identity::read_only_command;
 
 const SOURCES: [(&str, &str); 2] = [
     ("mgmt_lookup", include_str!("python/mgmt_lookup.py")),
@@ -50,7 +51,8 @@ fn residents() -> MutexGuard<'static, Residents> {
 }
 
 struct Residents {
-    idle: BTreeMap<Installation, PythonProcess>,
+    /// Checks with a read-only view of the files have a process of their own.
+    idle: BTreeMap<(Installation, bool), PythonProcess>,
     idle_timer: Option<JoinHandle<()>>,
 }
 
@@ -64,6 +66,9 @@ pub(super) struct ModuleCall<'a> {
     pub(super) env: &'a BTreeMap<String, String>,
     pub(super) user: Option<&'a str>,
     pub(super) check: bool,
+    pub(super) read_only: bool,
+    /// The members of `args` with this text are left out.
+    pub(super) omitted: &'a str,
     #[serde(skip)]
     pub(super) time_max: Duration,
 }
@@ -85,6 +90,8 @@ pub(super) struct ModuleResult {
 pub(super) enum CallOutcome {
     Done(ModuleResult),
     Failed(String),
+    /// It has failed because it cannot write.
+    NeedsWriting(String),
     /// The module does not accept the arguments.
     Invalid(String),
     Skipped(String),
@@ -166,28 +173,28 @@ impl ModuleCall<'_> {
         };
         if !matches!(outcome, CallOutcome::Broken(_)) {
             process.fork = None;
-            residents().add_idle(installation, process);
+            residents().add_idle((installation.clone(), self.read_only), process);
         }
         Ok(outcome)
     }
 
     /// Replaces a process that is outdated or was killed. The module has done nothing yet.
     async fn load(&self, installation: &Installation) -> Result<(PythonProcess, Option<PythonMessage>), Fault> {
-        let idle = residents().idle.remove(installation);
+        let idle = residents().idle.remove(&(installation.clone(), self.read_only));
         if let Some(mut process) = idle
             && let answer @ Some(PythonMessage::Started(_) | PythonMessage::Ended(_)) = process.ask(&self.module).await
         {
             return Ok((process, answer));
         }
-        let mut process = PythonProcess::start(installation).await?;
+        let mut process = PythonProcess::start(installation, self.read_only).await?;
         let answer = process.ask(&self.module).await;
         Ok((process, answer))
     }
 }
 
 impl Residents {
-    fn add_idle(&mut self, installation: &Installation, process: PythonProcess) {
-        self.idle.insert(installation.clone(), process);
+    fn add_idle(&mut self, key: (Installation, bool), process: PythonProcess) {
+        self.idle.insert(key, process);
         let timer = tokio::spawn(async {
             sleep(IDLE_TIME).await;
             residents().idle.clear();
@@ -207,9 +214,9 @@ struct PythonProcess {
 }
 
 impl PythonProcess {
-    async fn start(Installation { python, home }: &Installation) -> Result<Self, Fault> {
+    async fn start(Installation { python, home }: &Installation, is_read_only: bool) -> Result<Self, Fault> {
         let is_passed = |name: &str| name.starts_with("ANSIBLE_") || PROXY_VARIABLES.as_flattened().contains(&name);
-        let mut command = Command::new(python);
+        let mut command = if is_read_only { read_only_command(python) } else { Command::new(python) };
         // The last word names the process for `ps`.
         command.args(["-B", "-X", "utf8", "-c", LOADER, "mgmt-ansible"]).current_dir("/").process_group(0);
         command.env_clear().env("PATH", TOOL_PATH).env("HOME", home).env("LANG", "C.UTF-8");

@@ -1,4 +1,7 @@
 //! The resource that keeps a state: checks with a module's check mode, repairs with a real call, and checks again.
+//!
+//! Check mode does not try all that a call does. So each declaration gets one real call, and where the two disagree, the
+//! real call is right.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,18 +10,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
+    Applied, ApplyContext, Cause, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, FaultEffect,
     PackageOverlap, PlannedEffect, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::watches::polls;
+use tokio::time::Instant;
 
-use super::invocation::{ACTION_REMEDY, CallMode, Invocation, differences_text};
-use super::paths::planned_change;
-use super::resident::{CallTurn, ModuleResult};
+use super::invocation::{ACTION_REMEDY, CallMode, CheckAnswer, Invocation, differences_text};
+use super::modules::overstates_changes;
+use super::paths::{PathVersions, planned_change};
+use super::record::{CallRecord, RealCall};
+use super::resident::CallTurn;
+use crate::kind::OMITTED;
 
 /// The calls in one repair of a module that is known to settle. Another program may write between a call and its check.
 const ATTEMPTS_MAX: usize = 3;
+/// An event during a call leads to a check at once, which keeps the cause of that call. No poll is this short.
+const ECHO_TIME: Duration = Duration::from_millis(500);
 
 /// The digests of the calls that this process has had in force. A plan without guards may repeat their checks.
 fn trusted_calls() -> MutexGuard<'static, BTreeSet<String>> {
@@ -30,6 +39,7 @@ fn trusted_calls() -> MutexGuard<'static, BTreeSet<String>> {
 pub(super) struct AnsibleTask {
     pub(super) invocation: Invocation,
     pub(super) poll: Duration,
+    pub(super) record: CallRecord,
     pub(super) history: SharedCallHistory,
 }
 
@@ -39,6 +49,8 @@ struct CallHistory {
     has_settled: bool,
     /// The failure of a plan. That plan asks once more, without guards, whether another resource could prevent it.
     planned_fault: Option<Fault>,
+    /// The watched paths after a call that check mode has not confirmed. Its own events must not cause the next one.
+    unconfirmed_at: Option<(PathVersions, Instant)>,
 }
 
 /// Always equal, because it is not part of the desired state.
@@ -57,6 +69,7 @@ pub(super) struct ModuleDrift {
     change: Option<ContentChange>,
     effects: Vec<(PathBuf, PlannedEffect)>,
     overlap: PackageOverlap,
+    by_mended_rule: bool,
 }
 
 impl fmt::Display for ModuleDrift {
@@ -66,6 +79,10 @@ impl fmt::Display for ModuleDrift {
 }
 
 impl Drift for ModuleDrift {
+    fn by_mended_rule(&self) -> bool {
+        self.by_mended_rule
+    }
+
     fn content_change(&self) -> Option<ContentChange> {
         self.change.clone()
     }
@@ -101,6 +118,15 @@ impl Resource for AnsibleTask {
         if context.purpose == Purpose::Converge {
             trusted_calls().insert(self.invocation.digest());
         }
+        let unconfirmed_at = self.history().unconfirmed_at.clone();
+        if let Some((versions, ended_at)) = unconfirmed_at
+            && (context.cause == Cause::Drift || ended_at.elapsed() < ECHO_TIME)
+            && self.invocation.paths.has_watches()
+            && versions == self.path_versions().await?
+        {
+            return Ok(CheckResult::Converged);
+        }
+        let call = self.record.load()?;
         let earlier_change = planned_change(&context.planned_effects, Path::new("/"));
         let planned_fault = self.history().planned_fault.take().filter(|_| earlier_change.is_some());
         let result = match (context.purpose, planned_fault) {
@@ -108,37 +134,81 @@ impl Resource for AnsibleTask {
             (Purpose::PlanWithoutGuards, None) if !trusted_calls().contains(&self.invocation.digest()) => {
                 return Ok(CheckResult::Unknown("its module was not asked, because that counts as a guard".to_owned()));
             }
-            _ => self.check_module(&mut CallTurn::default(), &StopSignal::never()).await,
+            _ => self.ask_module(call).await,
         };
         self.history().planned_fault = result.as_ref().err().filter(|_| context.purpose == Purpose::Plan).cloned();
-        let result = match (result, earlier_change) {
+        let (answer, by_mended_rule) = match (result, earlier_change) {
             (Err(fault), Some(resource)) if fault.is_missing() => return unknown(resource),
             (result, _) => result?,
         };
         if let Some(resource) = self.invocation.paths.changed_by(&context.planned_effects) {
             return unknown(resource);
         }
-        // Check mode does not try all that a call does, and a module that describes a state can be called again.
-        if !result.changed && !context.is_unfinished {
-            return Ok(CheckResult::Converged);
+        let module = &self.invocation.module;
+        let doubt = match answer {
+            CheckAnswer::Differs(result) if call != RealCall::Unconfirmed => {
+                let text = format!("{module} finds a difference{}", differences_text(&result));
+                return Ok(CheckResult::Drifted(ModuleDrift {
+                    by_mended_rule,
+                    ..self.drift(text, result.contents).await?
+                }));
+            }
+            CheckAnswer::Differs(_) => "its check mode reports a change even when there is none".to_owned(),
+            CheckAnswer::NeedsWriting => "its check mode needs to write, which `read_only: false` allows".to_owned(),
+            CheckAnswer::Fails(fault) => {
+                format!("it has not run with these arguments, and its check mode fails ({fault})")
+            }
+            // A module that describes a state can be called again.
+            CheckAnswer::Right if context.is_unfinished => "it has not finished its last run".to_owned(),
+            CheckAnswer::Right if call == RealCall::Due => "it has not run with these arguments".to_owned(),
+            CheckAnswer::Right => return Ok(CheckResult::Converged),
+        };
+        if context.purpose != Purpose::Converge {
+            return Ok(CheckResult::Unknown(format!(
+                "{module} would run, and only then tells whether that is a change: {doubt}"
+            )));
         }
-        self.drift_of(result).await.map(CheckResult::Drifted)
+        // The module may need a library or a program of any package.
+        let drift = self.drift(format!("{module} has to run: {doubt}"), None).await?;
+        Ok(CheckResult::Drifted(ModuleDrift { overlap: PackageOverlap::Creates, ..drift }))
     }
 
     async fn apply(&self, _: ModuleDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let _locks = self.invocation.lock(&context.stop).await?;
+        let (module, _locks) = (&self.invocation.module, self.invocation.lock(&context.stop).await?);
+        let before = self.record.load()?;
+        if before == RealCall::Due {
+            // If this call fails, the declaration before it needs a new one too.
+            self.record.save(RealCall::Due).await.map_err(Fault::untouched)?;
+        }
+        self.history().unconfirmed_at = None;
+        let is_overstated = before == RealCall::Unconfirmed || overstates_changes(module);
         // The check follows at once: a write in between would look like a module that never settles.
         let mut turn = CallTurn::default();
         let attempts = if self.history().has_settled { ATTEMPTS_MAX } else { 1 };
         let mut applied = Applied::Unchanged;
         for _ in 0..attempts {
-            let result = self.invocation.call(&mut turn, CallMode::Change, &context.stop).await?;
+            let result = self.invocation.run(&mut turn, &context.stop).await?;
             if result.changed {
-                applied = Applied::changed(format!("ran {}{}", self.invocation.module, differences_text(&result)));
+                applied = Applied::changed(format!("ran {module}{}", differences_text(&result)));
             }
-            if !self.check_module(&mut turn, &context.stop).await?.changed {
-                return Ok(applied);
+            let versions = self.path_versions().await?;
+            let call = match self.check_module(&mut turn, CallMode::Check, &context.stop).await? {
+                CheckAnswer::Right => RealCall::Done,
+                CheckAnswer::Differs(_) if result.changed && !is_overstated => continue,
+                CheckAnswer::Differs(_) | CheckAnswer::NeedsWriting => RealCall::Unconfirmed,
+                CheckAnswer::Fails(fault) => {
+                    self.record.save(RealCall::Done).await?;
+                    return Err(Fault::new(format!(
+                        "it has run, but its check mode fails: {fault}. If that has to write, set `read_only: false`; or \
+                         {ACTION_REMEDY}"
+                    )));
+                }
+            };
+            if call != before {
+                self.record.save(call).await?;
             }
+            self.history().unconfirmed_at = (call == RealCall::Unconfirmed).then(|| (versions, Instant::now()));
+            return Ok(applied);
         }
         Err(self.unsettled_fault())
     }
@@ -166,25 +236,48 @@ impl AnsibleTask {
         Fault::new(message).with_effect(FaultEffect::Futile)
     }
 
-    async fn check_module(&self, turn: &mut CallTurn, stop: &StopSignal) -> Result<ModuleResult, Fault> {
-        let result = self.invocation.call(turn, CallMode::Check, stop).await?;
-        self.history().has_settled |= !result.changed;
-        Ok(result)
+    async fn check_module(&self, turn: &mut CallTurn, mode: CallMode, stop: &StopSignal) -> Result<CheckAnswer, Fault> {
+        let answer = self.invocation.check(turn, mode, stop).await?;
+        self.history().has_settled |= matches!(answer, CheckAnswer::Right);
+        Ok(answer)
     }
 
-    async fn drift_of(&self, result: ModuleResult) -> Result<ModuleDrift, Fault> {
-        let finding = if result.changed { "finds a difference" } else { "has not finished its last run" };
-        let text = format!("{} {finding}{}", self.invocation.module, differences_text(&result));
+    /// The answer of check mode, and whether an earlier release called the difference right.
+    async fn ask_module(&self, call: RealCall) -> Result<(CheckAnswer, bool), Fault> {
+        let (mut turn, stop) = (CallTurn::default(), StopSignal::never());
+        let mut answer = self.check_module(&mut turn, CallMode::Check, &stop).await?;
+        // An upgrade alone must not lead to a call.
+        if call == RealCall::Inherited && !matches!(answer, CheckAnswer::Right) {
+            let earlier = self.check_module(&mut turn, CallMode::EarlierCheck, &stop).await;
+            if matches!(answer, CheckAnswer::Differs(_)) && self.invocation.args.contains(OMITTED) {
+                // A null that made the module fail has kept it from running, too.
+                return Ok((answer, !matches!(earlier, Ok(CheckAnswer::Differs(_)))));
+            }
+            answer = earlier?;
+        }
+        match answer {
+            // The first call may fetch what check mode lacks, as `apt` does with its lists. An edit of a file does not.
+            CheckAnswer::Fails(fault) if call != RealCall::Due || self.invocation.paths.are_complete() => Err(fault),
+            answer => Ok((answer, false)),
+        }
+    }
+
+    async fn path_versions(&self) -> Result<PathVersions, Fault> {
+        let paths = Arc::clone(&self.invocation.paths);
+        run_blocking(move || paths.versions()).await
+    }
+
+    async fn drift(&self, text: String, contents: Option<(String, String)>) -> Result<ModuleDrift, Fault> {
         let paths = Arc::clone(&self.invocation.paths);
         run_blocking(move || {
-            let change = result.contents.map(|(before, after)| ContentChange {
+            let change = contents.map(|(before, after)| ContentChange {
                 before: Some(before.into()),
                 after: Some(after.into()),
                 hidden: !paths.are_public(),
             });
             let creates = paths.written.iter().any(|path| !path.exists());
             let overlap = if creates { PackageOverlap::Creates } else { PackageOverlap::ChangesOptional };
-            ModuleDrift { text, change, effects: paths.effects(), overlap }
+            ModuleDrift { text, change, effects: paths.effects(), overlap, by_mended_rule: false }
         })
         .await
     }

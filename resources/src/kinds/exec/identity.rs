@@ -75,6 +75,17 @@ impl CommandIdentity {
     }
 }
 
+/// A command for a program that sees the files read-only. Only root can have that view.
+pub(crate) fn read_only_command(program: &std::path::Path) -> tokio::process::Command {
+    let mgmt = std::path::Path::new("/proc/self/exe");
+    if !rustix::process::geteuid().is_root() || !mgmt.exists() {
+        return tokio::process::Command::new(program);
+    }
+    let mut command = tokio::process::Command::new(mgmt);
+    command.args(PreExecSetup { is_read_only: true, ..PreExecSetup::default() }.arguments()).arg(program);
+    command
+}
+
 /// What the second copy of mgmt does before it becomes the command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PreExecSetup {

@@ -145,7 +145,7 @@ impl Expander<'_> {
         if let [TextPiece::Expression(expression, offset)] = &pieces[..] {
             return Ok(self
                 .run(&placed(expression, *offset), scope)?
-                .unwrap_or_else(|| Datum::new((), place))
+                .unwrap_or_else(|| Datum::omitted(place))
                 .marked(marks));
         }
         let mut result = String::with_capacity(text.len());

@@ -30,6 +30,8 @@ LIST_ITEMS_MAX = 10
 BLANKED_CHARS_MIN = 4
 # How errors begin that no other resource can cure.
 ARGUMENT_ERRORS = ('Unsupported parameters', 'missing required arg', 'value of ', "argument '", 'parameters are ')
+# The words of a failure that the read-only view has caused.
+WRITE_ERRORS = ('read-only file system', 'not writable', 'not writeable', 'readonly database')
 # File systems with one SELinux label for all their files.
 ONE_LABEL = ['9p', 'fuse', 'nfs', 'ramfs', 'vboxsf', 'vfat']
 
@@ -84,15 +86,35 @@ def texts_in(value):
     return [str(value), repr(str(value))[1:-1]]
 
 
+def without(omitted, value):
+    if isinstance(value, dict):
+        return {key: without(omitted, member) for key, member in value.items() if member != omitted}
+    return [without(omitted, member) for member in value if member != omitted] if isinstance(value, list) else value
+
+
+def access_outside_of_view(path, mode, *, access=os.access, **options):
+    """Modules ask whether they could write, also in check mode."""
+    with contextlib.suppress(OSError):
+        if os.statvfs(path).f_flag & os.ST_RDONLY:
+            mode &= ~os.W_OK
+    return access(path, mode, **options)
+
+
 def run_module(name, code, call, directory):
     from ansible.module_utils import basic
     from ansible.release import __version__
     if call['user']:
         become(call['user'], directory)
     os.environ.update(call['env'])
+    if call['check']:
+        # The argument `backup` stays, because for some modules it is a part of the state.
+        basic.AnsibleModule.backup_local = lambda *_, **__: ''
+    if call['read_only']:
+        os.access = access_outside_of_view
     settings = dict(check_mode=call['check'], diff=True, no_log=True, module_name=name.rpartition('.')[2], tmpdir=directory,
                     remote_tmp=directory, keep_remote_files=False, version=__version__, selinux_special_fs=ONE_LABEL)
-    arguments = dict(json.loads(call['args']), **{'_ansible_' + key: value for key, value in settings.items()})
+    arguments = without(call['omitted'], json.loads(call['args']))
+    arguments.update({'_ansible_' + key: value for key, value in settings.items()})
     basic._ANSIBLE_ARGS, basic._ANSIBLE_PROFILE = json.dumps({'ANSIBLE_MODULE_ARGS': arguments}).encode(), 'legacy'
     program = sys.modules['__main__'] = types.ModuleType('__main__')
     program.__package__, program.__file__, sys.argv = name.rpartition('.')[0], code.co_filename, [code.co_filename]
@@ -182,6 +204,8 @@ def interpret(status, output, errors):
     parts = dict.fromkeys(str(result[key]).strip() for key in ('msg', 'stderr') if result.get(key))
     message = ': '.join(parts)[:TEXT_CHARS_MAX]
     if status.si_status or result.get('failed', result.get('rc') not in (None, 0, '0')):
+        if any(words in message.lower() for words in WRITE_ERRORS):
+            return {'needs_writing': message}
         return {'invalid' if message.startswith(ARGUMENT_ERRORS) else 'failed': message or f"{end}, rc {result.get('rc')}"}
     return {'skipped': message} if result.get('skipped') else {'done': describe(result)}
 

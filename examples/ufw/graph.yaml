@@ -30,3 +30,5 @@ resources:
     state: enabled
     incoming: deny
     outgoing: allow
+    # With `true`, all other allowing rules are deleted. Read the plan first.
+    purge: false

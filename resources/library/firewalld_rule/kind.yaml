@@ -62,3 +62,4 @@ watch:
 serial: true
 undo: true
 predict: true
+batch: true

@@ -7,8 +7,15 @@ notes: |
   Spelling does not matter: each check loads the rules into an empty network namespace, and compares nft's listing of them with that
   of the host. Write addresses, since host names cannot be resolved there. Rules with `iif`, `oif` or `device` need the program `ip`.
 
-  The values of counters and quotas are not compared, nor are the elements of a set with the flag `dynamic` or `timeout`. These
-  elements, and named counters and quotas, also survive a change of the rules. Give such a flag to each set that another program fills.
+  The values of counters and quotas are not compared, nor are the elements that others add to a set with the flag `dynamic` or
+  `timeout`. These elements, and named counters and quotas, also survive a change of the rules. Give such a flag to each set that another
+  program fills. An element that `rules` gives for such a set is kept there unless it has a timeout, and is deleted when it leaves `rules`.
+  With `auto-merge`, the whole range that it has merged into is deleted.
+
+  A plan shows the change of an existing table as a diff, in the spelling of nft.
+
+  Write `iifname` and `oifname` for interfaces other than `lo`. nft refuses `iif wg0` while there is no such interface, so mgmt warns of
+  it. If that happens at boot, the table is loaded with `iifname` in its place.
 
   At boot, the unit `mgmt-nftables-FAMILY-TABLE.service` loads the table before the network starts. It runs after `nftables.service`,
   which need not be enabled. /etc/nftables.conf is left alone, so remove a table there too if it is to stay `absent`.
@@ -48,13 +55,13 @@ parameters:
   rules:
     type: text
     doc: The chains, sets and other objects, as between the braces of a table. Needed to load the table.
-    compare: never   # `state` tells a difference, with the version that going back needs
+    compare: never   # `state` tells a difference, with the version of the copy
   state:
     type: [present, absent]
     doc: With `absent`, the table is deleted and no longer loaded at boot.
     default: present
 needs:
-  programs: [nft, unshare, systemctl]
+  programs: [nft, unshare, systemctl, diff]
   units: [nftables.service]
 owns:
 - /etc/nftables/mgmt-${p_family}-${p_table}.nft

@@ -2,7 +2,8 @@ protocol: 1
 summary: allows or denies connections in ufw
 notes: |
   A rule is recognised by what it matches: `192.0.2.9/24` is `192.0.2.0/24`, `443,80` is `80,443`, and a rule for the profile
-  `OpenSSH` is one for port 22 of TCP. A rule without addresses must exist for IPv4 and for IPv6. Rules that the graph does not name stay.
+  `OpenSSH` is one for port 22 of TCP. A rule without addresses must exist for IPv4 and for IPv6. Rules that the graph does not name stay,
+  unless `ufw` has `purge: true`.
 
   In ufw the first matching rule decides, so mgmt puts the more specific rule first: the one with the smaller `from` network, then
   with the smaller `to` network, with an interface, with fewer ports, with one protocol. So a `deny` for one network comes before an
@@ -19,8 +20,7 @@ notes: |
 
   ## What can be undone
 
-  When a deploy goes back, each rule gets its earlier action and place. A deleted rule comes back without its comment, and with
-  the port in place of a profile.
+  When a deploy goes back, each rule gets its earlier action, place and comment.
 example: |
   resources:
     ufw_rule:
@@ -53,13 +53,18 @@ parameters:
     key: true
     match: 'any|[0-9]{1,3}(\.[0-9]{1,3}){3}(/[0-9]{1,2})?|[0-9A-Fa-f]*:[0-9A-Fa-f:]+(/[0-9]{1,3})?'
   direction:
-    type: [in, out]
-    doc: Whether the rule is for incoming or outgoing connections.
+    type: [in, out, routed]
+    doc: Whether the rule is for incoming, outgoing or forwarded connections. `routed` is `ufw route`.
     default: in
     key: true
   interface:
     type: text
-    doc: Limits the rule to one network interface.
+    doc: Limits the rule to one network interface. With `routed`, it is the one at which packets arrive.
+    key: true
+    match: '[A-Za-z0-9][A-Za-z0-9_.-]*'
+  out_interface:
+    type: text
+    doc: Limits a `routed` rule to packets that leave by this interface.
     key: true
     match: '[A-Za-z0-9][A-Za-z0-9_.-]*'
   action:
@@ -80,3 +85,4 @@ watch:
 serial: ufw
 undo: true
 predict: true
+batch: true

@@ -57,6 +57,11 @@ pub trait Gate: Debug + Send + Sync {
         GateWatch::Nothing
     }
 
+    /// Why a plan cannot promise the repair, although a run would try it.
+    fn doubt(&self) -> Option<String> {
+        None
+    }
+
     /// Learns that a run has found the resource right, or has repaired it.
     fn note_success(&self, _id: &Id) -> Option<BoxedFuture<Result<(), Fault>>> {
         None
@@ -142,6 +147,11 @@ impl GatedResource {
             }
             _ => None,
         };
+        if let (None, None, Ok(CheckResult::Drifted(drift))) = (&deferral, signal, &result)
+            && let Some(doubt) = self.gates.0.iter().find_map(|gate| gate.doubt())
+        {
+            return Ok(CheckResult::Unknown(format!("{drift}, but {doubt}")));
+        }
         match (deferral, stands_in_for) {
             (None, _) => result,
             (Some(deferral), Some(reason)) if deferral.reason.is_routine() => {

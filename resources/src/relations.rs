@@ -54,8 +54,8 @@ pub struct ResourceRelations {
     pub manages_members: bool,
     /// Whether it replaces the whole directory that it owns, with everything that others have put there.
     pub replaces_directory: bool,
-    /// Whether it undoes edits of the files that it has put into that directory. Only a run knows which these are.
-    pub reverts_members: bool,
+    /// Whether it has to know the paths of other resources, to tell their work in its directory from that of people.
+    pub shares_directory: bool,
     /// Whether it decides the owner, group or mode of what is in the directory that it owns.
     pub decides_member_attributes: bool,
     /// The target of the symbolic link that it creates at `owns`, as the link has it.
@@ -65,6 +65,8 @@ pub struct ResourceRelations {
     pub uses: Vec<PathBuf>,
     /// The home directory of the user that it provides.
     pub home: Option<PathBuf>,
+    /// The only users that may want the group which it provides.
+    pub only_members: Option<Box<[DependencyKey]>>,
     /// What it provides to the resources that want it.
     pub provides: Vec<DependencyKey>,
     /// What has to come before it. An item that no resource provides adds no edge.
@@ -127,6 +129,11 @@ impl ResourceRelations {
     pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
         let edited = self.edited_file.iter().map(|file| &file.path);
         self.owns.iter().chain(edited).chain(&self.also_writes).map(PathBuf::as_path)
+    }
+
+    /// Whether it is built a second time, with [`GraphPaths`].
+    pub const fn needs_graph_paths(&self) -> bool {
+        self.manages_members || self.shares_directory
     }
 
     fn owned_type(&self) -> Option<&str> {
@@ -234,7 +241,7 @@ pub trait WholeContents: Send + Sync {
 }
 
 /// A part of a file that a resource keeps as it wants it.
-pub trait FilePart: Send + Sync {
+pub trait FilePart: fmt::Debug + Send + Sync {
     /// The contents after a repair. `None` if nothing is to be repaired, or if the place of the part is not there.
     fn edit(&self, contents: &[u8]) -> Option<Vec<u8>>;
 }
@@ -290,7 +297,11 @@ const HOMES: &str = "/home";
 pub struct GraphPaths {
     /// Paths that belong to one resource.
     pub owned: BTreeSet<PathBuf>,
-    /// The subset of them whose members a resource copies, each with its source.
+    /// The subset of them whose whole contents a resource decides, or which it removes.
+    pub written: BTreeSet<PathBuf>,
+    /// The parts of files that resources manage.
+    pub edited: Vec<EditedFile>,
+    /// The subset of `owned` whose members a resource copies, each with its source.
     pub filled: BTreeMap<PathBuf, PathBuf>,
     /// The subset of `owned` in which a resource decides the owner, group or mode of all members.
     pub attributed: BTreeSet<PathBuf>,
@@ -310,6 +321,10 @@ impl GraphPaths {
     /// Adds the paths of one resource.
     pub fn add(&mut self, relations: &ResourceRelations) {
         self.owned.extend(relations.owns.clone());
+        if relations.writes.is_some() || relations.links_to.is_some() || relations.removes_path() {
+            self.written.extend(relations.owns.clone());
+        }
+        self.edited.extend(relations.edited_file.clone());
         self.filled.extend(relations.owns.clone().zip(relations.copies_from.clone()));
         self.attributed.extend(relations.owns.clone().filter(|_| relations.decides_member_attributes));
         self.used.extend(relations.uses.iter().cloned());

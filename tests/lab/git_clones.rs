@@ -1,4 +1,4 @@
-//! The kind `git`, with the real git as the judge.
+//! The stories of `git` that have more steps than a case of `laws/kinds/git.yaml`. The real git is the judge.
 
 use mgmt_testkit::process::ProgramOutput;
 
@@ -88,8 +88,8 @@ fn local_work_is_lost_only_with_force() {
         ("echo mine >added; git add added", "local changes in added"),
         ("echo mine >new", "the untracked file new in the way"),
         ("echo mine >seed.db", "the untracked file seed.db in the way"),
-        ("echo mine >dir.db", "would be overwritten"),
-        ("mkdir new; echo mine >new/a.db", "would lose untracked files"),
+        ("echo mine >dir.db", "the untracked file dir.db in the way"),
+        ("mkdir new; echo mine >new/a.db", "the untracked file new/a.db in the way"),
         ("git commit -qm mine --allow-empty", "the local commit"),
         ("git checkout -q main; git commit -qm mine --allow-empty; git checkout -q v1", "the local commit"),
         ("git bisect start", "an unfinished bisect"),
@@ -181,18 +181,13 @@ fn submodules_follow_and_a_password_is_kept_nowhere() {
 }
 
 #[test]
-fn an_agent_repairs_head_at_the_event_and_polls_a_branch() {
+fn an_agent_polls_a_branch() {
     needs!(LIGHT, SYSTEMD_NEEDS, GIT_NEEDS);
     let host = host_with_source();
-    let _agent = host.agent(&(graph("interval: 0") + "  - {path: /srv/new/tip, url: /srv/source, interval: 1}\n"));
-    for damage in ["git checkout -q v1", "git reset -q --hard v2", "mv /srv/app /srv/old"] {
-        host.wait_for("cat /srv/app/version", "3");
-        host.wait_until_right();
-        host.sh(&format!("cd /srv/app; {damage}"));
-    }
+    let _agent = host.agent(&graph("interval: 1"));
     host.wait_for("cat /srv/app/version", "3");
     host.sh("cd /srv/source; echo 4 >version; git commit -qam 4");
-    host.wait_for("cat /srv/new/tip/version", "4");
+    host.wait_for("cat /srv/app/version", "4");
     assert!(!host.log().contains("failed"), "{}", host.log());
 }
 

@@ -1,5 +1,6 @@
 //! The program as an ordinary user, and in an empty root.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
@@ -9,6 +10,7 @@ use mgmt_testkit::process::{ProgramOutput, copy_program};
 use crate::tools::directory::{HOST, LabDirectory, files};
 use crate::tools::requirements::Requirement;
 use crate::tools::slots::LIGHT;
+use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost};
 
 const NOBODY: u32 = 65_534;
 
@@ -54,6 +56,28 @@ fn missing_permissions_are_reported() {
         command.args(["apply", "--hostname", HOST, "--prefix"]).arg(theirs.join("state")).arg(&graph),
     );
     ended.expect_code(73).expect_text("ermission denied").expect_text("--prefix");
+}
+
+/// The kinds that change nothing on the host.
+const WITHOUT_RIGHTS: [&str; 4] = ["noop", "msg", "timer", "wait"];
+
+#[test]
+fn no_kind_promises_what_its_user_may_not_do() {
+    needs!(LIGHT, SYSTEMD_NEEDS);
+    let host = SystemdHost::boot();
+    host.sh("cd /srv; install -do nobody own; echo a=1 >conf; tar cf a.tar conf; chmod 644 conf a.tar");
+    // Otherwise `pkg_upgrade` may find nothing to do.
+    host.sh("rm -rf /var/lib/apt/lists/*");
+    let mut kinds = BTreeSet::from(WITHOUT_RIGHTS);
+    for line in include_str!("permissions.txt").lines().filter(|line| !line.starts_with('#')) {
+        let (kind, parameters) = line.split_once(' ').unwrap();
+        kinds.insert(kind);
+        host.write("/srv/graph.yaml", &format!("resources: {{{kind}: [{{{parameters}}}]}}"));
+        let plan = host.shell("runuser -u nobody -- mgmt plan --prefix /srv/own/state /srv/graph.yaml");
+        assert!(plan.contains("1 would fail") || plan.contains("1 unknown"), "{line}: {plan}");
+    }
+    let lacking: Vec<_> = mgmt_resources::KINDS.iter().map(|kind| kind.name).filter(|it| !kinds.contains(it)).collect();
+    assert_eq!(lacking, [""; 0]);
 }
 
 #[test]

@@ -186,8 +186,9 @@ impl EngineCore {
         }
         let event = match result {
             ActionResult::Checked(Ok(CheckResult::Drifted(repair))) => {
-                let text = if secrecy.sensitive { "differs (sensitive)".to_owned() } else { repair.to_string() };
-                let summary = CheckSummary::Drifted(blank_secrets(&text).into_owned(), repair.package_overlap());
+                let text = if secrecy.sensitive { repair.sensitive_text() } else { repair.to_string() };
+                let summary =
+                    CheckSummary::Drifted(blank_secrets(&text).into_owned(), repair.package_overlap(), repair.target());
                 slot.repair = Some(repair);
                 ScheduleEvent::Checked(ticket, Ok(summary))
             }

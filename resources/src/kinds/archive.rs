@@ -19,20 +19,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::OFlags;
-use rustix::fs::{Access, AtFlags, CWD, accessat};
-use rustix::io::Errno;
 
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Resource, ResourceTraits,
-    ResourceWatch, Signal, StopSignal, Urgency,
+    Applied, ApplyContext, CheckContext, CheckResult, Fault, PlannedEffect, PlannedEffects, Purpose, Resource,
+    ResourceTraits, ResourceWatch, Signal, StopSignal, Urgency,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights;
 use mgmt_host::safety::change::{Keep, PathChange};
+use mgmt_host::safety::undo::NO_UNDO;
+use mgmt_host::system::accounts::editing::{PlannedAccount, fail_or_unknown};
 use mgmt_host::system::blocking::run_blocking;
-use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp};
+use mgmt_host::system::checksum::{Checksum, ChecksumCache, FileStamp, short_digest};
 use mgmt_host::system::files::fsync::SyncDirectory;
 
 use crate::kinds::archive::target_dir::MARKER_FILE;
+use crate::kinds::common::file_names::list_names;
 use crate::kinds::file;
 
 use format::read::ReadLimit;
@@ -112,15 +114,24 @@ impl fmt::Display for UnpackReason {
 struct Drift {
     path: PathBuf,
     reason: UnpackReason,
+    /// In a plan: what is lost with the old directory.
+    loss: Option<String>,
+    undo_refusal: Option<&'static str>,
 }
 
 impl fmt::Display for Drift {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.reason.fmt(f)
+        self.reason.fmt(f)?;
+        self.loss.iter().try_for_each(|loss| write!(f, "; {loss}"))?;
+        self.undo_refusal.iter().try_for_each(|why| write!(f, "; {NO_UNDO}: {why}"))
     }
 }
 
 impl mgmt_engine::resource::Drift for Drift {
+    fn undo_refusal(&self) -> Option<&'static str> {
+        self.undo_refusal
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         match self.reason {
             UnpackReason::Leftovers => Vec::new(),
@@ -147,6 +158,52 @@ impl Archive {
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         let (owner, group) = (text(&self.owner), text(&self.group));
         format!("strip={} owner={owner} group={group} setuid={}", self.strip, self.setuid)
+    }
+
+    /// An account is the same by name and by number.
+    fn has_options(&self, recorded: &str) -> bool {
+        let accounts = &self.host.accounts;
+        let number = |option: &str| match option.split_once('=')? {
+            ("owner", "") => Some(rustix::process::geteuid().as_raw()),
+            ("owner", name) => accounts.cached_uid(name).ok()?,
+            ("group", name) if !name.is_empty() => accounts.cached_gid(name).ok()?,
+            _ => None,
+        };
+        let is_same = |(old, new): (&str, &str)| old == new || number(old).is_some_and(|id| number(new) == Some(id));
+        recorded.split(' ').zip(self.options_text().split(' ')).all(is_same)
+    }
+
+    /// The directory of a source does not count, because each deploy has another one.
+    fn name_digest(&self) -> String {
+        short_digest(self.source.file_name().unwrap_or_default().as_encoded_bytes())
+    }
+
+    /// What others have put into the directory.
+    fn loss(&self) -> Option<String> {
+        match target_dir::foreign_files(&self.path) {
+            Ok(names) => list_names(&names).map(|names| format!("unpacking discards the added or changed {names}")),
+            Err(error) => Some(format!("unpacking discards files that cannot be listed: {error}")),
+        }
+    }
+
+    /// Fails if this user could not repair the drift. For a plan, it adds what the repair would lose.
+    fn assess(&self, mut drift: Drift, context: &CheckContext) -> Result<CheckResult<Drift>, Fault> {
+        // The tree is unpacked beside its place.
+        self.path.parent().map_or(Ok(()), rights::require_writable)?;
+        let is_planned =
+            |account: PlannedAccount<'_>| account.is_created(context) || context.planned_effects.package().is_some();
+        let user = self.owner.as_deref().filter(|name| !is_planned(PlannedAccount::User(name)));
+        let group = self.group.as_deref().filter(|name| !is_planned(PlannedAccount::Group(name)));
+        match self.ids(user, group) {
+            Ok((user, group)) => rights::require_chown(&self.path, user, group, None)?,
+            Err(fault) => return fail_or_unknown(context, fault),
+        }
+        let replaces = !matches!(drift.reason, UnpackReason::Missing | UnpackReason::Empty | UnpackReason::Leftovers);
+        if replaces && (context.purpose != Purpose::Converge || self.host.noop) {
+            let refusal = self.host.safety.tree_refusal(&self.path, Keep::by_sensitivity(self.sensitive));
+            (drift.loss, drift.undo_refusal) = (self.loss(), refusal.filter(|_| !context.has_restore_point));
+        }
+        Ok(CheckResult::Drifted(drift))
     }
 
     /// The same archive with the real path of its directory, if `path` is a symbolic link to a directory.
@@ -229,22 +286,21 @@ impl Archive {
             self.checksum(&archive, None, may_block)?;
             return Ok(Some(reason));
         };
-        // The right version is unpacked already, even if the archive has changed since.
-        let is_wanted_version = self.sha256 == Some(marker.checksum);
-        let reason = match archive {
-            _ if marker.options != self.options_text() => UnpackReason::OptionsDiffer,
-            Some(archive) if !is_wanted_version => {
-                let wanted = self.checksum(&archive, Some(&marker), may_block)?;
-                if wanted == marker.checksum {
-                    return Ok(self.missing_creates(&self.path));
-                }
-                return Ok(Some(UnpackReason::ChecksumDiffers { actual: marker.checksum, wanted }));
-            }
-            // An archive that was deleted cannot differ.
-            _ => return Ok(self.missing_creates(&self.path)),
+        let wanted = match (self.sha256, &archive) {
+            // That version may be unpacked already, even if the archive has changed since.
+            (Some(wanted), _) => wanted,
+            (None, Some(archive)) => self.checksum(archive, Some(&marker), may_block)?,
+            // An archive that was deleted cannot differ. One of another name has never been unpacked.
+            (None, None) if marker.name.as_ref().is_none_or(|name| *name == self.name_digest()) => marker.checksum,
+            (None, None) => return Err(self.not_found().into()),
         };
-        let archive = self.open()?.ok_or_else(|| self.not_found())?;
-        self.checksum(&archive, Some(&marker), may_block)?;
+        let reason = match self.missing_creates(&self.path) {
+            _ if !self.has_options(&marker.options) => UnpackReason::OptionsDiffer,
+            _ if wanted != marker.checksum => UnpackReason::ChecksumDiffers { actual: marker.checksum, wanted },
+            Some(reason) => reason,
+            None => return Ok(None),
+        };
+        self.checksum(&archive.ok_or_else(|| self.not_found())?, Some(&marker), may_block)?;
         Ok(Some(reason))
     }
 
@@ -266,7 +322,7 @@ impl Archive {
         if !will_be_missing {
             file::check_replaceable(&self.host, &self.path)?;
         }
-        Ok(CheckResult::Drifted(Drift { path: self.path.clone(), reason }))
+        Ok(CheckResult::Drifted(Drift { path: self.path.clone(), reason, loss: None, undo_refusal: None }))
     }
 
     /// Unpacks the archive. Blocks the thread, except while it syncs.
@@ -289,7 +345,7 @@ impl Archive {
         let stamp = FileStamp::of(&file).map_err(fault)?;
         let state = target_dir::target_state(&self.path)?;
         let staging = StagingDir::open(target_dir::staging_path(&self.path), &context.stop)?;
-        let (user, group) = self.ids()?;
+        let (user, group) = self.ids(self.owner.as_deref(), self.group.as_deref())?;
         let tree = TreeWriter::new(staging.directory()?, user, group);
         let bytes_max =
             self.bytes_max.unwrap_or_else(|| DEFAULT_BYTES_MAX.max(stamp.size().saturating_mul(DEFAULT_EXPANSION_MAX)));
@@ -301,7 +357,12 @@ impl Archive {
             return Err(Fault::path("unpack", &self.source, "it changed while it was being unpacked"));
         }
         let (count, is_empty) = (tree.count, tree.is_empty);
-        staging.write_marker(&ArchiveMarker { checksum, stamp: stamp.to_string(), options: self.options_text() })?;
+        staging.write_marker(&ArchiveMarker {
+            checksum,
+            stamp: stamp.to_string(),
+            options: self.options_text(),
+            name: Some(self.name_digest()),
+        })?;
         let directory = tree.finish()?;
         self.check_unpacked(staging.path(), is_empty, &state).map_err(source_fault)?;
         let synced = self.host.fsync.sync_file_system(directory.into()).await;
@@ -311,6 +372,9 @@ impl Archive {
         let replaces = state != TargetState::Missing;
         if replaces {
             file::check_no_mounts(&self.path)?;
+            if let Some(loss) = self.loss().filter(|_| !self.sensitive) {
+                tracing::warn!("{}: {loss}", self.path.display());
+            }
         }
         let change = self.host.safety.change(
             &[(self.path.clone(), PathChange::Tree)],
@@ -336,10 +400,10 @@ impl Archive {
         Err(Fault::new(format!("unpacked, it has no {creates}, which creates names. Correct creates or strip")))
     }
 
-    fn ids(&self) -> Result<(Option<u32>, Option<u32>), Fault> {
+    fn ids(&self, user: Option<&str>, group: Option<&str>) -> Result<(Option<u32>, Option<u32>), Fault> {
         let accounts = &self.host.accounts;
-        let user = self.owner.as_deref().map(|name| accounts.uid(name)).transpose()?;
-        Ok((user, self.group.as_deref().map(|name| accounts.gid(name)).transpose()?))
+        let user = user.map(|name| accounts.uid(name)).transpose()?;
+        Ok((user, group.map(|name| accounts.gid(name)).transpose()?))
     }
 
     /// What earlier repairs of a plan do here: true if the directory will be missing, or why the result is unknown.
@@ -423,13 +487,9 @@ impl Resource for Archive {
             ArchiveCheckError::Fault(fault) => fault,
             ArchiveCheckError::NeedsRead => unreachable!("the archive is read if the thread may block"),
         });
-        // The tree is unpacked beside its place. Any other obstacle has its own message, from the check or the repair.
-        if let (Ok(CheckResult::Drifted(_)), Some(directory)) = (&result, self.path.parent())
-            && let Err(error @ Errno::ACCESS) = accessat(CWD, directory, Access::WRITE_OK, AtFlags::EACCESS)
-        {
-            return Err(Fault::path("write into", directory, std::io::Error::from(error)));
-        }
-        result
+        let Ok(CheckResult::Drifted(drift)) = result else { return result };
+        let (this, context) = (self.with_real_path()?, context.clone());
+        run_blocking(move || this.assess(drift, &context)).await?
     }
 
     async fn apply(&self, drift: Drift, context: &ApplyContext) -> Result<Applied, Fault> {

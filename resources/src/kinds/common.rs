@@ -2,4 +2,5 @@
 
 pub(crate) mod account_fields;
 pub(super) mod check_command;
+pub(super) mod file_names;
 pub(super) mod unit_state;

@@ -59,7 +59,8 @@ renamed over the old file only after its checksum was verified. An incomplete do
 
 With http, `sha256` is required, because the connection is not encrypted. With https it is optional. Without it, mgmt
 remembers the checksum of the first download from this URL and keeps that version; a newer version on the server is not
-noticed. Change the URL or give `sha256` to update the file.
+noticed. Change the URL or give `sha256` to update the file. If the file is lost or changed, or the resource gets another
+name, the host gets what the server has then.
 
 ## Certificates and proxies
 
@@ -196,7 +197,15 @@ impl ContentProducer for DownloadSource {
             .fetch(&request, file, stop)
             .map_err(|why| Fault::new(format!("cannot fetch {}: {why}", self.display_url())))?;
         match self.sha256 {
-            None => self.save_checksum(summary.checksum)?,
+            None => {
+                if self.expected_checksum()?.is_some_and(|first| first != summary.checksum) {
+                    tracing::warn!(
+                        "{} has changed since its last download; `sha256` would refuse that",
+                        self.display_url()
+                    );
+                }
+                self.save_checksum(summary.checksum)?;
+            }
             Some(wanted) if wanted == summary.checksum => {}
             Some(wanted) => {
                 let DownloadSummary { bytes, checksum } = summary;

@@ -60,7 +60,7 @@ use crate::kinds::file::parent_dir::ParentDir;
 use crate::kinds::file::protected::ProtectedPaths;
 use crate::kinds::file::security::WantedSecurity;
 use crate::kinds::file::tree::TreeAction;
-use crate::kinds::file::tree::removals::{PlannedPurge, visit_files};
+use crate::kinds::file::tree::removals::PlannedPurge;
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 
 pub(crate) use contents::{ContentProducer, ProducedContents};
@@ -69,6 +69,7 @@ pub(crate) use remove::{open_subdirectory, remove as remove_tree};
 pub use security::examine;
 pub use stale_temp::DRAFT_PREFIX;
 pub(crate) use stale_temp::UNPACK_PREFIX;
+pub(crate) use tree::removals::visit_files;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -146,7 +147,7 @@ is followed, and a missing directory is a failure that ends when the directory a
     watches: "Watches `path`, `source` and `fragments`. A refresh does nothing.",
     undo: "\
 `mgmt undo PATH` brings back a file that a repair has replaced or removed, unless the resource is `sensitive` or the
-file exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores files, directories and links with
+file exceeds the limits of undo, by default 1 MiB. A deploy that goes back restores entries of all types with
 their owners and modes, and removes those that it has added.",
     example: "\
 resources:
@@ -597,7 +598,10 @@ impl FileResource {
         for removed in drift.removes_directory().then(|| self.desired.path.clone()).into_iter().chain(replaced_members)
         {
             let visited = visit_files(&removed, 1, &mut |_, file| {
-                refusal = refusal.or_else(|| change.refusal(file.len()));
+                let is_node = !(file.is_file() || file.is_symlink());
+                refusal = refusal
+                    .or_else(|| change.refusal(file.len()))
+                    .or(is_node.then_some("pipes, sockets and devices are not kept"));
                 if refusal.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             refusal = refusal.or(visited.err().map(|_| "not all of it can be read"));

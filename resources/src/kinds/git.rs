@@ -5,6 +5,7 @@
 
 pub(crate) mod build;
 mod directory;
+mod managed;
 mod program;
 mod remote;
 mod submodules;
@@ -13,6 +14,7 @@ mod work_tree;
 
 use std::fmt;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use mgmt_engine::resource::{
     ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
+use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::editing::PlannedAccount;
 use mgmt_host::system::blocking::run_blocking;
 use mgmt_host::system::tools::is_installed;
@@ -30,12 +33,16 @@ use mgmt_host::system::watches::polls::poll;
 use crate::kinds::exec::identity::CommandIdentity;
 
 use directory::{Contents, LockedDirectory};
+use managed::ManagedFiles;
 use program::{GitProgram, GitSource};
 use remote::Target;
 use work_tree::{LocalWork, WorkTree};
 
 /// Where packages install git.
 const PACKAGED_PROGRAM: &str = "/usr/bin/git";
+/// No event tells when an `rm -r` that has taken `.git` is done with the other files. A check looks this often.
+const REMOVAL_LOOKS_MAX: usize = 20;
+const REMOVAL_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, PartialEq)]
 struct Checkout {
@@ -44,6 +51,8 @@ struct Checkout {
     source: GitSource,
     reference: String,
     owner: Option<String>,
+    mode: Option<u32>,
+    managed: Arc<ManagedFiles>,
     local_work: LocalWork,
     submodules: bool,
     interval: Option<Duration>,
@@ -57,6 +66,7 @@ struct CheckoutDrift {
     top: PathBuf,
     /// `None` without a clone, because the source was not asked then.
     target: Option<Target>,
+    by_mended_rule: bool,
 }
 
 impl fmt::Display for CheckoutDrift {
@@ -66,6 +76,10 @@ impl fmt::Display for CheckoutDrift {
 }
 
 impl Drift for CheckoutDrift {
+    fn by_mended_rule(&self) -> bool {
+        self.by_mended_rule
+    }
+
     fn planned_effects(&self) -> Vec<(PathBuf, PlannedEffect)> {
         vec![(self.top.clone(), PlannedEffect::Anything)]
     }
@@ -74,8 +88,8 @@ impl Drift for CheckoutDrift {
 impl Checkout {
     /// The contents of the directory, and git for it. Fails if they cannot be adopted.
     async fn inspect(&self, stop: &StopSignal) -> Result<(Contents, GitProgram<'_>), Fault> {
-        let path = self.path.clone();
-        let found = run_blocking(move || directory::inspect(&path)).await?;
+        let (path, managed) = (self.path.clone(), Arc::clone(&self.managed));
+        let found = run_blocking(move || directory::inspect(&path, &managed)).await?;
         let (contents, present_owner) = found.map_err(|error| Fault::path("use", &self.path, error))?;
         if contents == Contents::OtherFiles && self.local_work == LocalWork::Keep {
             let why = "it has files, and is no clone. Move them away, or set `force` to overwrite those in the way";
@@ -84,14 +98,23 @@ impl Checkout {
         let other_user = present_owner.filter(|owner| *owner != rustix::process::geteuid().as_raw());
         let user = self.owner.clone().or(other_user.map(|owner| owner.to_string()));
         let identity = CommandIdentity::lookup(user.as_deref(), None, &self.host).await?;
-        if let Some(present) = present_owner.filter(|it| contents != Contents::Nothing && *it != identity.ids().0) {
+        if let Some(present) = present_owner.filter(|it| !contents.is_unclaimed() && *it != identity.ids().0) {
             let present = self.host.accounts.user_name(present).unwrap_or_else(|| present.to_string());
             let wanted = user.unwrap_or_default();
             let why =
                 format!("it belongs to {present}, not {wanted}. Correct `owner`, or run `chown -R {wanted}:` on it");
             return Err(Fault::path("use", &self.path, why));
         }
-        Ok((contents, GitProgram { source: &self.source, identity, directory: self.path.clone(), stop: stop.clone() }))
+        Ok((
+            contents,
+            GitProgram {
+                source: &self.source,
+                managed: &self.managed,
+                identity,
+                directory: self.path.clone(),
+                stop: stop.clone(),
+            },
+        ))
     }
 
     async fn compare(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
@@ -108,6 +131,9 @@ impl Checkout {
             }
             Err(fault) => return Err(fault),
         };
+        if !self.path.exists() {
+            rights::require_writable(&self.path)?;
+        }
         let condition = match planned.package() {
             _ if is_installed("git") => String::new(),
             Some(package) => format!(" (it needs git from {package})"),
@@ -116,13 +142,14 @@ impl Checkout {
         let state = match contents {
             Contents::OtherFiles => "has files that `force` may overwrite",
             Contents::Moving => "its clone was interrupted",
-            Contents::Nothing | Contents::Clone => "not cloned",
+            Contents::Nothing | Contents::ManagedFiles | Contents::Clone => "not cloned",
         };
         let is_created = |path: &&Path| !path.exists() && planned.effect_on(path).is_none();
         Ok(CheckResult::Drifted(CheckoutDrift {
             difference: format!("{state}, wanted {} of {}{condition}", self.reference, self.source.url),
             top: self.path.ancestors().take_while(is_created).last().unwrap_or(&self.path).to_owned(),
             target: None,
+            by_mended_rule: false,
         }))
     }
 
@@ -151,7 +178,12 @@ impl Checkout {
                 (target, _) => target?,
             },
         };
-        let mut differences: Vec<_> = origin.into_iter().chain(self.difference(&tree, &target).await?).collect();
+        let mode =
+            self.mode_difference()?.map(|(present, wanted)| format!("mode is {present:04o}, wanted {wanted:04o}"));
+        let checkout = self.difference(&tree, &target).await?;
+        let by_mended_rule =
+            checkout.is_some() && origin.is_none() && mode.is_none() && self.has_commits(&tree, &target).await?;
+        let mut differences: Vec<_> = [origin, mode, checkout].into_iter().flatten().collect();
         if differences.is_empty() && context.is_unfinished && self.is_clean(&tree).await? {
             // Its repair finds nothing to do, and so ends the failure.
             differences.push("its failed checkout has been completed".to_owned());
@@ -163,7 +195,21 @@ impl Checkout {
             return Ok(CheckResult::Converged);
         }
         let (difference, top) = (differences.join("; "), self.path.clone());
-        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target) }))
+        Ok(CheckResult::Drifted(CheckoutDrift { difference, top, target: Some(target), by_mended_rule }))
+    }
+
+    /// Whether it is right by all that earlier releases compared: commits, and with `force` the edits.
+    async fn has_commits(&self, tree: &WorkTree<'_>, target: &Target) -> Result<bool, Fault> {
+        Ok(tree.head.as_ref() == Some(&target.commit)
+            && (self.local_work == LocalWork::Keep || tree.edits.is_none())
+            && (!self.submodules || submodules::difference(&tree.git, self.local_work).await?.is_none()))
+    }
+
+    /// The present and the wanted mode of the directory, if they differ.
+    fn mode_difference(&self) -> Result<Option<(u32, u32)>, Fault> {
+        let Some(wanted) = self.mode else { return Ok(None) };
+        let present = self.path.metadata().map_err(|error| Fault::path("look at", &self.path, error))?.mode() & 0o7777;
+        Ok((present != wanted).then_some((present, wanted)))
     }
 
     async fn origin_difference(&self, tree: &WorkTree<'_>) -> Result<Option<String>, Fault> {
@@ -177,7 +223,7 @@ impl Checkout {
     }
 
     async fn difference(&self, tree: &WorkTree<'_>, target: &Target) -> Result<Option<String>, Fault> {
-        match tree.difference(target, self.local_work).await? {
+        match Box::pin(tree.difference(target, self.local_work)).await? {
             None if self.submodules => submodules::difference(&tree.git, self.local_work).await,
             difference => Ok(difference),
         }
@@ -247,11 +293,13 @@ impl Resource for Checkout {
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
         let (watches, inside) = (&self.host.watches, |name| self.path.join(".git").join(name));
-        let guards = Box::new([
+        let own = self.mode.map(|_| watches.watch_target(&self.path, signal)).transpose()?;
+        let guards = Box::new((
+            own,
             watches.watch_path(&inside("HEAD"), signal)?,
             watches.watch_path(&inside("index"), signal)?,
             watches.watch_tree(&inside("refs/heads"), signal)?,
-        ]);
+        ));
         Ok(match self.interval {
             Some(interval) => ResourceWatch::Both(guards, poll(interval, signal)),
             None => ResourceWatch::Guard(guards),
@@ -259,6 +307,14 @@ impl Resource for Checkout {
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<CheckoutDrift>, Fault> {
+        for _ in 0..REMOVAL_LOOKS_MAX {
+            let is_going = context.cause == Cause::Drift && !self.path.join(".git/HEAD").exists();
+            if !is_going || self.inspect(&StopSignal::never()).await.is_ok_and(|(contents, _)| contents.is_unclaimed())
+            {
+                break;
+            }
+            tokio::time::sleep(REMOVAL_POLL).await;
+        }
         Box::pin(self.compare(context)).await
     }
 
@@ -266,7 +322,7 @@ impl Resource for Checkout {
         let prepare = async {
             let directory = Arc::new(LockedDirectory::open(&self.path, self.source.timeout, &context.stop).await?);
             let (contents, git) = self.inspect(&context.stop).await?;
-            if contents == Contents::Nothing {
+            if contents.is_unclaimed() {
                 directory
                     .set_owner(git.identity.ids())
                     .map_err(|error| Fault::path("set the owner of", &self.path, error))?;
@@ -279,14 +335,24 @@ impl Resource for Checkout {
         };
         // An empty directory is nothing to notify of.
         let (directory, contents, git, target) = Box::pin(prepare).await.map_err(Fault::untouched)?;
+        let mode = self.mode_difference().map_err(Fault::untouched)?;
+        if let Some((_, bits)) = mode {
+            directory.set_mode(bits).map_err(|error| Fault::path("set the mode of", &self.path, error).untouched())?;
+        }
         if contents != Contents::Clone {
             Box::pin(self.create_clone(&directory, contents, &git, &target)).await?;
         }
         let updated = Box::pin(self.update(git, &target)).await;
-        Ok(match (contents, updated.map_err(|fault| fault.after_change(contents != Contents::Clone))?) {
-            (Contents::Clone, false) => Applied::Unchanged,
-            (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
-            _ => Applied::changed(format!("cloned at {target}")),
-        })
+        Ok(
+            match (
+                contents,
+                updated.map_err(|fault| fault.after_change(contents != Contents::Clone || mode.is_some()))?,
+            ) {
+                (Contents::Clone, false) if mode.is_some() => Applied::changed("mode set"),
+                (Contents::Clone, false) => Applied::Unchanged,
+                (Contents::Clone, true) => Applied::changed(format!("checked out {target}")),
+                _ => Applied::changed(format!("cloned at {target}")),
+            },
+        )
     }
 }

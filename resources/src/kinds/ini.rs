@@ -14,7 +14,7 @@ use crate::kinds::line::text_file::{CREATE_FILE, build_resource, parse_path};
 use crate::traits::{Identity, KindTraits, MadePaths, Subject};
 use std::path::Path;
 
-use setting::{FileSyntax, IniSetting, section_name};
+use setting::{FileSyntax, IniSetting, comment_sign, section_name};
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -33,11 +33,14 @@ Manages one key in one section of a file, and leaves every other byte as it is. 
 
 A line has the key whatever its indentation and the blanks around the separator, and with `=` or `:`. The line keeps
 this layout when its value changes. The value is the rest of the line without the blanks around it, so quotes and a
-comment at its end belong to it. A key alone on its line has an empty value.
+comment at its end belong to it, as they do for systemd. Such a comment stays and is not compared where the program is
+known to allow it: in `*.cnf` and the files of PostgreSQL and PHP, unless `repeated` is `all`. A key alone on its line has
+an empty value.
 
 The resource fails, and leaves the file alone, where one line is not the whole setting: if the value continues on the
 next line, after a backslash or by indentation, and if the key is in the section several times with different values,
-as in a list. With `repeated: all`, all lines of the key get the value. `state: absent` removes all of them. Sections
+as in a list. With `repeated: all`, all lines of the key get the value. `state: absent` removes all of them; with a
+`value`, it fails on a list too. Use `line` to remove one entry of a list. Sections
 with the same name count as one. It also fails if a line has the key in another case (unless `repeated` is `all`), or
 with only blanks after it while `separator` is not set.
 
@@ -87,7 +90,7 @@ static FIELDS: &[ParamInfo] = &[
         "value",
         ParamType::Text,
         "unchanged; a new key stands alone",
-        "The value, in one line. Ignored with `state: absent`.",
+        "The value, in one line. `state: absent` removes the key with any value.",
     ),
     field(
         "separator",
@@ -115,9 +118,12 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     let name = format!("the key {} in {section}{}", setting.key, path.display());
     let is_split = |value: &String| value.contains([' ', '\t']) && !value.contains(['"', '\'', '\\', '#', '(']);
     let needs_quotes = setting.syntax == FileSyntax::Shell && setting.value.as_ref().is_some_and(is_split);
+    let has_idle_value = setting.absent && setting.value.is_some() && !setting.sets_all;
     let mut built = build_resource(&path, setting, params, context)?;
     let remedy = "has blanks, so a shell that reads this file runs the rest as a command: put quotes into the value";
     built.warnings.extend(needs_quotes.then(|| ParamProblem::new("value", remedy)));
+    let remedy = "ignored: `state: absent` removes the key with any value. To remove one entry of a list, use `line`";
+    built.warnings.extend(has_idle_value.then(|| ParamProblem::new("value", remedy)));
     built.relations.exclusive_name = Some(name);
     Ok(built)
 }
@@ -139,6 +145,7 @@ fn parse_setting(params: &mut Params, path: Option<&Path>, problems: &mut Vec<Pa
         follows_file: separator.is_none(),
         separator: separator.unwrap_or_else(|| syntax.usual_separator().to_owned()),
         syntax,
+        comment_sign: path.and_then(comment_sign),
         sets_all: params.text("repeated").as_deref() == Some("all"),
         absent: params.text("state").as_deref() == Some("absent"),
         create: params.bool("create").unwrap_or(false),

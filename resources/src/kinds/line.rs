@@ -131,7 +131,7 @@ static FIELDS: &[ParamInfo] = &[
         ParamType::Text,
         "",
         "With `match`, instead of `line`: the text for every match. `\\1` and `\\g<NAME>` are groups, `\\n` is a line \
-         end, and `\\\\` a backslash. `''` removes the matches.",
+         end, and `\\\\` a backslash. `$1` is plain text. `''` removes the matches.",
     ),
     field("block", ParamType::Text, "", "The wanted lines between two marker lines. Give either `line` or `block`."),
     field("marker", ParamType::Text, "# {} mgmt NAME", "The marker lines of the block. {} stands for BEGIN or END."),
@@ -179,10 +179,10 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if let Some(replacement) = params.text("replace") {
         let edit = parse_replacement(params, &replacement, &mut problems);
         let (Some(path), Some(edit), true) = (path, edit, problems.is_empty()) else { return Err(problems) };
+        let group = edit.substitution.group_after_dollar();
+        let warning = group.map(|group| format!(r"has ${group}, which is written as it is: a group is \g<{group}>"));
         let mut built = build_resource(&path, edit, params, context)?;
-        if replacement.contains("${1}") && !replacement.contains('\\') {
-            built.warnings.push(ParamProblem::new("replace", r"has ${1}, which is written as it is: a group is \g<1>"));
-        }
+        built.warnings.extend(warning.map(|text| ParamProblem::new("replace", text)));
         return Ok(built);
     }
     let absent = params.text("state").as_deref() == Some("absent");

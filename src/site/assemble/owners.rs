@@ -12,10 +12,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use foldhash::{HashMap, HashMapExt as _, HashSet, HashSetExt as _};
-use mgmt_base::diagnostic::{GraphProblem, GraphProblems, Severity};
+use mgmt_base::diagnostic::{GraphProblem, GraphProblems};
 use mgmt_engine::graph::Graph;
 use mgmt_host::system::paths::{RealPaths, split_path};
 use mgmt_resources::kind::{DependencyKey, FilePart, KeptState, ResourceRelations};
+use mgmt_resources::traits::Subject;
 
 use crate::assemble::claims::real_paths_of;
 use crate::assemble::model::VertexTable;
@@ -28,6 +29,7 @@ pub(super) fn check_owners(graph: &Graph, vertices: &VertexTable, problems: &mut
     check.check_real_paths(&mut real_paths);
     check.check_edited_files(&mut real_paths);
     check.check_homes();
+    check.check_members();
 }
 
 struct OwnerCheck<'a> {
@@ -90,6 +92,20 @@ impl<'a> OwnerCheck<'a> {
         }
     }
 
+    /// Reports each user that joins a group which would remove it again.
+    fn check_members(&mut self) {
+        for (first, group) in self.relations() {
+            let Some(allowed) = &group.only_members else { continue };
+            for (number, user) in self.relations().filter(|(_, it)| it.traits.subject == Subject::Account) {
+                let joins = user.wants.iter().any(|key| group.provides.contains(key));
+                if joins && !user.provides.iter().any(|key| allowed.contains(key)) {
+                    let id = &self.graph.vertices()[first].id;
+                    self.report(number, first, format!("joins {id}, but is not in its `only_members`"));
+                }
+            }
+        }
+    }
+
     fn describe_owner(&self, owner: usize, claimed: &str) -> String {
         format!("{claimed} already belongs to {}", self.graph.vertices()[owner].id)
     }
@@ -141,15 +157,6 @@ impl<'a> OwnerCheck<'a> {
         }
         for (owner, relations) in self.relations() {
             let Some(path) = &relations.owns else { continue };
-            if relations.reverts_members {
-                let (top, id) = (real_paths.of_target(path), &self.graph.vertices()[owner].id);
-                for (number, _) in editors.iter().filter(|(file, _)| file.starts_with(&top)).flat_map(|(_, it)| it) {
-                    let message =
-                        format!("{id} undoes this edit in each run if the file is tracked: remove its `force`");
-                    self.problems
-                        .push(GraphProblem { severity: Severity::Warning, ..self.problem(*number, owner, message) });
-                }
-            }
             let Some(parts) = editors.get(&real_paths.of_entry(path)) else { continue };
             let Some(contents) = self.written_contents(relations) else { continue };
             for (number, _) in parts.iter().filter(|(_, part)| part.edit(&contents).is_some()) {

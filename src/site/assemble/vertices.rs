@@ -22,6 +22,7 @@ use mgmt_engine::reason::Reason;
 use mgmt_resources::kind::{
     BuildContext, BuiltResource, GraphPaths, NO_PATHS, ParamProblem, ParamType, ParamValue, Params, ResourceRelations,
 };
+use mgmt_resources::kinds::script::show_graph;
 use mgmt_resources::traits::{Sharing, Subject};
 
 use super::expand::Expansion;
@@ -75,6 +76,7 @@ impl VertexBuilder<'_> {
         }
         self.rebuild_directories(&mut declarations, unpurged_paths, &mut vertices, problems);
         sensitive_files::mark_editors(&mut declarations, own_count, &mut vertices);
+        show_graph(&mut declarations.built, |number| known_kind(&declarations.declared[number]));
         let translation = expansion.translation.as_ref();
         if translation.is_some() || declarations.declared.iter().any(|declared| declared.info.name == FOREIGN_KIND.name)
         {
@@ -248,7 +250,7 @@ impl VertexBuilder<'_> {
         vertices: &mut VertexTable,
         problems: &GraphProblems,
     ) {
-        if !declarations.iter().any(|(_, built)| built.relations.manages_members) {
+        if !declarations.iter().any(|(_, built)| built.relations.needs_graph_paths()) {
             return;
         }
         let mut graph_paths = std::mem::take(&mut vertices.export_paths);
@@ -258,7 +260,7 @@ impl VertexBuilder<'_> {
         graph_paths.waiting_purges = purged.filter(|directory| self.purge_must_wait(directory, vertices)).collect();
         let graph_paths = Arc::new(graph_paths);
         let all = declarations.declared.iter_mut().zip(&mut declarations.built);
-        for (declared, built) in all.filter(|(_, built)| built.relations.manages_members) {
+        for (declared, built) in all.filter(|(_, built)| built.relations.needs_graph_paths()) {
             declared.params = self.reread_params(declared);
             // Problems were reported the first time.
             drop(defaults::set_defaults(declared));
@@ -421,6 +423,11 @@ fn settle_claims(declarations: &mut BuiltDeclarations<'_>, collects: bool, probl
         built.relations.uses.extend(path);
     }
     claims
+}
+
+/// `None` for the placeholder of a whole module.
+fn known_kind(declared: &DeclaredResource<'_>) -> Option<&'static str> {
+    (!declared.note.is_placeholder || declared.info.traits.subject != Subject::Junction).then_some(declared.info.name)
 }
 
 /// The paths and names of which only one resource may be the owner.

@@ -11,7 +11,7 @@ use super::restore_point::UntouchedPaths;
 pub use super::restore_point::{EarlierState, EarlierUnit, PathChange};
 use super::undo::change::UndoChange;
 use crate::system::files::fsync::FsyncBatcher;
-use crate::system::files::paths_in;
+use crate::system::files::{if_present, paths_in};
 
 /// What the earlier versions are kept for.
 #[derive(Debug, Clone, Copy)]
@@ -52,13 +52,25 @@ impl Safeguards {
                 PathChange::Attributes | PathChange::Entry => {}
                 PathChange::Security => self.restore_point.keep_security(path)?,
                 PathChange::ByProgram => undo.keep_copy(path),
-                PathChange::Tree => {
-                    let members = whole_tree(path, &UndoChange::preview(store)).unwrap_or_default();
-                    members.iter().for_each(|member| undo.keep_copy(member));
-                }
+                PathChange::Tree => match whole_tree(path, &UndoChange::preview(store)) {
+                    Ok(WholeTree::Members(members)) => members.iter().for_each(|member| undo.keep_copy(member)),
+                    // The plan names these limits.
+                    Ok(WholeTree::Refused(_)) => {}
+                    Err(error) => tracing::warn!("undo keeps no copy of {path:?}: cannot read all of it: {error}"),
+                },
             }
         }
         Ok(Change { safety: Some(self), undo, untouched })
+    }
+
+    /// For a plan: why undo would not keep the tree that a [`PathChange::Tree`] replaces.
+    pub fn tree_refusal(&self, path: &Path, keep: Keep) -> Option<&'static str> {
+        let store = self.undo.as_ref()?;
+        match whole_tree(path, &UndoChange::preview(keep.for_undo.then_some(store))) {
+            Ok(WholeTree::Members(_)) => None,
+            Ok(WholeTree::Refused(why)) => Some(why),
+            Err(_) => Some("not all of it can be read"),
+        }
     }
 
     /// Records a state that is no file. Only a deploy restores those.
@@ -72,19 +84,24 @@ impl Safeguards {
     }
 }
 
+enum WholeTree {
+    Members(Vec<PathBuf>),
+    Refused(&'static str),
+}
+
 /// All entries of a tree, if undo can keep them all. A part would come back as a mixture of two versions.
-fn whole_tree(top: &Path, room: &UndoChange<'_>) -> io::Result<Vec<PathBuf>> {
+fn whole_tree(top: &Path, room: &UndoChange<'_>) -> io::Result<WholeTree> {
     let (mut unread, mut members) = (vec![top.to_owned()], Vec::new());
     while let Some(path) = unread.pop() {
-        let entry = path.symlink_metadata()?;
-        if room.refusal(entry.len()).is_some() {
-            return Ok(Vec::new());
+        let Some(entry) = if_present(path.symlink_metadata())? else { continue };
+        if let Some(why) = room.refusal(entry.len()) {
+            return Ok(WholeTree::Refused(why));
         } else if entry.is_dir() {
             unread.extend(paths_in(&path)?);
         }
         members.push(path);
     }
-    Ok(members)
+    Ok(WholeTree::Members(members))
 }
 
 impl Change<'_> {

@@ -19,7 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ use rustix::fs::CWD;
 
 use crate::safety::undo::UndoStore;
 use crate::safety::undo::change::UndoChange;
-use crate::safety::undo::copy::{copy_entry, extended_attributes};
+use crate::safety::undo::copy::{copy_entry, extended_attributes, is_node};
 use crate::system::files::{create_private_directories, if_present, paths_in, sync_directory};
 
 pub use entry::{EarlierState, EarlierUnit};
@@ -45,6 +45,8 @@ const KEPT_FOLDER: &str = "kept";
 const OVERWRITTEN_FOLDER: &str = "overwritten";
 /// Beside a copy: a hard link to the file itself, if that has other names.
 const ORIGINAL_ENDING: &str = "original";
+/// The copy of a pipe, a socket or a device. An earlier release would read it like a file, and so must not find it.
+const NODE_ENDING: &str = "node";
 /// Beside a copy: the names of what it lacks.
 const DIFFERENCE_ENDING: &str = "lacks";
 /// With more new copies than this, their file system is synced as a whole.
@@ -112,7 +114,7 @@ impl RestorePoint {
         directory.ancestors().take(2).try_for_each(sync_directory)?;
         // A crash may have left copies without an entry.
         let numbers =
-            paths_in(directory)?.into_iter().filter_map(|path| path.file_name()?.to_str()?.parse::<u64>().ok());
+            paths_in(directory)?.into_iter().filter_map(|path| path.file_stem()?.to_str()?.parse::<u64>().ok());
         let next_copy = numbers.max().map_or(0, |number| number + 1);
         let subjects = entries.iter().map(EarlierState::subject).collect();
         let (left, unsynced, secured) = (stamps::read_stamps(directory)?, Vec::new(), BTreeMap::new());
@@ -229,6 +231,15 @@ impl RestorePoint {
     }
 }
 
+fn copy_path(directory: &Path, number: u64) -> PathBuf {
+    let plain = directory.join(number.to_string());
+    Some(plain.with_extension(NODE_ENDING)).filter(|node| node.exists()).unwrap_or(plain)
+}
+
+fn is_node_copy(copy: &Path) -> bool {
+    copy.extension().is_some_and(|ending| ending == NODE_ENDING)
+}
+
 /// Whether a file gives rights to the one who runs it. A new owner clears them, and could rewrite the file before it
 /// gets them back. So its contents are kept too.
 fn is_privileged(path: &Path, file: &std::fs::Metadata) -> io::Result<bool> {
@@ -269,11 +280,7 @@ impl OpenList {
             Some(file) if change == PathChange::Attributes && !is_privileged(&path, &file)? => {
                 entries.push(EarlierState::Attributes(path.clone(), [file.uid(), file.gid(), file.mode() & 0o7777]));
             }
-            Some(file) if file.is_file() || file.is_dir() || file.is_symlink() => {
-                entries.push(EarlierState::Copy(path.clone(), self.add_copy(&path, &file)?));
-            }
-            // A device, pipe or socket cannot be copied.
-            Some(_) => {}
+            Some(file) => entries.push(EarlierState::Copy(path.clone(), self.add_copy(&path, &file)?)),
         }
         if change == PathChange::Tree {
             entries.push(EarlierState::WithoutTree(path));
@@ -303,15 +310,23 @@ impl OpenList {
     fn add_copy(&mut self, path: &Path, file: &std::fs::Metadata) -> io::Result<u64> {
         self.secured.extend(FileStamp::of(path).map(|stamp| (path.to_owned(), stamp)));
         let number = self.next_copy;
-        let copy = self.directory.join(number.to_string());
+        let is_node = is_node(file.mode());
+        let copy = self.directory.join(number.to_string()).with_extension(if is_node { NODE_ENDING } else { "" });
         self.next_copy += 1;
-        if copy_entry((CWD, path), (CWD, &copy), u64::MAX)?.is_some() {
-            self.unsynced.push(copy.clone());
+        match copy_entry((CWD, path), (CWD, &copy), u64::MAX) {
+            // A container may remove a device, but not make one. Going back then names the entry without a copy.
+            Err(error) if is_node && error.kind() == io::ErrorKind::PermissionDenied => return Ok(number),
+            result => self.unsynced.extend(result?.map(|_| copy.clone())),
         }
         let mut lacks = compare::other_attributes(path, &copy)?;
-        if file.is_file() && file.nlink() > 1 && std::fs::hard_link(path, copy.with_extension(ORIGINAL_ENDING)).is_err()
-        {
-            lacks.push("hard links".to_owned());
+        if (file.is_file() || file.is_dir()) && compare::has_flags(path)? {
+            lacks.push("flags of chattr".to_owned());
+        }
+        // Only the node itself leads to the program that has it open.
+        let has_names = !file.is_dir() && file.nlink() > 1;
+        if (has_names || is_node) && std::fs::hard_link(path, copy.with_extension(ORIGINAL_ENDING)).is_err() {
+            lacks.extend(has_names.then(|| "hard links".to_owned()));
+            lacks.extend(file.file_type().is_socket().then(|| "the program that listens".to_owned()));
         }
         if !lacks.is_empty() {
             std::fs::write(copy.with_extension(DIFFERENCE_ENDING), lacks.join(", "))?;

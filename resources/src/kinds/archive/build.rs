@@ -32,11 +32,13 @@ not. The format is detected from the first bytes, not from the name.
 
 The archive is unpacked once. It is unpacked again when its contents change, when `strip`, `owner`, `group` or `setuid`
 change, and when the directory, or the path that `creates` names in it, is missing. Changes to other files in the
-directory are not detected. If the archive is deleted later, the directory stays as it is.
+directory are not detected. If the archive is deleted later, the directory stays as it is. A missing archive is a
+failure if `sha256`, or else its file name, is not that of the unpacked one.
 
 The directory belongs to this resource. A new version is unpacked beside it, synced to disk, and swapped in by one
 atomic rename. The old directory is then removed, with every file that was changed or added in it: keep data that has to
-survive somewhere else. A directory with files that did not come from an archive is replaced only with `force`. The file
+survive somewhere else. The plan and the log name such files, as far as their times tell.
+A directory with files that did not come from an archive is replaced only with `force`. The file
 `.mgmt-archive` in the directory records what was unpacked.
 
 The old directory also stays if the new version would lose files because of `strip`, lacks what `creates` names, or has

@@ -5,16 +5,20 @@
 
 use std::fs;
 use std::io::{self};
+use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FlockOperation, Mode, OFlags, RenameFlags, flock, open, openat, renameat_with};
+use rustix::fs::{
+    AtFlags, CWD, FlockOperation, Mode, OFlags, RenameFlags, chownat, flock, open, openat, renameat_with,
+};
 use rustix::io::Errno;
 
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::safety::change::Change;
 use mgmt_host::system::checksum::{Checksum, ChecksumHasher};
+use mgmt_host::system::files::if_present;
 use mgmt_host::system::selinux;
 
 use crate::kinds::file;
@@ -36,6 +40,8 @@ pub(super) struct ArchiveMarker {
     pub(super) stamp: String,
     /// The options that it was unpacked with.
     pub(super) options: String,
+    /// A digest of the file name of that archive. Earlier releases neither write nor read it.
+    pub(super) name: Option<String>,
 }
 
 /// What is at the path now.
@@ -59,14 +65,15 @@ impl ArchiveMarker {
         }
         let mut next = |key: &str| Some(lines.next()?.strip_prefix(key)?.strip_prefix(' ')?.to_owned());
         let checksum = Checksum::parse(&next("sha256")?).ok()?;
-        Some(Self { checksum, stamp: next("stamp")?, options: next("manner")? })
+        Some(Self { checksum, stamp: next("stamp")?, options: next("manner")?, name: next("name") })
     }
 }
 
 impl std::fmt::Display for ArchiveMarker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { checksum, stamp, options } = self;
-        write!(f, "{MARKER_HEADER}\nsha256 {checksum}\nstamp {stamp}\nmanner {options}\n")
+        let Self { checksum, stamp, options, name } = self;
+        write!(f, "{MARKER_HEADER}\nsha256 {checksum}\nstamp {stamp}\nmanner {options}\n")?;
+        name.iter().try_for_each(|name| writeln!(f, "name {name}"))
     }
 }
 
@@ -91,6 +98,24 @@ pub(super) fn target_state(path: &Path) -> Result<TargetState, Fault> {
         }
         Err(error) => Err(Fault::path("look at", &marker_path, error)),
     }
+}
+
+/// The files that were added or changed after the marker file, or all if there is none.
+pub(super) fn foreign_files(top: &Path) -> io::Result<Vec<String>> {
+    let (marker, mut names) = (if_present(top.join(MARKER_FILE).symlink_metadata())?, Vec::new());
+    let changed = |file: &fs::Metadata| (file.ctime(), file.ctime_nsec());
+    let written = |file: &fs::Metadata| (file.mtime(), file.mtime_nsec());
+    _ = file::visit_files(top, 0, &mut |path, file| {
+        // `chown -R` changes the marker too, and an archive may have times of the future.
+        let is_later = |marker| {
+            changed(file) > changed(marker) || (written(file) > written(marker) && written(file) <= changed(file))
+        };
+        if marker.as_ref().is_none_or(is_later) {
+            names.push(path.strip_prefix(top).unwrap_or(path).display().to_string());
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(names)
 }
 
 /// The staging directory for a path. It is beside the path and always has the same name, so that a later run finds it.
@@ -138,6 +163,9 @@ impl StagingDir {
     /// Swaps the staging directory with the one at `path`. The old one is then here, and is removed on drop.
     pub(super) fn swap_into_place(&self, path: &Path, replaces: bool) -> Result<(), Fault> {
         selinux::label_tree(&self.path, path)?;
+        // This only renews its change time, for `foreign_files`.
+        chownat(&self.directory, MARKER_FILE, None, None, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|error| Fault::path("write", &self.path.join(MARKER_FILE), error))?;
         let flags = if replaces { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
         renameat_with(CWD, &self.path, CWD, path, flags).map_err(|error| match error {
             Errno::INVAL | Errno::NOSYS if replaces => {
@@ -195,6 +223,7 @@ mod tests {
             checksum: Checksum::read(&b"x"[..]).unwrap(),
             stamp: "1 2 3 4.5 6.7".into(),
             options: "strip=1 owner= group=app".into(),
+            name: Some("ab".into()),
         };
         let text = marker.to_string();
         assert_eq!(ArchiveMarker::parse(&text), Some(marker));

@@ -12,10 +12,11 @@ use rustix::fs::{
     fstat, lgetxattr, llistxattr, open, openat,
 };
 use rustix::io::Errno;
-use rustix::process::{getegid, geteuid, getgroups};
-use rustix::thread::{CapabilitySet, capabilities};
+use rustix::process::geteuid;
+use rustix::thread::CapabilitySet;
 
 use mgmt_engine::resource::Fault;
+use mgmt_host::gates::rights::{has_capability, require_chown};
 
 use crate::kinds::file::entry_ref::EntryRef;
 use crate::kinds::file::security::{SecuredEntry, WantedSecurity};
@@ -81,33 +82,11 @@ pub(super) const fn executable_as(bits: u32, source_bits: u32) -> u32 {
     if bits & 0o111 == 0 { bits | ((bits & 0o444) >> 2 & source_bits) } else { bits }
 }
 
-/// Whether this process has a capability. In a container, even root may lack some.
-pub(super) fn has_capability(capability: CapabilitySet) -> bool {
-    capabilities(None).is_ok_and(|sets| sets.effective.contains(capability))
-}
-
 /// Whether this process may give these owners to an existing file, or to a new one, which belongs to this process at
 /// first.
 pub(super) fn check_chown(path: &Path, ids: OwnerIds, stat: Option<&Stat>) -> Result<(), Fault> {
-    if ids.is_empty() {
-        return Ok(());
-    }
-    let euid = geteuid().as_raw();
-    let (user, group) = match stat {
-        None => (ids.user.is_none_or(|uid| uid == euid), ids.group.is_none_or(is_member)),
-        Some(stat) => {
-            let differing_ids = ids.differing_from(stat);
-            (differing_ids.user.is_none(), differing_ids.group.is_none_or(|gid| stat.st_uid == euid && is_member(gid)))
-        }
-    };
-    match (user && group) || has_capability(CapabilitySet::CHOWN) {
-        true => Ok(()),
-        false => Err(Fault::path("set or keep the owner and group of", path, "only root may")),
-    }
-}
-
-fn is_member(gid: u32) -> bool {
-    getegid().as_raw() == gid || getgroups().is_ok_and(|groups| groups.iter().any(|group| group.as_raw() == gid))
+    let ids = stat.map_or(ids, |stat| ids.differing_from(stat));
+    require_chown(path, ids.user, ids.group, stat.map(|stat| stat.st_uid))
 }
 
 /// Whether the attributes of an existing file could be repaired in place.

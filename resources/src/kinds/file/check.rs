@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mgmt_engine::resource::{CheckResult, Fault};
 use mgmt_host::HostServices;
+use mgmt_host::gates::rights;
 use rustix::fs::{FileType, OFlags, Stat, fstat, readlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -107,7 +108,7 @@ impl FileCheck<'_> {
     /// Fails if the entry could not get its ACLs or capabilities.
     fn check_security_possible(&self, drift: &FileDrift) -> Result<(), Fault> {
         let (Some(spec), Some(security)) = (&self.desired.options.security, &self.security) else { return Ok(()) };
-        if spec.grants_capabilities() && !attributes::has_capability(CapabilitySet::SETFCAP) {
+        if spec.grants_capabilities() && !rights::has_capability(CapabilitySet::SETFCAP) {
             return Err(Fault::path("set the capabilities of", self.path(), "only root may"));
         }
         if matches!(drift.repair, FileRepair::Attributes | FileRepair::Members) {
@@ -194,6 +195,10 @@ impl FileCheck<'_> {
             }
             // No type is desired, so only the attributes are managed.
             _ if !managed && !self.desired.create => return self.check_attributes(stat, Vec::new()),
+            // `force` is meant for the members then, and must not turn the tree into an empty file.
+            FileType::Directory if self.desired.recurse && !(managed && self.desired.force) => {
+                return Err(Fault::path("manage", self.path(), "it is a directory; end path with a slash").into());
+            }
             _ => {
                 return self
                     .replace_wrong_type(&stat, "a file", |remove_first| FileRepair::Write { remove_first, length: 0 });
@@ -459,7 +464,7 @@ impl FileCheck<'_> {
         let parent = self.check_parent()?;
         let euid = geteuid().as_raw();
         let sticky = parent.is_some_and(|parent| parent.st_mode & 0o1000 != 0 && parent.st_uid != euid);
-        match sticky && present.st_uid != euid && !attributes::has_capability(CapabilitySet::FOWNER) {
+        match sticky && present.st_uid != euid && !rights::has_capability(CapabilitySet::FOWNER) {
             true => Err(Fault::path("replace", self.path(), "it belongs to another user, and its directory is sticky")),
             false => Ok(()),
         }

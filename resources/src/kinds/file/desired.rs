@@ -43,6 +43,7 @@ pub(super) struct FileSpec {
     pub(super) mode: Option<FileMode>,
     pub(super) owner: Option<String>,
     pub(super) group: Option<String>,
+    /// On a file, it only shows that the author has a directory in mind.
     pub(super) recurse: bool,
     pub(super) force: bool,
     pub(super) purge: bool,
@@ -129,11 +130,15 @@ pub(super) fn parse_spec(
     let is_directory = matches!(entry_type, DesiredType::Directory(_));
     // Without the source, a purge would remove all members.
     let source_ignored = file_params.source.is_some() && matches!(entry_type, DesiredType::Directory(None));
-    if purge && !(is_directory && recurse) {
-        warnings.push(ParamProblem::new("purge", "ignored: only a directory with recurse is purged"));
-    } else if purge && source_ignored {
-        warnings.push(ParamProblem::new("purge", "ignored: source is ignored, so everything would be removed"));
-    }
+    let lacks_slash = matches!(entry_type, DesiredType::File(_))
+        && (purge || (recurse && entry_type == DesiredType::File(DesiredContents::Unmanaged)));
+    let ignored = [
+        (lacks_slash, "ignored: path names a file; for a directory, end it with a slash"),
+        (purge && !(is_directory && recurse), "ignored: only a directory with recurse is purged"),
+        (purge && source_ignored, "ignored: source is ignored, so everything would be removed"),
+    ];
+    let field = if purge { "purge" } else { "recurse" };
+    warnings.extend(ignored.iter().find(|(applies, _)| *applies).map(|(_, why)| ParamProblem::new(field, *why)));
     let is_always_link = matches!(entry_type, DesiredType::Link(_)) && options.replace;
     if is_always_link && mode.is_some() {
         warnings.push(ParamProblem::new("mode", "ignored: a symbolic link has no mode of its own"));
@@ -148,7 +153,7 @@ pub(super) fn parse_spec(
         mode: mode.filter(|_| !is_always_link),
         owner: params.non_empty_text("owner"),
         group: params.non_empty_text("group"),
-        recurse,
+        recurse: recurse || lacks_slash,
         force,
         purge: purge && recurse && is_directory && !source_ignored && options.enters_level(0),
         confined_to: context.confined_to.map(Path::to_path_buf),
@@ -158,13 +163,15 @@ pub(super) fn parse_spec(
         entry_type,
         options,
     };
-    warnings.extend(useless_options(&desired, purge));
+    warnings.extend(useless_options(&desired, purge).into_iter().chain(empty_program_warning(&desired)));
+    Ok((desired, warnings))
+}
+
+fn empty_program_warning(desired: &FileSpec) -> Option<ParamProblem> {
     let is_empty_file = desired.entry_type == DesiredType::File(DesiredContents::Unmanaged) && desired.create;
     let is_executable = || desired.mode.as_ref().is_some_and(|mode| mode.bits(0, false) & 0o100 != 0);
-    if is_empty_file && !desired.options.keeps_type() && !desired.slow && is_executable() && !desired.path.exists() {
-        warnings.push(ParamProblem::new("path", "becomes an empty file; for a directory, end it with a slash"));
-    }
-    Ok((desired, warnings))
+    (is_empty_file && !desired.options.keeps_type() && !desired.slow && is_executable() && !desired.path.exists())
+        .then(|| ParamProblem::new("path", "becomes an empty file; for a directory, end it with a slash"))
 }
 
 fn contradicting_option(options: &FileOptions, entry_type: &DesiredType, force: bool) -> Option<ParamProblem> {

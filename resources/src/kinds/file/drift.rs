@@ -12,11 +12,12 @@ use std::sync::Arc;
 use rustix::fs::{FileType, OFlags, Stat};
 use rustix::thread::CapabilitySet;
 
-use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect, Removals};
+use mgmt_engine::resource::{ContentChange, PackageOverlap, PlannedEffect, Removals, RepairTarget};
+use mgmt_host::gates::rights;
 use mgmt_host::system::accounts::Accounts;
 use mgmt_host::system::files::security::SecurityAttribute;
 
-use crate::kinds::file::attributes::{self, OwnerIds, executable_as, file_type, kept_bits, permission_bits};
+use crate::kinds::file::attributes::{OwnerIds, executable_as, file_type, kept_bits, permission_bits};
 use crate::kinds::file::contents::{DesiredContents, INLINE_BYTES_MAX};
 use crate::kinds::file::desired::{DesiredType, FileSpec};
 use crate::kinds::file::parent_dir::ParentDir;
@@ -275,7 +276,7 @@ impl FileDrift {
     pub(super) fn becomes_inaccessible(&self) -> bool {
         self.wanted_type() == FileType::Directory
             && self.final_bits() & 0o700 != 0o700
-            && !attributes::has_capability(CapabilitySet::DAC_OVERRIDE)
+            && !rights::has_capability(CapabilitySet::DAC_OVERRIDE)
     }
 
     pub(super) fn wanted_type(&self) -> FileType {
@@ -304,6 +305,14 @@ impl FileDrift {
 }
 
 impl mgmt_engine::resource::Drift for FileDrift {
+    fn target(&self) -> RepairTarget {
+        match (self.repair, &self.desired.entry_type) {
+            (_, DesiredType::File(DesiredContents::Inline(_))) | (FileRepair::Link { .. }, _) => RepairTarget::Fixed,
+            (FileRepair::Attributes, _) if self.steps.is_empty() => RepairTarget::Fixed,
+            _ => RepairTarget::Moving,
+        }
+    }
+
     fn changed_paths(&self) -> Option<Vec<PathBuf>> {
         Some(self.paths().collect())
     }

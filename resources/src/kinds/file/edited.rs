@@ -25,8 +25,8 @@ use rustix::io::Errno;
 use tokio::sync::{Mutex, MutexGuard};
 
 use mgmt_engine::resource::{
-    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, PackageOverlap, Purpose, Resource as _,
-    ResourceWatch, Signal,
+    self, Applied, ApplyContext, CheckContext, CheckResult, Fault, FaultEffect, PackageOverlap, Purpose, RepairTarget,
+    Resource as _, ResourceWatch, Signal,
 };
 
 use crate::kind::BuildContext;
@@ -108,6 +108,7 @@ pub(crate) struct PartlyManagedFile<E> {
 }
 
 /// The managed part, as other modules see it.
+#[derive(Debug)]
 struct ManagedEdit<E>(Arc<E>);
 
 impl<E: FileEdit> FilePart for ManagedEdit<E> {
@@ -134,6 +135,10 @@ impl fmt::Display for PartDrift {
 }
 
 impl resource::Drift for PartDrift {
+    fn target(&self) -> RepairTarget {
+        RepairTarget::Fixed
+    }
+
     fn inner(&self) -> Option<&dyn resource::Drift> {
         Some(&self.file_drift)
     }

@@ -9,6 +9,7 @@ use mgmt_host::HostRef;
 use mgmt_host::system::paths::normalize_path;
 use mgmt_host::system::watches::polls::USUAL_POLL;
 
+use super::managed::ManagedFiles;
 use super::program::GitSource;
 use super::url::GitUrl;
 use super::work_tree::LocalWork;
@@ -36,18 +37,24 @@ Clones `url` into `path`, and checks out `ref`. A commit or tag that the clone h
 in the source is not followed. For a branch, each check asks the source, and fails if that cannot be reached. Use a tag
 or a commit if later resources must not depend on the server.
 
-Without `force`, no local work is lost. At the wanted commit, changed files stay, with a warning. The move to another
+Without `force`, no local work is lost. At the wanted commit, changed and deleted files stay so, with a warning. Only
+a clone that has lost all its files, as after `rm -r *`, gets them back. The move to another
 commit fails if there are changed files, an unfinished merge or rebase, commits that no other branch or tag keeps, or
-untracked or ignored files in the way. With `force`, all of these are discarded. Other untracked and ignored files
+untracked or ignored files in the way. With `force`, all of these are discarded, and the log names them. That
+includes the files in a directory that the new commit turns into a file or link. Other untracked and ignored files
 always stay. An edit that `--skip-worktree` or `--assume-unchanged` hides is never discarded: a move that changes its
 file fails.
+
+What a `file`, `line` or `ini` of the graph does to a file that it names in the clone is no local work. A checkout may
+put the committed version there, and that resource then repeats its change. Any further edit of the file is local work.
 
 A checkout that could not replace or remove some files, as in a directory of another user, fails and stays failed.
 Remove the cause, and run `git reset --hard` in the clone as its owner; with `force`, mgmt does that itself. The
 notifications follow when the checkout is whole.
 
 An existing clone is adopted if its origin has the same host and path as `url`, in any protocol. A clone of another
-repository, or a directory with other files, needs `force`. A directory that does not belong to `owner` is refused. A
+repository, or a directory with files that the graph does not manage, needs `force`.
+A directory that does not belong to `owner` is refused. A
 new clone appears when it is complete, and the next run clears up an interrupted one.
 
 Git runs as the owner of the directory, so root never runs what another user has configured. Hooks do not run. A user
@@ -55,7 +62,8 @@ name and password in `url` are sent only to that server. They are in no message,
 can read them from the environment of git while it runs. Proxies are set as for `download`.",
     watches: "\
 Watches HEAD, the index and the local branches. Edited files, submodules and the source are checked every `interval`.
-A plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. A
+A plan fetches nothing, so it can miss untracked files in the way, and a wrong `url` or `ref` of a new clone. With
+`force`, it names all untracked files that a commit could displace which the clone lacks. A
 refresh only causes a check.",
     undo: "But the earlier graph then checks out its own `ref`.",
     example: "\
@@ -90,6 +98,7 @@ resources:
             "that of the directory, or else the user of mgmt",
             "The user that owns the files and runs git.",
         ),
+        field("mode", ParamType::Text, "unchanged", "The octal mode of the directory itself, such as `0750`."),
         field("force", ParamType::Bool, "false", "Discard changes of tracked files, and all local work in the way."),
         field("depth", ParamType::Count, "0 (all)", "The number of commits to fetch. A complete clone stays complete."),
         field("submodules", ParamType::Bool, "false", "Keep the submodules at their commits too, at every level."),
@@ -134,9 +143,20 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
     if timeout.is_zero() {
         report("timeout", "has to be more than 0");
     }
+    let parse_mode = |text: String| {
+        u32::from_str_radix(text.trim_start_matches("0o"), 8)
+            .ok()
+            .filter(|bits| *bits <= 0o7777 && bits & 0o700 == 0o700)
+    };
+    let mode = params.non_empty_text("mode").map(parse_mode);
+    if mode == Some(None) {
+        report("mode", "has to be an octal mode with all rights for the owner, such as 0750");
+    }
     let (Some(path), Ok(url), true) = (path, url, problems.is_empty()) else { return Err(problems) };
     let checkout = Checkout {
         id: format!("{}[{}]", INFO.name, context.name),
+        managed: Arc::new(ManagedFiles::below(&path, context.graph_paths)),
+        mode: mode.flatten(),
         path,
         source: GitSource { url, ssh_key, known_hosts, depth: params.count("depth").filter(|it| *it > 0), timeout },
         reference,
@@ -158,7 +178,7 @@ fn is_reference(text: &str) -> bool {
         || text.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c)))
 }
 
-fn relations(Checkout { path, source, owner, reference, local_work, .. }: &Checkout) -> ResourceRelations {
+fn relations(Checkout { path, source, owner, reference, .. }: &Checkout) -> ResourceRelations {
     let mut wants = vec![DependencyKey::NearestParent(path.clone()), DependencyKey::PackageOf(PACKAGED_PROGRAM.into())];
     let inputs = [source.ssh_key.clone(), source.known_hosts.clone(), source.url.path().map(normalize_path)];
     wants.extend(inputs.into_iter().flatten().map(DependencyKey::Path));
@@ -168,7 +188,7 @@ fn relations(Checkout { path, source, owner, reference, local_work, .. }: &Check
         owns: Some(path.clone()),
         writes_into: vec![path.clone()],
         owned_state: Some(OwnedState { entry_type: DIRECTORY, details }),
-        reverts_members: *local_work == LocalWork::Discard,
+        shares_directory: true,
         decides_member_attributes: true,
         uses: vec![path.clone()],
         provides: vec![DependencyKey::Path(path.clone())],

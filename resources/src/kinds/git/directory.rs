@@ -16,6 +16,8 @@ use rustix::io::Errno;
 use mgmt_engine::resource::{Fault, StopSignal, Urgency};
 use mgmt_host::system::files::{if_present, paths_in};
 
+use super::managed::ManagedFiles;
+
 /// A process number follows, because the git of a killed run may still be writing.
 const PARTIAL_PREFIX: &str = ".mgmt-clone-";
 const COMPLETE: &str = ".mgmt-cloned";
@@ -29,8 +31,17 @@ pub(super) enum Contents {
     Nothing,
     /// A complete clone has not finished moving up.
     Moving,
+    /// Only what other resources manage, which may return first after the clone was removed.
+    ManagedFiles,
     OtherFiles,
     Clone,
+}
+
+impl Contents {
+    /// Whether the directory may be given to the owner of the clone.
+    pub(super) const fn is_unclaimed(self) -> bool {
+        matches!(self, Self::Nothing | Self::ManagedFiles)
+    }
 }
 
 fn is_partial(path: &Path) -> bool {
@@ -42,7 +53,7 @@ pub(super) fn partial_name() -> String {
 }
 
 /// The contents of the directory, and its owner if it exists.
-pub(super) fn inspect(path: &Path) -> io::Result<(Contents, Option<u32>)> {
+pub(super) fn inspect(path: &Path, managed: &ManagedFiles) -> io::Result<(Contents, Option<u32>)> {
     let Some(entry) = if_present(path.symlink_metadata())? else { return Ok((Contents::Nothing, None)) };
     let owner = path.metadata()?.uid();
     if ![0, owner].contains(&entry.uid()) {
@@ -52,10 +63,15 @@ pub(super) fn inspect(path: &Path) -> io::Result<(Contents, Option<u32>)> {
         Contents::Clone
     } else if path.join(COMPLETE).join(".git").exists() {
         Contents::Moving
-    } else if paths_in(path)?.iter().all(|entry| is_partial(entry) || entry.ends_with("lost+found")) {
-        Contents::Nothing
     } else {
-        Contents::OtherFiles
+        let mut contents = Contents::Nothing;
+        for entry in paths_in(path)?.iter().filter(|entry| !is_partial(entry) && !entry.ends_with("lost+found")) {
+            if !managed.covers(entry)? {
+                return Ok((Contents::OtherFiles, Some(owner)));
+            }
+            contents = Contents::ManagedFiles;
+        }
+        contents
     };
     Ok((contents, Some(owner)))
 }
@@ -89,6 +105,10 @@ impl LockedDirectory {
             return Ok(());
         }
         fchown(openat(CWD, &self.path, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?, Some(user), Some(group))
+    }
+
+    pub(super) fn set_mode(&self, bits: u32) -> io::Result<()> {
+        Ok(rustix::fs::fchmod(&self.handle, Mode::from_raw_mode(bits))?)
     }
 
     pub(super) fn remove_partial_clones(&self) -> io::Result<()> {

@@ -9,6 +9,7 @@ use mgmt_engine::redaction::blank_secrets;
 use mgmt_engine::resource::{Fault, StopSignal};
 use mgmt_host::system::tools::{Tool, ToolOutput, format_status};
 
+use super::managed::ManagedFiles;
 use super::url::GitUrl;
 use crate::kinds::exec::identity::CommandIdentity;
 
@@ -39,6 +40,7 @@ pub(super) struct GitSource {
 #[derive(Clone)]
 pub(super) struct GitProgram<'a> {
     pub(super) source: &'a GitSource,
+    pub(super) managed: &'a ManagedFiles,
     pub(super) identity: CommandIdentity,
     pub(super) directory: PathBuf,
     pub(super) stop: StopSignal,

@@ -28,7 +28,7 @@ impl Target {
         self.name.as_deref()?.strip_prefix("refs/heads/")
     }
 
-    fn tag(&self) -> Option<&str> {
+    pub(super) fn tag(&self) -> Option<&str> {
         self.name.as_deref()?.strip_prefix("refs/tags/")
     }
 }

@@ -1,5 +1,6 @@
 //! One work tree, of a clone or a submodule: its state, the local work in it, and the move to another commit.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use mgmt_host::system::files::if_present;
 use super::program::GitProgram;
 use super::remote::{self, Target, abbreviate, commit_of};
 use super::url::GitUrl;
+use crate::kinds::common::file_names::{NAMES_SHOWN_MAX, list_names};
 
 /// The commit that mgmt has checked out last. It is no local work, even if no branch of the source has it.
 const APPLIED: &str = "refs/mgmt/applied";
@@ -25,6 +27,8 @@ const UNFINISHED: [(&str, &str); 6] = [
 ];
 /// An older lock is probably left from a crash. Git then explains how to remove it.
 const LOCK_AGE_MAX: Duration = Duration::from_secs(30);
+/// Even the longest paths then fit into one list of arguments.
+const PATHS_PER_CALL: usize = 400;
 
 /// What happens to local work that is in the way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +42,10 @@ pub(super) struct WorkTree<'a> {
     git_directory: PathBuf,
     /// `None` before the first checkout.
     pub(super) head: Option<String>,
-    /// The tracked files that differ from `head`, in words.
+    /// The tracked files that differ from `head`, in words, without those that the graph has changed.
     pub(super) edits: Option<String>,
+    /// The tracked files, if all of them are gone. Nobody means that as local work.
+    missing: Vec<String>,
 }
 
 /// Whether another git is changing the clone at this path.
@@ -62,6 +68,41 @@ fn require_owner(git: &GitProgram<'_>, git_directory: &Path) -> Result<(), Fault
     Ok(())
 }
 
+/// The entry that has to go for a file at this path: anything there, or what is in the place of one of its directories.
+fn obstacle<'p>(top: &Path, path: &'p str) -> Option<&'p str> {
+    for (end, _) in path.match_indices('/') {
+        if !top.join(&path[..end]).symlink_metadata().ok()?.is_dir() {
+            return Some(&path[..end]);
+        }
+    }
+    top.join(path).symlink_metadata().is_ok().then_some(path)
+}
+
+/// Whether other resources account for a line of `git status`.
+async fn is_managed_change(git: &GitProgram<'_>, state: &str, name: &str) -> Result<bool, Fault> {
+    let path = git.directory.join(name);
+    if git.managed.is_written(&path) {
+        return Ok(state.starts_with(' '));
+    } else if state != " M " || !git.managed.contains(&path) {
+        return Ok(false);
+    }
+    let committed = git.tool(&["cat-file", "--filters", &format!("HEAD:{name}")]).run().await?;
+    if !committed.status.success() {
+        return Err(git.failure("cat-file", &committed));
+    }
+    git.managed.explains(&path, committed.stdout.into_bytes()).map_err(|error| Fault::path("read", &path, error))
+}
+
+/// Whether these deleted files are all that `rm -r *` takes, apart from those that other resources bring back.
+async fn is_emptied(git: &GitProgram<'_>, deleted: &[String]) -> Result<bool, Fault> {
+    let is_gone = |name: &str| obstacle(&git.directory, name).is_none();
+    if deleted.iter().all(|name| name.starts_with('.')) || !deleted.iter().all(|name| is_gone(name)) {
+        return Ok(false);
+    }
+    let may_stay = |name: &str| name.starts_with('.') || git.managed.contains(&git.directory.join(name));
+    Ok(git.run(&["ls-files", "-z"]).await?.split_terminator('\0').all(|name| may_stay(name) || is_gone(name)))
+}
+
 impl<'a> WorkTree<'a> {
     /// Reads the state, and changes nothing.
     pub(super) async fn open(git: GitProgram<'a>) -> Result<Self, Fault> {
@@ -74,15 +115,21 @@ impl<'a> WorkTree<'a> {
         require_owner(&git, &git_directory)?;
         let head = commit_of(&git, "HEAD").await?;
         if !git_directory.join("index").exists() {
-            return Ok(Self { git, git_directory, head: None, edits: None });
+            return Ok(Self { git, git_directory, head: None, edits: None, missing: Vec::new() });
         }
-        let status = git.run(&["status", "--porcelain", "--untracked-files=no", "--ignore-submodules=all"]).await?;
-        let mut files = status.lines().filter_map(|line| line.get("XY ".len()..));
-        let edits = files.next().map(|first| match files.count() {
-            0 => format!("local changes in {first}"),
-            more => format!("local changes in {first} and {more} more"),
-        });
-        Ok(Self { git, git_directory, head, edits })
+        let status =
+            git.run(&["status", "-z", "--no-renames", "--untracked-files=no", "--ignore-submodules=all"]).await?;
+        let (mut files, mut are_deleted) = (Vec::new(), true);
+        for line in status.split_terminator('\0') {
+            let Some((state, name)) = line.split_at_checked("XY ".len()) else { continue };
+            if !Box::pin(is_managed_change(&git, state, name)).await? {
+                files.push(name.to_owned());
+                are_deleted &= state == " D ";
+            }
+        }
+        let edits = list_names(&files).map(|names| format!("local changes in {names}"));
+        let is_empty = are_deleted && git.directory == git.managed.top && Box::pin(is_emptied(&git, &files)).await?;
+        Ok(Self { git, git_directory, head, edits, missing: if is_empty { files } else { Vec::new() } })
     }
 
     /// Describes the origin, if it is not the source.
@@ -107,35 +154,59 @@ impl<'a> WorkTree<'a> {
 
     /// How it differs from the target. Fails if local work that has to be kept is in the way.
     pub(super) async fn difference(&self, target: &Target, local_work: LocalWork) -> Result<Option<String>, Fault> {
-        if self.head.as_ref() == Some(&target.commit) {
-            return Ok(self.edits.clone().filter(|_| local_work == LocalWork::Discard));
-        }
-        let difference = format!("is at {}, wanted {target}", self.head.as_deref().map_or("no commit", abbreviate));
+        let Some(difference) = self.head_difference(target).await? else {
+            return Ok(match (&self.edits, target.tag()) {
+                _ if !self.missing.is_empty() => Some("its files are missing".to_owned()),
+                (Some(edits), _) if local_work == LocalWork::Discard => Some(format!("`force` discards {edits}")),
+                (_, Some(tag)) if commit_of(&self.git, &format!("refs/tags/{tag}")).await? != self.head => {
+                    Some(format!("lacks the tag {tag}"))
+                }
+                _ => None,
+            });
+        };
         if let Some(file) = self.hidden_edit(target).await? {
             let remedy = "Run `git update-index --no-skip-worktree` and `--no-assume-unchanged` for it";
             return Err(Fault::path("update", &self.git.directory, format!("{file} has hidden changes. {remedy}")));
         }
-        match (self.work_in_the_way(target).await?, local_work) {
-            (None, _) => Ok(Some(difference)),
-            (Some((work, _)), LocalWork::Discard) => Ok(Some(format!("{difference}; `force` discards {work}"))),
-            (Some((work, remedy)), LocalWork::Keep) => {
-                let path = self.git.directory.display();
-                Err(Fault::new(format!(
-                    "{path} {difference}, but has {work}. {remedy}, or set `force` to lose that work"
-                )))
-            }
+        let all = self.work_in_the_way(target, local_work).await?;
+        if let (Some((work, remedy)), LocalWork::Keep) = (all.first(), local_work) {
+            let path = self.git.directory.display();
+            return Err(Fault::new(format!(
+                "{path} {difference}, but has {work}. {remedy}, or set `force` to lose that work"
+            )));
         }
+        Ok(Some(all.iter().fold(difference, |text, (work, _)| text + "; `force` discards " + work)))
     }
 
-    /// The work that a move would lose, and how to keep it.
-    async fn work_in_the_way(&self, target: &Target) -> Result<Option<(String, &'static str)>, Fault> {
-        if let Some((_, command)) = UNFINISHED.iter().find(|(entry, _)| self.git_directory.join(entry).exists()) {
-            return Ok(Some((format!("an unfinished {command}"), "Finish it")));
-        } else if let Some(edits) = &self.edits {
-            return Ok(Some((edits.clone(), "Run `git stash` there")));
-        } else if let Some(file) = self.untracked_in_the_way(target).await? {
-            return Ok(Some((format!("the untracked file {file} in the way"), "Move it away")));
+    async fn head_difference(&self, target: &Target) -> Result<Option<String>, Fault> {
+        if self.head.as_ref() != Some(&target.commit) {
+            return Ok(Some(format!(
+                "is at {}, wanted {target}",
+                self.head.as_deref().map_or("no commit", abbreviate)
+            )));
         }
+        let Some(branch) = target.branch() else { return Ok(None) };
+        let present = self.git.find(&["symbolic-ref", "--quiet", "HEAD"]).await?;
+        Ok((present != target.name).then(|| format!("is not on the branch {branch}")))
+    }
+
+    /// All work that a checkout would lose, each with the way to keep it.
+    async fn work_in_the_way(
+        &self,
+        target: &Target,
+        local_work: LocalWork,
+    ) -> Result<Vec<(String, &'static str)>, Fault> {
+        let unfinished = UNFINISHED.iter().find(|(entry, _)| self.git_directory.join(entry).exists());
+        let mut all = Vec::from_iter(unfinished.map(|(_, command)| (format!("an unfinished {command}"), "Finish it")));
+        if self.missing.is_empty() && (local_work == LocalWork::Discard || self.head.as_ref() != Some(&target.commit)) {
+            all.extend(self.edits.clone().map(|edits| (edits, "Run `git stash` there")));
+        }
+        let untracked = match local_work {
+            _ if remote::has_commit(&self.git, &target.commit).await? => self.untracked_in_the_way(target).await?,
+            LocalWork::Discard => self.untracked_at_risk().await?,
+            LocalWork::Keep => None,
+        };
+        all.extend(untracked.map(|files| (files, "Move that away")));
         // HEAD and the branch of the target move. All other references keep their commits.
         let tool = self
             .git
@@ -146,7 +217,8 @@ impl<'a> WorkTree<'a> {
             .args(["--branches", "--"]);
         let commit = self.git.run_tool("rev-list", tool).await?;
         let work = format!("the local commit {}", abbreviate(&commit));
-        Ok((!commit.is_empty()).then_some((work, "Push it, keep it with `git branch NAME COMMIT`")))
+        all.extend((!commit.is_empty()).then_some((work, "Push it, keep it with `git branch NAME COMMIT`")));
+        Ok(all)
     }
 
     /// An edited file that the target changes, and that a flag in the index hides. It does not yield to `force`.
@@ -172,19 +244,57 @@ impl<'a> WorkTree<'a> {
         Ok(None)
     }
 
-    /// An untracked or ignored file at a path that the target adds. This lets a plan foresee the usual cases, if the
-    /// clone has the commit. The checkout itself refuses all of them.
+    /// The untracked and ignored files that the files of the target displace. The clone must have its commit.
     async fn untracked_in_the_way(&self, target: &Target) -> Result<Option<String>, Fault> {
-        if self.head.is_none() || !remote::has_commit(&self.git, &target.commit).await? {
-            return Ok(None);
+        // The index lacks what the target adds.
+        let listing = [
+            "diff-index",
+            "--cached",
+            "-z",
+            "--name-only",
+            "--diff-filter=D",
+            "--ignore-submodules",
+            &target.commit,
+            "--",
+        ];
+        let added = self.git.run(&listing).await?;
+        let obstacles: BTreeSet<_> =
+            added.split_terminator('\0').filter_map(|path| obstacle(&self.git.directory, path)).collect();
+        let mut files = Vec::new();
+        for paths in Vec::from_iter(obstacles).chunks(PATHS_PER_CALL) {
+            files.extend(self.untracked(&[&["--"], paths].concat()).await?);
         }
-        let added = self
-            .git
-            .run(&["diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", &target.commit, "--"])
-            .await?;
-        let is_file = |path: &&str| self.git.directory.join(path).symlink_metadata().is_ok_and(|it| !it.is_dir());
-        let Some(path) = added.split_terminator('\0').find(is_file) else { return Ok(None) };
-        Ok(self.git.run(&["ls-files", "--others", "--", path]).await?.lines().next().map(str::to_owned))
+        let plural = if files.len() == 1 { "" } else { "s" };
+        Ok(list_names(&files).map(|names| format!("the untracked file{plural} {names} in the way")))
+    }
+
+    /// A check fetches nothing, so any untracked file may be in the way of a commit that the clone lacks.
+    async fn untracked_at_risk(&self) -> Result<Option<String>, Fault> {
+        let mut files = self.untracked(&["--directory", "--no-empty-directory"]).await?;
+        if files.len() > NAMES_SHOWN_MAX {
+            files = files.iter().filter_map(|name| name.split_inclusive('/').next()).map(str::to_owned).collect();
+            files.dedup();
+        }
+        Ok(list_names(&files).map(|names| format!("untracked files only if that commit needs their place: {names}")))
+    }
+
+    async fn untracked(&self, arguments: &[&str]) -> Result<Vec<String>, Fault> {
+        let listing = self.git.run(&[&["ls-files", "-z", "--others"], arguments].concat()).await?;
+        let is_local = |name: &&str| !self.git.managed.is_written(&self.git.directory.join(name));
+        Ok(listing.split_terminator('\0').filter(is_local).map(str::to_owned).collect())
+    }
+
+    /// Whether the target changes files of other resources, and a forced checkout would overwrite nothing else.
+    async fn displaces_only_managed(&self, target: &Target) -> Result<bool, Fault> {
+        let GitProgram { managed, directory, .. } = &self.git;
+        let changed = self.git.run(&["diff-index", "--cached", "-z", "--name-only", &target.commit, "--"]).await?;
+        let is_managed =
+            |name: &str| managed.contains(&directory.join(name)) || managed.is_written(&directory.join(name));
+        if (self.edits.is_some() && self.missing.is_empty()) || !changed.split_terminator('\0').any(is_managed) {
+            return Ok(false);
+        }
+        // `--assume-unchanged` may hide an edit.
+        Ok(!self.git.run(&["ls-files", "-vz"]).await?.split('\0').any(|entry| entry.starts_with("h ")))
     }
 
     /// Fetches the target and checks it out, if it differs.
@@ -195,17 +305,30 @@ impl<'a> WorkTree<'a> {
             let tree = Self::open(self.git.clone()).await?;
             Ok(tree.difference(target, local_work).await?.map(|_| tree))
         };
-        match fetch.await.map_err(Fault::untouched)? {
-            Some(tree) => Box::pin(tree.check_out(target, local_work)).await,
-            None => Ok(()),
+        // For a new tag on the present commit, the fetch is the whole change.
+        let is_preparation = target.tag().is_none() || self.head.as_ref() != Some(&target.commit);
+        let Some(tree) = Box::pin(fetch).await.map_err(|fault: Fault| fault.untouched_if(is_preparation))? else {
+            return Ok(());
+        };
+        if local_work == LocalWork::Discard {
+            for (work, _) in tree.work_in_the_way(target, local_work).await.map_err(Fault::untouched)? {
+                tracing::warn!("{}: `force` discards {work}", tree.git.directory.display());
+            }
         }
+        if !tree.missing.is_empty() {
+            let tool = tree.git.tool(&["checkout-index", "--index", "-z", "--stdin"]).input(tree.missing.join("\0"));
+            tree.git.run_tool("checkout-index", tool.uninterrupted()).await?;
+        }
+        Box::pin(tree.check_out(target, local_work)).await
     }
 
     /// After half a checkout, HEAD is at the target, and all that is missing shows as local changes.
     async fn check_out(&self, target: &Target, local_work: LocalWork) -> Result<(), Fault> {
         let listing = ["diff-index", "--cached", "-z", "--name-only", "--diff-filter=A", &target.commit, "--"];
         let dropped = self.git.run(&listing).await.map_err(Fault::untouched)?;
-        let overwrite = if local_work == LocalWork::Discard { "--force" } else { "--no-overwrite-ignore" };
+        let is_forced =
+            local_work == LocalWork::Discard || self.displaces_only_managed(target).await.map_err(Fault::untouched)?;
+        let overwrite = if is_forced { "--force" } else { "--no-overwrite-ignore" };
         let tool = match target.branch() {
             Some(branch) => self.git.tool(&["checkout", "--quiet", overwrite, "-B", branch, &target.commit, "--"]),
             None => self.git.tool(&["checkout", "--quiet", overwrite, "--detach", &target.commit, "--"]),
@@ -220,7 +343,11 @@ impl<'a> WorkTree<'a> {
         } else if self.head.is_none() {
             return Err(fault);
         } else if Self::open(self.git.clone()).await?.edits.is_none() {
-            return Err(fault.untouched_if(self.edits.is_none() && self.untracked_in_the_way(target).await?.is_none()));
+            let has_moved =
+                commit_of(&self.git, "HEAD").await? != self.head || self.head_difference(target).await?.is_none();
+            return Err(fault.untouched_if(
+                !has_moved && self.edits.is_none() && self.untracked_in_the_way(target).await?.is_none(),
+            ));
         } else if self.edits.is_some() {
             return Err(fault);
         } else {
@@ -232,6 +359,11 @@ impl<'a> WorkTree<'a> {
         };
         if let Some(branch) = target.branch() {
             self.git.run(&["update-ref", &format!("refs/remotes/origin/{branch}"), &target.commit]).await?;
+            let upstream = format!("branch.{branch}.merge");
+            if self.git.find(&["config", "--get", &upstream]).await?.is_none() {
+                self.git.run(&["config", &format!("branch.{branch}.remote"), "origin"]).await?;
+                self.git.run(&["config", &upstream, &format!("refs/heads/{branch}")]).await?;
+            }
         }
         self.record_applied(target).await?;
         if is_half {

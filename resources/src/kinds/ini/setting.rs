@@ -19,6 +19,8 @@ pub(super) struct IniSetting {
     /// Whether a new line gets the separator that the other lines have.
     pub(super) follows_file: bool,
     pub(super) syntax: FileSyntax,
+    /// What starts a comment after a value.
+    pub(super) comment_sign: Option<u8>,
     /// Whether a key with several different values gets the wanted one in all its lines.
     pub(super) sets_all: bool,
     pub(super) absent: bool,
@@ -62,12 +64,38 @@ impl FileSyntax {
     }
 }
 
+/// Many programs read a comment after a value as a part of it. So only the files of those that do not have a sign.
+pub(super) fn comment_sign(path: &Path) -> Option<u8> {
+    if path.extension().is_some_and(|it| it == "cnf")
+        || path.starts_with("/etc/postgresql")
+        || path.ends_with("postgresql.conf")
+    {
+        return Some(b'#');
+    }
+    (path.starts_with("/etc/php") || path.starts_with("/etc/php.d") || path.ends_with("php.ini")).then_some(b';')
+}
+
+/// The text before the first sign that follows a blank outside of quotes.
+fn before_comment(text: &[u8], sign: u8) -> Option<&[u8]> {
+    let (mut quote, mut bytes) = (None, text.iter().enumerate());
+    while let Some((at, byte)) = bytes.next() {
+        match (quote, byte) {
+            (_, b'\\') => _ = bytes.next(),
+            (None, b' ' | b'\t') if text.get(at + 1) == Some(&sign) => return Some(&text[..at]),
+            (None, b'"' | b'\'') => quote = Some(*byte),
+            (Some(open), _) if open == *byte => quote = None,
+            _ => {}
+        }
+    }
+    None
+}
+
 /// A line with the wanted key, in its parts.
 struct KeyLine<'a> {
     /// Everything before the value.
     start: &'a [u8],
     value: &'a [u8],
-    /// The blanks after the value.
+    /// The blanks and the comment after the value.
     end: &'a [u8],
     has_separator: bool,
 }
@@ -97,12 +125,22 @@ impl IniSetting {
         if self.absent || self.value.is_some() {
             found.iter().try_for_each(|(number, line)| self.check_whole(&all, *number, line))?;
         }
+        if let Some((first, first_line)) = found.first().filter(|_| self.value.is_some() && !self.sets_all)
+            && let Some((other, _)) = found.iter().find(|(_, line)| line.value != first_line.value)
+        {
+            return Err(Fault::new(format!(
+                "the key has different values in lines {} and {}, perhaps as a list. Manage one line with `line`, or all \
+                 of them with `repeated: all`",
+                first + 1,
+                other + 1
+            )));
+        }
         if self.absent {
             let numbers: Vec<usize> = found.iter().map(|(number, _)| *number).collect();
             let removed = lines.remove(|number, _| numbers.binary_search(&number).is_ok());
             return Ok(removed.then_some(("present, wanted absent", "key removed")));
         }
-        let Some((first, first_line)) = found.first() else {
+        if found.is_empty() {
             let (above, line) = (self.line_above_new_key(&section, &all), self.new_line(&section, &all));
             // Otherwise an indented setting below it would continue its value.
             let next = all.iter().skip(above.map_or(all.len(), |above| above + 1));
@@ -112,16 +150,8 @@ impl IniSetting {
             let line = format!("{}{line}", String::from_utf8_lossy(indentation));
             self.add(lines, above, &line);
             return Ok(Some(("key is missing", "key added")));
-        };
-        let Some(value) = self.value.as_deref() else { return Ok(None) };
-        if let Some((other, _)) = found.iter().find(|(_, line)| line.value != first_line.value && !self.sets_all) {
-            return Err(Fault::new(format!(
-                "the key has different values in lines {} and {}, perhaps as a list. Manage one line with `line`, or give \
-                 all of them the value with `repeated: all`",
-                first + 1,
-                other + 1
-            )));
         }
+        let Some(value) = self.value.as_deref() else { return Ok(None) };
         let differing = found.iter().filter(|(_, line)| line.value != value.as_bytes());
         let replacements: Vec<_> = differing.map(|(number, line)| (*number, self.with_value(line, value))).collect();
         for (number, line) in &replacements {
@@ -246,13 +276,21 @@ impl IniSetting {
             symbol => after_blanks.strip_prefix(symbol.as_bytes())?,
         };
         let rest = rest.trim_ascii_start();
-        let value = rest.trim_ascii_end();
+        let value = self.without_comment(rest).unwrap_or(rest).trim_ascii_end();
         Some(KeyLine { start: &line[..line.len() - rest.len()], value, end: &rest[value.len()..], has_separator: true })
+    }
+
+    /// The value before its comment, if that comment can also stand after the wanted value.
+    fn without_comment<'a>(&self, text: &'a [u8]) -> Option<&'a [u8]> {
+        let sign = self.comment_sign.filter(|_| !self.sets_all && str::from_utf8(text).is_ok())?;
+        let wanted = self.value.as_ref().filter(|value| !value.is_empty())?.as_bytes();
+        let fits = before_comment(&[wanted, &[b' ', sign]].concat(), sign) == Some(wanted);
+        before_comment(text, sign).filter(|_| fits)
     }
 
     /// The text of a line with another value.
     fn with_value(&self, line: &KeyLine<'_>, value: &str) -> String {
-        // Both consist of blanks, the key and the separator, so no byte is lost.
+        // Both consist of blanks, the key, the separator and a comment in UTF-8, so no byte is lost.
         let (start, end) = (String::from_utf8_lossy(line.start), String::from_utf8_lossy(line.end));
         let gap = match line.has_separator {
             false => self.separator.as_str(),

@@ -130,8 +130,19 @@ fn a_separator_may_be_blanks() {
 }
 
 #[test]
+fn a_comment_after_a_value_stays_where_it_is_one() {
+    let known = IniSetting { comment_sign: Some(b'#'), ..setting() };
+    assert_edits(
+        &known,
+        &[("[s]\nk=v # c\n", "="), ("[s]\nk='a #b'  # c\n", "[s]\nk=v  # c\n"), ("[s]\nk=v#c\n", "[s]\nk=v\n")],
+    );
+    assert_edits(&IniSetting { value: Some("v # d".into()), ..known }, &[("[s]\nk=v # c\n", "[s]\nk=v # d\n")]);
+    assert_edits(&setting(), &[("[s]\nk=v # c\n", "[s]\nk=v\n")]);
+}
+
+#[test]
 fn all_lines_of_a_key_are_removed() {
-    let absent = IniSetting { absent: true, ..setting() };
+    let absent = IniSetting { absent: true, value: None, ..setting() };
     assert_edits(&absent, &[("k=1\n[s]\nk=1\n;k=2\nk\n", "k=1\n[s]\n;k=2\n"), ("[t]\nk=1\n", "=")]);
     assert_eq!(absent.new_version(None), Ok(None));
 }

@@ -85,6 +85,7 @@ pub(super) fn waiting(
     if !is_repaired {
         (relations.purges, relations.manages_members, relations.edits, relations.edited_file) =
             (None, false, None, None);
+        relations.shares_directory = false;
         relations.uses.extend(paths);
         declared.meta.sema.clear();
     }

@@ -5,20 +5,22 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::OFlags;
+use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags};
 
-use crate::safety::undo::copy::extended_attributes;
+use crate::safety::undo::copy::{extended_attributes, is_node};
 
 pub(super) const CAPABILITIES: &[u8] = b"security.capability";
 const BLOCK_BYTES: u64 = 256 << 10;
 /// File systems count blocks differently. A file that takes more than this beyond its copy has lost its holes.
 const HOLE_BYTES_MIN: u64 = 1 << 20;
 
-/// Whether both are files with equal bytes, or links with equal targets. What cannot be read differs.
+/// Whether both are files with equal bytes, links with equal targets, or equal nodes. What cannot be read differs.
 pub(super) fn has_same_contents(one: &Path, other: &Path) -> bool {
     let compare = || {
         let files = [one.symlink_metadata()?, other.symlink_metadata()?];
-        if !files.iter().all(std::fs::Metadata::is_file) || files[0].len() != files[1].len() {
+        if is_node(files[0].mode()) {
+            return Ok((files[0].file_type(), files[0].rdev()) == (files[1].file_type(), files[1].rdev()));
+        } else if !files.iter().all(std::fs::Metadata::is_file) || files[0].len() != files[1].len() {
             return Ok(one.read_link()? == other.read_link()?);
         }
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
@@ -35,6 +37,13 @@ pub(super) fn has_same_contents(one: &Path, other: &Path) -> bool {
         }
     };
     compare().unwrap_or(false)
+}
+
+/// Whether a person has set flags on a file or directory, which no copy has. Many file systems know no flags.
+pub(super) fn has_flags(path: &Path) -> io::Result<bool> {
+    let entry = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+    let by_hand = IFlags::NODUMP | IFlags::NOATIME | IFlags::SYNC | IFlags::DIRSYNC;
+    Ok(ioctl_getflags(entry).is_ok_and(|flags| flags.intersects(by_hand)))
 }
 
 /// Names the attributes that `copy` has otherwise than `original`.

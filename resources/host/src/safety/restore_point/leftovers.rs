@@ -16,7 +16,7 @@ use mgmt_engine::Clock;
 use super::compare::has_same_contents;
 use super::entry::{EarlierState, read_list};
 use super::paths::PathRestorer;
-use super::{KEPT_FOLDER, LIST_FILE, ORIGINAL_ENDING};
+use super::{KEPT_FOLDER, LIST_FILE, ORIGINAL_ENDING, copy_path, is_node_copy};
 use crate::safety::undo::{KeptVersion, UndoStore};
 use crate::system::files::{if_present, ignore_missing, paths_in, sync_directory};
 
@@ -40,7 +40,7 @@ fn mark_of(directory: &Path, number: usize) -> PathBuf {
 }
 
 fn copy_of(directory: &Path, entry: &EarlierState) -> Option<PathBuf> {
-    if let EarlierState::Copy(_, number) = entry { Some(directory.join(number.to_string())) } else { None }
+    if let EarlierState::Copy(_, number) = entry { Some(copy_path(directory, *number)) } else { None }
 }
 
 /// Removes the mark and the copy of an entry.
@@ -77,7 +77,8 @@ impl UnrestoredPoint {
 
     fn versions(&self) -> impl Iterator<Item = KeptVersion> {
         self.entries.iter().filter_map(|entry| {
-            let stored = copy_of(&self.directory, entry).filter(|copy| copy.symlink_metadata().is_ok())?;
+            let stored = copy_of(&self.directory, entry)
+                .filter(|copy| copy.symlink_metadata().is_ok() && !is_node_copy(copy))?;
             Some(KeptVersion { replaced_at: self.failed_at, path: entry.subject().1, stored, strayed_at: None })
         })
     }
@@ -100,7 +101,7 @@ impl UnrestoredPoint {
             if is_due && restorer.is_none() {
                 restorer = Some(PathRestorer::new(&self.directory, &self.entries)?);
             }
-            let is_settled = match (restorer.as_ref().filter(|_| is_due), copy) {
+            let is_settled = match (restorer.as_ref().filter(|_| is_due), copy.filter(|copy| !is_node_copy(copy))) {
                 // The cause of a further failure was logged when the host went back.
                 (Some(restorer), _) => restorer.restore(entry).inspect(|_| restored.push(path)).is_ok(),
                 (None, Some(copy)) => has_same_contents(&copy, &path),

@@ -16,7 +16,10 @@ use rustix::io::Errno;
 use super::compare::{has_same_contents, other_attributes};
 use super::entry::EarlierState;
 use super::stamps::{FileStamp, read_stamps};
-use super::{DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, security};
+use super::{
+    DIFFERENCE_ENDING, KEPT_FOLDER, ORIGINAL_ENDING, OVERWRITTEN_FOLDER, TREE_DEPTH_MAX, copy_path, is_node_copy,
+    security,
+};
 use crate::safety::undo::change::UndoChange;
 use crate::safety::undo::copy::copy_entry;
 use crate::safety::undo::{KeptVersion, UndoStore, open_parent};
@@ -43,7 +46,7 @@ fn descriptor_path(descriptor: BorrowedFd<'_>) -> PathBuf {
 impl PathRestorer {
     pub(super) fn new(directory: &Path, entries: &[EarlierState]) -> io::Result<Self> {
         let copy = |entry: &EarlierState| match entry {
-            EarlierState::Copy(path, number) => Some((path.clone(), directory.join(number.to_string()))),
+            EarlierState::Copy(path, number) => Some((path.clone(), copy_path(directory, *number))),
             _ => None,
         };
         let (left, paths) =
@@ -75,7 +78,7 @@ impl PathRestorer {
     /// Restores one entry. Returns what differs from the earlier state nevertheless.
     pub(super) fn restore(&self, entry: &EarlierState) -> io::Result<Vec<String>> {
         match entry {
-            EarlierState::Copy(path, number) => return self.put_back(path, &self.directory.join(number.to_string())),
+            EarlierState::Copy(path, number) => return self.put_back(path, &copy_path(&self.directory, *number)),
             EarlierState::Absent(path) => ignore_missing(self.remove(path, 0))?,
             EarlierState::WithoutTree(path) => ignore_missing(self.remove(path, TREE_DEPTH_MAX))?,
             EarlierState::Attributes(path, attributes) => {
@@ -87,8 +90,15 @@ impl PathRestorer {
     }
 
     fn put_back(&self, path: &Path, copy: &Path) -> io::Result<Vec<String>> {
+        if if_present(copy.symlink_metadata())?.is_none() {
+            return Err(io::Error::other("no copy of it could be kept"));
+        } else if is_node_copy(copy) && has_same_contents(copy, path) {
+            // A program may have made it anew, and listen there.
+            return other_attributes(copy, path);
+        }
         // The file itself, if it has other names, and its attributes are as they were.
-        let original = Some(copy.with_extension(ORIGINAL_ENDING)).filter(|original| original.exists());
+        let original =
+            Some(copy.with_extension(ORIGINAL_ENDING)).filter(|original| original.symlink_metadata().is_ok());
         let usable =
             original.as_deref().filter(|file| other_attributes(copy, file).is_ok_and(|names| names.is_empty()));
         let identity = |path: &Path| path.symlink_metadata().ok().map(|file| (file.dev(), file.ino()));

@@ -117,6 +117,19 @@ async fn hard_links_and_holes_come_back() {
 }
 
 #[tokio::test]
+async fn a_removed_socket_leads_to_its_program_again() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [kept, socket] = ["before", "socket"].map(|name| scratch.path().join(name));
+    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let point = RestorePoint::default();
+    point.open(&kept).unwrap();
+    point.keep_paths([(socket.clone(), PathChange::Entry)]).unwrap();
+    fs::remove_file(&socket).unwrap();
+    assert_eq!(restore(&kept, &[]).await.problems, []);
+    std::os::unix::net::UnixStream::connect(&socket).unwrap();
+}
+
+#[tokio::test]
 async fn a_copy_that_was_not_put_back_is_tried_again_until_another_program_writes() {
     let scratch = tempfile::tempdir().unwrap();
     let [kept, files] = ["before", "files"].map(|name| scratch.path().join(name));

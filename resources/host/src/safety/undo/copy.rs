@@ -1,15 +1,17 @@
-//! Copies a file, a symbolic link or an empty directory with its owner, mode, times and extended attributes. The ACL
+//! Copies an entry of any type, without members, with its owner, mode, times and extended attributes. The ACL
 //! and the SELinux label are such attributes.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, SeekFrom, Uid, XattrFlags};
 use rustix::io::Errno;
+
+use crate::system::files::security::SecurityAttribute;
 
 /// The kernel's limit for the list of attributes, and for each value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
@@ -17,7 +19,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// A name in an open directory.
 type NamedEntry<'a> = (BorrowedFd<'a>, &'a Path);
 
-/// Creates `to`, and returns it open unless it is a link. Follows no link at either name.
+/// Creates `to`, and returns it open if it is a file or directory. Follows no link at either name.
 pub(in crate::safety) fn copy_entry(
     from: NamedEntry<'_>,
     to: NamedEntry<'_>,
@@ -29,6 +31,8 @@ pub(in crate::safety) fn copy_entry(
         let (user, group) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
         fs::chownat(to.0, to.1, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         return Ok(None);
+    } else if is_node(stat.st_mode) {
+        return copy_node(from, to, &stat).map(|()| None);
     }
     let open = |(directory, name): NamedEntry<'_>, flags: OFlags| {
         fs::openat(
@@ -56,6 +60,43 @@ pub(in crate::safety) fn copy_entry(
         fs::unlinkat(to.0, to.1, AtFlags::empty())?;
     }
     result.map(|()| Some(copy))
+}
+
+/// Whether this is the mode of a pipe, a socket or a device.
+pub(in crate::safety) fn is_node(mode: u32) -> bool {
+    !matches!(FileType::from_raw_mode(mode), FileType::RegularFile | FileType::Directory | FileType::Symlink)
+}
+
+/// Opens neither for reading, which would wake the writer of a pipe, or affect a device.
+fn copy_node(from: NamedEntry<'_>, to: NamedEntry<'_>, stat: &fs::Stat) -> io::Result<()> {
+    fs::mknodat(to.0, to.1, FileType::from_raw_mode(stat.st_mode), Mode::empty(), stat.st_rdev)?;
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let original = fs::openat(from.0, from.1, flags, Mode::empty())?;
+    let copy = fs::openat(to.0, to.1, flags, Mode::empty())?;
+    if fs::fstat(&copy)?.st_mode != stat.st_mode & !0o7777 {
+        return Err(io::Error::other("another program has replaced the copy"));
+    }
+    let set_attributes = || -> io::Result<()> {
+        fs::chownat(
+            &copy,
+            "",
+            Some(Uid::from_raw(stat.st_uid)),
+            Some(Gid::from_raw(stat.st_gid)),
+            AtFlags::EMPTY_PATH,
+        )?;
+        for attribute in [SecurityAttribute::Acl, SecurityAttribute::Label] {
+            let value = if_supported(attribute.read(original.as_fd()))?;
+            if !value.is_empty() || attribute == SecurityAttribute::Acl {
+                if_supported(attribute.write(copy.as_fd(), &value))?;
+            }
+        }
+        Ok(fs::chmod(format!("/proc/self/fd/{}", copy.as_raw_fd()), Mode::from_raw_mode(stat.st_mode))?)
+    };
+    let result = set_attributes();
+    if result.is_err() {
+        fs::unlinkat(to.0, to.1, AtFlags::empty())?;
+    }
+    result
 }
 
 fn copy_with_holes(original: &File, copy: &mut File, length: u64) -> io::Result<()> {

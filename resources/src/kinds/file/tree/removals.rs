@@ -50,7 +50,7 @@ impl PlannedPurge<'_> {
         if !is_plan && suspicion.is_none() {
             guard.set_had_files(self.root, has_files);
         }
-        Ok(Some(Removals { items, added: self.steps.iter().filter(is_new).count(), unkept, suspicion }))
+        Ok(Some(Removals { items, added: self.steps.iter().filter(is_new).count(), unkept, suspicion, among: None }))
     }
 
     /// The files that would be removed, and how many of them the undo store would not keep.
@@ -70,7 +70,7 @@ impl PlannedPurge<'_> {
 }
 
 /// Visits all but directories at and below a path. A symbolic link is followed only at depth 0.
-pub(in crate::kinds::file) fn visit_files(
+pub(crate) fn visit_files(
     path: &Path,
     depth: usize,
     visit: &mut dyn FnMut(&Path, &Metadata) -> ControlFlow<()>,

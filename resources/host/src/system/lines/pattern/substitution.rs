@@ -43,6 +43,18 @@ impl Substitution {
         Ok(Self { expression, pieces })
     }
 
+    /// A group that the replacement names as `$1` or `${NAME}`, as other tools do, while it uses no group.
+    pub fn group_after_dollar(&self) -> Option<String> {
+        let mut text = String::new();
+        for piece in &self.pieces {
+            let ReplacementPiece::Text(part) = piece else { return None };
+            text += part;
+        }
+        let numbers = (1..self.expression.captures_len()).map(|number| number.to_string());
+        let mut groups = numbers.chain(self.expression.capture_names().flatten().map(str::to_owned));
+        groups.find(|group| text.contains(&format!("${group}")) || text.contains(&format!("${{{group}}}")))
+    }
+
     /// `None` if the result would be longer than `bytes_max`.
     pub fn apply(&self, text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
         let (mut result, mut copied) = (Vec::new(), 0);

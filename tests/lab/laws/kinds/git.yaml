@@ -1,0 +1,77 @@
+shell: |
+  up() { git -C /srv/up "$@"; }
+  app() { git -c safe.directory='*' --no-optional-locks -C /srv/app "$@"; }
+  release() { echo $1 | tee /srv/up/lib/code >/srv/up/VERSION; up add -A; up commit -qm $1; up tag -am $1 $1; }
+  clone() { git clone -q file:///srv/up /srv/app "$@"; }
+prepare: |
+  useradd -m shop; git config --system user.name lab; git config --system user.email lab@localhost
+  git config --system maintenance.auto false
+  git init -qb main /srv/up; cd /srv/up; mkdir lib storage; echo port=1 >conf; echo .env >.gitignore; echo '*.jpg' >storage/.gitignore
+  export GIT_AUTHOR_DATE='1700000000 +0000' GIT_COMMITTER_DATE='1700000000 +0000'; release v1; release v2
+defaults:
+  declare: {path: /srv/app, url: /srv/up, ref: main}
+  judge: cat /srv/app/VERSION /srv/app/lib/code
+  tools: [git]
+  not_restored: git[
+  except: {absent: The kind has no such state; a `file` removes a clone.}
+cases:
+- name: a clone moves between a tag, a commit and a branch
+  before: 'clone -b v1; echo mine >/srv/app/.env; chown -R shop: /srv/app; release v3'
+  declare: {ref: v2, owner: shop, mode: '0750'}
+  prints: v2 v2
+  probes: [{run: stat -c %a /srv/app; find /srv/app ! -user shop; app status -s, prints: 750}]
+  kept: cat /srv/app/.env
+  spellings: [{url: 'file:///srv/up/.git', ref: refs/tags/v2, path: /srv/app/, owner: null}]
+  states:
+  - {declare: {ref: 1a5351343a62cbff33b7b5df87407182598847c5}, prints: v1 v1}
+  - {declare: {ref: null}, prints: v3 v3}
+  damages:
+  - runuser -u shop -- git -C /srv/app checkout -q v1
+  - chmod 755 /srv/app
+  - {run: rm -r /srv/app/*, noticed_by: recheck}
+  - mv /srv/app /srv/old
+- name: a new tag on the present commit
+  before: clone; up tag -am x v2.0
+  declare: {ref: v2.0}
+  judge: app tag -l v2.0
+  prints: v2.0
+- name: a new branch on the present commit
+  before: clone; up branch production; echo mine >/srv/app/conf
+  declare: {ref: production}
+  judge: app branch --show-current
+  prints: production
+  kept: cat /srv/app/conf
+  damages: [app checkout -q --detach, app reset -q --keep v1; app checkout -q main]
+- name: the graph edits tracked files, and brings files back before the clone
+  before: clone; echo port=2 >/srv/app/conf; echo new=1 >>/srv/up/conf; release v3
+  beside: &edits
+    ini: [{name: port, path: /srv/app/conf, key: port, value: 2}]
+    file: [{path: /srv/app/.env, content: "x\n"}, {path: /srv/app/lib/code, content: "own\n"}]
+  judge: cd /srv/app && cat VERSION conf .env lib/code
+  prints: v3 port=2 new=1 x own
+  states: [{declare: {ref: v1, force: true}, prints: v1 port=2 x own}]
+  damages: ['cd /srv/app; rm -r .git* VERSION conf storage', rm -r /srv/app]
+- name: an edit by hand beside that of the graph is local work
+  before: clone; printf 'port=2\nmine=1\n' >/srv/app/conf; release v3
+  beside: *edits
+  expect: failure
+  run_says: local changes in conf
+  kept: cat /srv/app/conf
+- name: a directory with uploads becomes a link
+  before: &link clone; echo mine >/srv/app/storage/a.jpg; up rm -rq storage; ln -s /var/tmp /srv/up/storage; release v3
+  expect: failure
+  run_says: storage/a.jpg in the way
+  kept: cat /srv/app/storage/a.jpg
+- name: force names the uploads that it discards
+  before: *link
+  declare: {force: true}
+  prints: v3 v3
+  plan_says: storage/a.jpg
+  run_says: discards the untracked file storage/a.jpg
+- name: a single deleted file stays deleted, and a known tag needs no source
+  before: clone; rm /srv/app/conf; mv /srv/up /srv/away
+  declare: {ref: v2}
+  expect: same
+  judge: ls /srv/app
+  prints: VERSION lib storage
+  run_says: local changes in conf are kept

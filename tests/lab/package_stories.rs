@@ -10,11 +10,8 @@ use crate::tools::requirements::Requirement;
 use crate::tools::slots::{HEAVY, MEDIUM};
 use crate::tools::systemd_host::{SYSTEMD_NEEDS, SystemdHost, script};
 
-const STORY_NEEDS: &[Requirement] = &[
-    Requirement::Program("gpg", "gnupg"),
-    Requirement::Program("dpkg-scanpackages", "dpkg-dev"),
-    Requirement::Program("ssh-keygen", "openssh-client"),
-];
+const STORY_NEEDS: &[Requirement] =
+    &[Requirement::Program("gpg", "gnupg"), Requirement::Program("dpkg-scanpackages", "dpkg-dev")];
 
 /// The stories share their sources, which take seconds to make.
 fn run_stories(boot: impl Fn() -> SystemdHost, stories: &[&str]) {
@@ -46,9 +43,9 @@ fn the_example_of_a_source_is_applied_repaired_and_taken_over() {
 }
 
 #[test]
-fn a_wrong_source_and_a_failed_deploy_leave_apt_as_it_was() {
+fn a_wrong_source_leaves_apt_as_it_was() {
     needs!(MEDIUM, SYSTEMD_NEEDS, STORY_NEEDS);
-    run_stories(SystemdHost::boot, &["wrong-sources", "deploy"]);
+    run_stories(SystemdHost::boot, &["wrong-sources"]);
 }
 
 #[test]

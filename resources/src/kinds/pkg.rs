@@ -19,6 +19,7 @@ use mgmt_engine::resource::{
     Applied, ApplyContext, CheckContext, CheckResult, Disturbance, Drift, Fault, Purpose, Resource, ResourceTraits,
     ResourceWatch, Signal,
 };
+use mgmt_host::gates::rights;
 use mgmt_host::safety::removals::{HeldRemoval, RemovalOwner};
 use mgmt_host::system::packages::SOURCE_DIRECTORIES;
 use mgmt_host::system::packages::change::{PackageChange, PackageOrigin, RemovalAllowance};
@@ -86,6 +87,10 @@ delete their data. Only the named package is purged, not those that are removed 
 With `source` or `url`, the package is kept in the version of that file, and its dependencies come from the package
 sources. The file has to contain the package that the resource names. A download is not kept, and is repeated only for a
 repair. If `state` gives the version, the file is not needed while that version is installed.
+
+Files that need each other have to be in one transaction, so files that are due together wait for each other. Put no edge
+between them, and give them the same `recommends`. If other resources bring the files, give each package an `after` with
+all of those. A plan examines each file alone, so it may answer `unknown` for them.
 
 `hold: true` keeps other programs from upgrading the package. mgmt itself still follows a new version in `state`. Without
 `hold`, a hold that was set by hand is respected.
@@ -313,12 +318,23 @@ impl Pkg {
         {
             return Ok(Applied::Unchanged);
         }
-        let (change, mut directory) =
-            file.fetch(&self.package, &self.host, &context.stop).await.map_err(Fault::untouched)?;
+        let (change, mut directory) = self
+            .host
+            .packages
+            .read_file(Box::pin(file.fetch(&self.package, &self.host, &context.stop)))
+            .await
+            .map_err(Fault::untouched)?;
         // If this future is dropped, the transaction continues and still needs the file.
         directory.disable_cleanup(true);
         let result = self.change(change).await;
         directory.disable_cleanup(false);
+        let others = self.host.packages.other_files(self.provider, &self.package);
+        if result.is_err() && !others.is_empty() {
+            let (resource, others) = (&self.removal_owner.resource, list_packages(&others));
+            tracing::warn!(
+                "{resource}: if it has to change together with {others}, no edge may order them: see `mgmt explain pkg`"
+            );
+        }
         result
     }
 
@@ -355,8 +371,8 @@ impl Pkg {
         context: &CheckContext,
     ) -> Result<CheckResult<PkgDrift>, Fault> {
         // PackageKit may allow users to change packages.
-        if self.provider != Provider::PackageKit && !rustix::process::geteuid().is_root() {
-            return Err(Fault::new(format!("it {difference}, and changing packages needs root")));
+        if self.provider != Provider::PackageKit {
+            rights::require_root(format!("it {difference}, and changing packages"))?;
         }
         if difference == PackageDrift::SourcesChanged {
             return Ok(CheckResult::Unknown(format!("it {difference}; a run refreshes them first")));
@@ -383,6 +399,10 @@ impl Pkg {
                     "the package lists would change first; with the present ones it would fail: {}",
                     error.fault
                 );
+                return Ok(CheckResult::Unknown(why));
+            }
+            Err(error) if self.grouped && !packages.other_files(self.provider, change).is_empty() => {
+                let why = format!("it {difference}, and would fail unless another package file helps: {}", error.fault);
                 return Ok(CheckResult::Unknown(why));
             }
             Err(error) => return Err(error.fault),
@@ -516,8 +536,7 @@ fn parse_state(state: &str) -> Result<DesiredPackageState, ParamProblem> {
             let valid_states = "installed, uninstalled, purged, newest, or a version (with a digit, without spaces)";
             let hint = match other {
                 "latest" | "upgraded" | "updated" => " (did you mean newest?)",
-                "absent" | "removed" | "deinstalled" => " (did you mean uninstalled?)",
-                "present" | "exists" => " (did you mean installed?)",
+                "removed" | "deinstalled" => " (did you mean uninstalled?)",
                 _ => "",
             };
             return Err(ParamProblem::new("state", format!("'{other}' is not valid: use {valid_states}{hint}")));
@@ -565,7 +584,7 @@ mod tests {
         }
         let message = |state: &str| parse_state(state).unwrap_err().message;
         assert!(message("latest").ends_with("(did you mean newest?)"));
-        assert!(message("absent").ends_with("(did you mean uninstalled?)"));
+        assert!(message("removed").ends_with("(did you mean uninstalled?)"));
         for bad in ["", "1 2", "-1", "1;2", "1=2", "instaled", "1\n"] {
             assert!(parse_state(bad).is_err(), "{bad:?}");
         }

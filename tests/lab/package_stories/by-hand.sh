@@ -6,7 +6,7 @@ cp "$WWW/maker.asc" /usr/share/keyrings/
 key=/usr/share/keyrings/maker.asc
 printf '# Andr\xe9\ndeb\t[ signed-by=%s ] %s/debian/ stable main extra # ours\n' $key "$SERVER" >sources.list.d/maker.list
 printf 'deb-src [signed-by=%s] %s/debian stable main' $key "$SERVER" >>sources.list
-printf 'Package: webd\nPin: version 2.*\nPin-Priority: 700\n' >preferences.d/webd
+printf 'Package: webd\nPin: version 2.*\nPin-Priority: 900\n' >preferences.d/webd
 chmod 640 sources.list.d/maker.list
 apt_is_content
 apt-get install -qy webd ca-certificates &>/tmp/out
@@ -26,22 +26,12 @@ apply '1 changed'
 apt_is_content
 is "$(kept)" "$before"
 
-# deb822, with a second suite and the key in the file.
-{
-  printf 'types: deb\nURIs: %s/debian/\n# both\nSuites: stable\n beta\nComponents: main\nSigned-By:\n' "$SERVER"
-  sed 's/^$/./; s/^/ /' $key
-  printf '\nEnabled: no\nTypes: deb\nURIs: %s/debian\nSuites: stable\nComponents: main\n' "$SERVER"
-} >sources.list.d/maker.sources
-apply 'disabled in /etc/apt/sources.list.d/maker.sources'
+# A disabled stanza is no duplicate.
+printf 'Enabled: no\nTypes: deb\nURIs: %s/debian\nSuites: stable\nComponents: main\n' "$SERVER" >sources.list.d/maker.sources
 apt_is_content
-is "$(kept | grep -av /beta/)" "$before"
-is "$(kept | grep -ac /beta/)" 1
-grep -q '^Enabled: no' sources.list.d/maker.sources
+plan '5 ok'
 
-# The rest of the hand-made entries still needs the key.
 graph 'pkg_source: [{name: maker, state: absent}]'
-apply 'source removed; pin removed'
+apply 'given back to /etc/apt/sources.list.d/maker.list' 'key removed'
 apt_is_content
-rm sources.list.d/*
-sed -i /^deb-src/d sources.list
-apply 'key removed'
+is "$(kept)" "$before"

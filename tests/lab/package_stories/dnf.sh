@@ -42,3 +42,7 @@ graph "pkg: [$from_file, {name: kept, provider: dnf}]" 'pkg_lists: [{name: daily
 plan 'to upgrade: free; to remove: library'
 apply
 is "$(installed)" 'fixed-1 free-2 kept-1'
+
+source_with 'state: absent'
+apply 'given back to /etc/yum.repos.d/hand.repo'
+is "$(dnf -q repolist --all | awk 'NR > 1 { print $1 }' | xargs)" 'by-hand other'

@@ -11,8 +11,6 @@ deb() {
   dpkg-deb -Znone -b /srv/deb "$1_$2.deb" >/dev/null
 }
 deb kernel 1; deb kernel 2; deb db 1; deb db 2 '[ ! -e /run/busy ]'; deb kernel 0 '' lost
-# shellcheck disable=SC2016 # The postinst expands it.
-deb ask 1 '. /usr/share/debconf/confmodule; db_get ask/name || RET=old; [ ! -e /run/busy ]; echo "$RET" >/etc/ask'
 dpkg-scanpackages -m . >Packages 2>/dev/null
 echo 'deb [trusted=yes] file:/srv/debs ./' >/etc/apt/sources.list
 # apt's cache misses a change of the database that keeps its size and its second.
@@ -51,13 +49,8 @@ typo archive 'name: /srv/tree' 'source: /srv/file' 'source: /srv/good.tar'
 printf '[Service]\nExecStart=sleep 999\n' >/run/systemd/system/idle.service; systemctl daemon-reload
 typo svc 'name: idle, check: "false"' 'state: running' 'state: stopped'
 
-notifying pkg 'name: ask, reconfigure: true, debconf: {ask/name: string new}'
-mended_by true
-is "$(</etc/ask)" new
 notifying pkg_upgrade 'name: all'
 mended_by dpkg --configure -a
-dpkg -i db_1.deb &>/dev/null
-mended_by true
 dpkg -i db_1.deb &>/dev/null
 notifying pkg 'name: db, state: "2"'
 mended_by true

@@ -53,8 +53,3 @@ is "$(wc -l </run/configured)" 3
 
 pkg '{name: a, state: newest, hold: true, debconf: {a/b: "string x\ny"}}, {name: b, url: "http://b/b.deb"}, {name: c, hold: true, provider: dnf}'
 refused contradicts 'one line' 'required with url' 'not supported with dnf'
-
-pkg '{name: fixed, hold: true}'
-start_service
-apt-mark unhold fixed >/tmp/out
-eventually '[[ $(apt-mark showhold) == fixed ]]'

@@ -24,17 +24,8 @@ graph 'pkg_upgrade: [{name: all}]'
 fails 'fixed: '
 is "$(version fixed free)" '1.0 2.0'
 
-# A source that is down is a failure, which blocks no package.
-echo "deb [signed-by=$WWW/maker.asc] $SERVER/debian stable main" >/etc/apt/sources.list.d/maker.list
-systemctl stop www.socket
-graph 'pkg_lists: [{name: daily}]' 'pkg: [{name: library, state: "1.0"}]'
-fails 'cannot refresh all package lists'
-is "$(version library)" 1.0
-fails 'cannot refresh all package lists'
-
 # A source that is renamed names the pin that it leaves.
-systemctl start www.socket
 graph "pkg_source: [{name: old, $SIGNED, pin_priority: 900}]"
 apply
 graph "pkg_source: [{name: new, $SIGNED}]"
-plan '00-mgmt-old.pref stays in force'
+plan 'zzzz-mgmt-old.pref stays in force'

@@ -132,6 +132,17 @@ impl Packages {
         forecasts.of(member).unwrap_or(Ok(Vec::new()))
     }
 
+    /// Awaits the reading of a package file. A transaction with other files waits for it.
+    pub async fn read_file<T>(&self, reading: impl Future<Output = T>) -> T {
+        let _underway = self.queue.files.add();
+        reading.await
+    }
+
+    /// For a package from a file: the names of the other such packages.
+    pub fn other_files(&self, provider: Provider, member: &PackageChange) -> Vec<String> {
+        self.wanted.other_files(provider, member).into_iter().map(|other| other.name).collect()
+    }
+
     /// How a package differs from its wanted state; `None` if it does not. Cancel safe.
     ///
     /// # Errors

@@ -104,7 +104,7 @@ impl PackageFile {
         match (self.path(), self.sha256) {
             _ if package.wanted != DesiredPackageState::Installed => {}
             (Some(path), _) if planned.effect_on(path).is_none() => {
-                return self.read(path, package).await.map(|(change, _)| change);
+                return host.packages.read_file(Box::pin(self.read(path, package))).await.map(|(change, _)| change);
             }
             (_, Some(checksum)) => {
                 let record = host.saved_state.get(SAVED_STATE_KIND, &package.name);

@@ -10,30 +10,39 @@ mod dry_run;
 pub mod examine;
 mod key;
 mod openpgp;
+mod others;
 mod parameters;
+mod pin;
+mod policy;
+mod remarks;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use mgmt_engine::reason::{Deferral, Reason};
 use mgmt_engine::resource::{
-    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, PlannedEffect,
-    Resource, ResourceTraits, ResourceWatch, Signal,
+    Applied, ApplyContext, CheckContext, CheckResult, ContentChange, Disturbance, Drift, Fault, LeftAlone,
+    PlannedEffect, PlannedEffects, Purpose, Resource, ResourceTraits, ResourceWatch, Signal, StopSignal,
 };
 use mgmt_host::HostRef;
 use mgmt_host::system::checksum::short_digest;
-use mgmt_host::system::files::if_present;
-use mgmt_host::system::packages::model::Provider;
+use tempfile::TempDir;
 
 use crate::kind::{BuildContext, BuiltResource, KindInfo, ParamProblem, ParamValue, Params};
-use crate::kinds::file::edited::{EditedVersion, FileEdit, PartlyManagedFile};
+use crate::kinds::file::edited::PartlyManagedFile;
 use crate::kinds::pkg::work::{drifted, until_stopped};
 use crate::traits::KindTraits;
 
-use definition::SourceDefinition;
+use definition::{PINS_DIRECTORY, SourceDefinition, Verification, pin_paths_of, read, writer_of};
+use dry_run::{LISTS_DIRECTORY, StagedSources};
 use key::SigningKey;
+use others::{ArrangedSources, OtherFile, Surroundings};
+use pin::{ChosenPin, MAIN_PINS_FILE, PinChoice};
+use policy::AptView;
 
 /// The kind's table entry.
 pub static INFO: KindInfo = KindInfo {
@@ -42,29 +51,55 @@ pub static INFO: KindInfo = KindInfo {
     summary: "adds a source of packages for apt or dnf, with its key and pin",
     notes: "\
 With apt, it keeps /etc/apt/sources.list.d/mgmt-NAME.sources, /etc/apt/keyrings/mgmt-NAME.gpg and
-/etc/apt/preferences.d/00-mgmt-NAME.pref. The key counts for this source alone. With dnf, it keeps
+/etc/apt/preferences.d/zzzz-mgmt-NAME.pref. The key counts for this source alone. With dnf, it keeps
 /etc/yum.repos.d/mgmt-NAME.repo and /etc/pki/rpm-gpg/mgmt-NAME.asc. Without a key, the keys that the host already
 trusts are used.
 
 The tool first reads a new or changed source in a scratch directory. If it cannot fetch or verify the lists, the resource
-fails and nothing is changed. Otherwise the files are written and the lists are refreshed. A plan contacts no server.
+fails and nothing is changed. Otherwise the files are written and the lists are refreshed. A plan does not try that.
 dnf verifies packages instead of lists, so a wrong key shows only at the installation, unless `options` has
 `repo_gpgcheck: 1`. rpm keeps a key that dnf has imported.
 
 All packages to install wait for all sources. A source with https waits for `pkg[ca-certificates]` instead, if the graph
 has it. If a source needs another package or a file, such as a password in /etc/apt/auth.conf.d, give it an `after`.
 
-If another file has the same source, that entry becomes a comment. The format, the key, the architectures, http or https,
-and a trailing slash make no difference. Further suites, components and `deb-src` of such an entry stay, and get the
-key of the resource where apt requires that. With dnf, a section with the same name or `baseurl` is the same source.
+## Sources that the host already has
 
-`key_url` is fetched only while the host lacks the key. When the publisher has extended the validity of the key,
-delete the key file on the host, so that mgmt fetches it again.
+If another file has the same source, the resource takes it over: that entry becomes a comment. The format, the key, http
+or https, and a trailing slash make no difference. Further suites, components and `deb-src` of such an entry stay. With
+dnf, a section with the same name or `baseurl` is the same source. The entry comes back as it was when the resource is
+absent, or describes another source. Delete the comment if it should not.
 
-`state: absent` removes the three files. With `url`, it also disables the source in other files. Packages stay
-installed. After a rename, add the old name with `state: absent` and without `url`, or the pin of the old name stays
-in force.",
-    watches: "Watches its files, `key_file`, and the other sources. A refresh does nothing.",
+apt has one key for all entries of a suite. A resource without a key uses the `Signed-By` of those that stay. One with a
+key shares it with entries that name the same keys, or none. Other combinations are refused, and so are `architectures`
+with which the host would lose one that it uses.
+
+## Pins
+
+Without `pin`, the pin selects the server of `url`. If that has other sources too, as with backports, it selects the
+origin, label, suite and components of this one. A new pin is refused if `apt-cache policy` shows that it changes the
+priority of another source. Only `pin: version` counts for all sources. On a shared server, a component without
+packages gets its pin at the first check after it has some.
+
+The pins of the host come first, but apt always prefers a pin that names packages to one for all. If the host's pins
+overrule that of the resource, that is a warning; a new pin below 500 for all packages is then refused.
+`APT::Default-Release` also overrules a pin for all packages, and is not examined.
+
+## Renewed and expired keys
+
+With apt, each check of a source that is in place fetches its signature, also in a plan by root. If apt refuses it,
+`key_url` is fetched again, so a new subkey or a longer validity needs no action. If that does not help, the resource
+reports an error, which blocks no package. A server that does not answer is only logged. With dnf, delete the key file on
+the host to have it fetched again.
+
+## Removing and renaming
+
+`state: absent` removes the three files, and gives back what the resource has taken over. With `url`, it also disables
+the source in files from which it has taken nothing. Packages stay installed. After a rename, add the old name with
+`state: absent` and without `url`, or the pin of the old name stays in force.",
+    watches: "\
+Watches its files, `key_file`, the other sources and pins, and each `apt-get update`. A refused signature is checked
+again every 15 minutes. A refresh does nothing.",
     undo: "\
 A deploy that goes back restores the files of the source, its key and its pin. Packages that were installed from the
 source stay. `mgmt undo PATH` brings back an earlier version of one of these files.",
@@ -95,9 +130,9 @@ fn build(params: &mut Params, context: &BuildContext<'_>) -> Result<BuiltResourc
 }
 
 /// Sources are written one at a time, because each is checked together with the files of the others.
-static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-/// Marks the entries that this kind has turned into comments.
-const REMARK: &str = "# Disabled by mgmt, which manages this source as pkg_source";
+static WRITING: tokio::sync::RwLock<()> = tokio::sync::RwLock::const_new(());
+/// No event tells that a maker has mended its signature.
+const SIGNATURE_RETRY_DELAY: Duration = Duration::from_secs(900);
 
 #[derive(Debug, PartialEq)]
 struct PkgSource {
@@ -113,7 +148,7 @@ struct PkgSource {
 enum WantedFile {
     Absent,
     Contents(Vec<u8>),
-    /// A key that has to be fetched or written first.
+    /// A key that has to be fetched or written first, or a pin that follows from lists which the host lacks.
     Unread,
 }
 
@@ -122,6 +157,16 @@ struct SourceDrift {
     differences: Vec<String>,
     effects: Vec<(PathBuf, PlannedEffect)>,
     change: Option<ContentChange>,
+    /// Whether the repair has to read the source, even if it has done so before.
+    needs_dry_run: bool,
+    by_mended_rule: bool,
+}
+
+/// The contents of the files, once the tool has accepted them.
+struct VerifiedFiles {
+    sources: ArrangedSources,
+    key: Option<Vec<u8>>,
+    pin: Option<ChosenPin>,
 }
 
 impl fmt::Display for SourceDrift {
@@ -131,6 +176,10 @@ impl fmt::Display for SourceDrift {
 }
 
 impl Drift for SourceDrift {
+    fn by_mended_rule(&self) -> bool {
+        self.by_mended_rule
+    }
+
     fn content_change(&self) -> Option<ContentChange> {
         self.change.clone()
     }
@@ -159,101 +208,139 @@ impl SourceDrift {
         self.effects.push((path, effect));
         Ok(())
     }
-}
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>, Fault> {
-    if_present(std::fs::read(path)).map_err(|error| Fault::path("read", path, error))
+    fn add_edits(&mut self, sources: &ArrangedSources) {
+        for (OtherFile { path, .. }, version) in &sources.edits {
+            self.differences.push(format!("{} {}", path.display(), version.difference));
+            let pins = writer_of(path).into_iter().flat_map(pin_paths_of).filter(|pin| pin.exists());
+            self.differences.extend(pins.map(|pin| format!("its pin {} stays in force", pin.display())));
+            self.effects.push((path.clone(), PlannedEffect::File));
+        }
+    }
 }
 
 fn text_file(text: Option<String>) -> WantedFile {
     text.map_or(WantedFile::Absent, |text| WantedFile::Contents(text.into_bytes()))
 }
 
-/// Another file with sources, which must not repeat this one.
-#[derive(Debug, PartialEq)]
-struct OtherFile {
-    source: Arc<SourceDefinition>,
-    path: PathBuf,
+/// The places of the pin, each with its text.
+fn pin_files(source: &SourceDefinition, pin: Option<&ChosenPin>) -> Vec<(PathBuf, Option<String>)> {
+    let text = |is_early| pin.filter(|pin| pin.is_early == is_early).map(|pin| pin.text.clone());
+    source.pin_paths().into_iter().zip([false, true].map(text)).collect()
 }
 
-impl FileEdit for OtherFile {
-    fn new_version(&self, before: Option<&[u8]>) -> Result<Option<EditedVersion>, Fault> {
-        // One character for each byte keeps comments in any encoding. The additions are ASCII.
-        let text: String = before.unwrap_or_default().iter().copied().map(char::from).collect();
-        let remark = format!("{REMARK}[{}]:\n", self.source.name);
-        let after = match self.source.provider {
-            Provider::Dnf => dnf_sections::without(&self.source, &text, &remark),
-            _ => apt_entries::without(&self.source, &self.path, &text, &remark),
-        };
-        let bytes = || after.chars().filter_map(|c| u8::try_from(c).ok()).collect();
-        Ok((after != text).then(|| EditedVersion { after: bytes(), difference: "has it too", change: "disabled" }))
+/// The source, the pin and the edited files as one text, for a diff.
+fn text_change(sources: &ArrangedSources, pin: Option<&ChosenPin>) -> Result<Option<ContentChange>, Fault> {
+    let (source, mut before, mut after) = (&sources.source, Vec::new(), Vec::new());
+    for (path, text) in [(source.path(), source.text(&source.key_path()))].into_iter().chain(pin_files(source, pin)) {
+        before.extend(read(&path)?.unwrap_or_default());
+        after.extend(text.unwrap_or_default().bytes());
     }
-}
-
-/// The other files with sources, as they will be after a repair.
-#[derive(Default)]
-struct OtherSources {
-    contents: Vec<(PathBuf, Vec<u8>)>,
-    /// Those that have to change.
-    duplicates: Vec<OtherFile>,
+    for (OtherFile { path, .. }, version) in &sources.edits {
+        // An address may contain a login, and a section of dnf a password.
+        if !source.is_dnf()
+            && !version.after.contains(&b'@')
+            && path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0)
+        {
+            let title = format!("\n# {}\n", path.display());
+            before.extend(title.bytes().chain(read(path)?.unwrap_or_default()));
+            after.extend(title.as_bytes().iter().chain(&version.after));
+        }
+    }
+    Ok((before != after).then_some(ContentChange { before: Some(before), after: Some(after), hidden: false }))
 }
 
 impl Resource for PkgSource {
     type Drift = SourceDrift;
 
     fn traits(&self) -> ResourceTraits {
-        ResourceTraits { disturbed_by: Disturbance::PackageTools, ..ResourceTraits::PROVABLE }
+        ResourceTraits {
+            disturbed_by: Disturbance::PackageTools,
+            only_supplies_packages: true,
+            ..ResourceTraits::PROVABLE
+        }
     }
 
     fn watch(&self, signal: &Signal) -> Result<ResourceWatch, Fault> {
-        let mut paths = Vec::from_iter(self.source.source_places().map(PathBuf::from));
-        paths.extend([self.source.key_path()].into_iter().chain(self.source.pin_path()));
+        let (source, watches) = (&*self.source, &self.host.watches);
+        let mut paths = Vec::from_iter(source.source_places().map(PathBuf::from));
+        paths.extend([source.key_path()].into_iter().chain(source.pin_paths()));
         paths.extend(self.key_file().map(Path::to_owned));
-        let guards: Result<Vec<_>, _> = paths.iter().map(|path| self.host.watches.watch_parts(path, signal)).collect();
-        Ok(ResourceWatch::Guard(Box::new(guards?)))
+        let mut guards = Vec::new();
+        if self.has_signature() {
+            paths.extend(["/etc/apt/keyrings", "/etc/apt/trusted.gpg.d"].map(PathBuf::from));
+            // Each update sets the owner of this directory, also one that fails.
+            guards.push(watches.watch_path(&Path::new(LISTS_DIRECTORY).join("partial"), signal)?);
+        }
+        if source.pin.is_some() {
+            paths.extend([MAIN_PINS_FILE, PINS_DIRECTORY].map(PathBuf::from));
+            guards.extend(self.host.packages.maintenance(source.provider).watch_lists(watches, signal)?);
+        }
+        for path in paths {
+            guards.push(watches.watch_parts(&path, signal)?);
+        }
+        Ok(ResourceWatch::Guard(Box::new(guards)))
     }
 
     async fn check(&self, context: &CheckContext) -> Result<CheckResult<SourceDrift>, Fault> {
         self.source.check_usable()?;
-        let (source, planned) = (&*self.source, &context.planned_effects);
-        let others =
-            self.other_sources(|path| matches!(planned.effect_on(path), Some((_, PlannedEffect::Absent, _))))?;
-        let mut drift = SourceDrift::default();
+        let planned = &context.planned_effects;
+        let reading = WRITING.read().await;
+        let sources = self.arrange(planned)?;
+        let (source, mut drift) = (&sources.source, SourceDrift::default());
         drift.compare("source", source.path(), &text_file(source.text(&source.key_path())))?;
+        let is_in_place = drift.differences.is_empty() && sources.edits.is_empty();
+        if source.url.is_empty()
+            && !source.is_dnf()
+            && drift.differences.is_empty()
+            && !is_in_place
+            && self.verified()?.is_none()
+        {
+            drift.by_mended_rule = true;
+        }
         let key_writer = self.key_file().and_then(|path| planned.effect_on(path));
         if key_writer.is_none() {
-            drift.compare("key", source.key_path(), &self.wanted_key(&others)?)?;
+            drift.compare("key", source.key_path(), &self.wanted_key(&sources)?)?;
         } else if !source.key_path().exists() {
             drift.compare("key", source.key_path(), &WantedFile::Unread)?;
         }
-        if let Some(path) = source.pin_path() {
-            drift.compare("pin", path, &text_file(source.pin.clone()))?;
+        let pin = Box::pin(compare_pin(&sources, is_in_place, &mut drift)).await?;
+        drift.add_edits(&sources);
+        if !drift.differences.is_empty() {
+            drift.change = text_change(&sources, pin.as_ref())?;
+            return drifted(drift);
         }
-        for OtherFile { path, .. } in others.duplicates {
-            drift.differences.push(format!("{} has the same source, wanted disabled there", path.display()));
-            let pin = source.pin_of_other(&path).filter(|pin| pin.exists());
-            drift.differences.extend(pin.map(|pin| format!("its pin {} stays in force", pin.display())));
-            drift.effects.push((path, PlannedEffect::File));
+        drop(reading);
+        if let Some((_, _, resource)) = key_writer {
+            return Ok(CheckResult::Unknown(format!("{resource} would change first")));
         }
-        if drift.differences.is_empty() {
-            let unknown = |(_, _, resource)| CheckResult::Unknown(format!("{resource} would change first"));
-            return Ok(key_writer.map_or(CheckResult::Converged, unknown));
+        // Other users cannot read the passwords of apt.
+        if self.has_signature()
+            && context.purpose != Purpose::PlanWithoutGuards
+            && rustix::process::geteuid().is_root()
+            && let Some(result) = Box::pin(self.check_signature(source)).await?
+        {
+            return Ok(result);
         }
-        drift.change = self.text_change()?;
-        drifted(drift)
+        let warning = pin.and_then(|pin| pin.warning);
+        Ok(warning.map_or(CheckResult::Converged, |warning| CheckResult::left_alone(LeftAlone::Warning, warning)))
     }
 
     async fn apply(&self, drift: SourceDrift, context: &ApplyContext) -> Result<Applied, Fault> {
-        let mut done = Box::pin(self.write_files(context)).await?;
+        let writing = WRITING.write().await;
+        let files =
+            until_stopped(context, Box::pin(self.verify(&drift, &context.stop))).await.map_err(Fault::untouched)?;
+        let mut done = Box::pin(self.write_files(files, context)).await?;
+        drop(writing);
         if done.is_empty() {
             return Ok(Applied::Unchanged);
         }
         // The lock is fair, so sources that change together are all written before one refresh reads them.
-        let _writing = WRITING.lock().await;
+        let _writing = WRITING.write().await;
         let tool = self.host.packages.maintenance(self.source.provider);
         // Packages watch the lists and not the pins: a deleted pin must be back before they choose a version.
-        let has_new_pin = self.source.pin_path().is_some_and(|pin| drift.effects.iter().any(|(path, _)| *path == pin));
-        if has_new_pin || self.source.provider == Provider::Dnf || tool.lacks_lists() {
+        let has_new_pin = drift.effects.iter().any(|(path, _)| path.starts_with(PINS_DIRECTORY));
+        if has_new_pin || self.source.is_dnf() || tool.lacks_lists() {
             // The dry run has read this source. Another one that is down is not its failure.
             done.push(match until_stopped(context, tool.refresh_lists()).await {
                 Ok(()) => "lists refreshed".to_owned(),
@@ -264,27 +351,82 @@ impl Resource for PkgSource {
     }
 }
 
+/// Adds the differences of the pin. The lists of the host tell about it only if the source `is_in_place`.
+async fn compare_pin(
+    sources: &ArrangedSources,
+    is_in_place: bool,
+    drift: &mut SourceDrift,
+) -> Result<Option<ChosenPin>, Fault> {
+    let (choice, known_count) = (PinChoice::read(sources)?, drift.differences.len());
+    let pin = match &choice {
+        Some(choice) if is_in_place => choice.choose(&AptView::default()).await?,
+        choice => choice.as_ref().and_then(PinChoice::presume),
+    };
+    drift.needs_dry_run = choice.is_some() && pin.is_none();
+    let mut unread = drift.needs_dry_run.then_some(WantedFile::Unread);
+    for (part, (path, text)) in ["pin", "earlier pin"].into_iter().zip(pin_files(&sources.source, pin.as_ref())) {
+        drift.compare(part, path, &unread.take().unwrap_or_else(|| text_file(text)))?;
+    }
+    if let Some(choice) =
+        choice.filter(|_| drift.differences.len() > known_count && pin.as_ref().is_none_or(|pin| !pin.is_early))
+    {
+        drift.differences.extend(choice.precedence());
+        if is_in_place && known_count == 0 && choice.is_as_in_earlier_releases() {
+            drift.by_mended_rule = true;
+        }
+    }
+    Ok(pin)
+}
+
 impl PkgSource {
     fn key_file(&self) -> Option<&Path> {
         self.key.as_ref()?.file()
     }
 
-    fn other_sources(&self, is_removed: impl Fn(&Path) -> bool) -> Result<OtherSources, Fault> {
-        let mut others = OtherSources::default();
-        for path in self.source.other_files()?.into_iter().filter(|path| !is_removed(path)) {
-            let Some(mut contents) = read(&path)? else { continue };
-            let file = OtherFile { source: Arc::clone(&self.source), path: path.clone() };
-            if let Some(version) = file.new_version(Some(&contents))? {
-                if self.managed_files.contains(&path) {
-                    let remedy = "another resource manages that file: keep the source in only one of them, and give this one an `after` if the other removes it";
-                    return Err(Fault::new(format!("{} has the same source, and {remedy}", path.display())));
-                }
-                contents = version.after;
-                others.duplicates.push(file);
+    /// Whether there is a signature that a check can fetch. dnf verifies packages instead.
+    fn has_signature(&self) -> bool {
+        !self.source.is_dnf() && !self.source.is_absent && self.source.verification != Verification::None
+    }
+
+    fn arrange(&self, planned: &PlannedEffects) -> Result<ArrangedSources, Fault> {
+        let mut files = Vec::new();
+        for path in self.source.other_files()? {
+            if !matches!(planned.effect_on(&path), Some((_, PlannedEffect::Absent, _))) {
+                files.extend(read(&path)?.map(|contents| (path, contents)));
             }
-            others.contents.push((path, contents));
         }
-        Ok(others)
+        let key = self.key.as_ref().filter(|key| key.file().is_none_or(|path| planned.effect_on(path).is_none()));
+        let fingerprints = key.map(SigningKey::fingerprints).transpose()?;
+        let was_written = self.source.is_absent && self.verified()?.is_some();
+        Surroundings { files, managed_files: &self.managed_files, fingerprints }.arrange(&self.source, was_written)
+    }
+
+    /// The result of the check if apt refuses the signature. It is no failure, which would block the updates from all
+    /// other sources.
+    async fn check_signature(&self, source: &SourceDefinition) -> Result<Option<CheckResult<SourceDrift>>, Fault> {
+        let installed = read(&source.key_path())?.unwrap_or_default();
+        let Some(why) = dry_run::signature_problem(source, &installed).await? else { return Ok(None) };
+        let remedy = match self.renewed_key(&installed, &StopSignal::never()).await {
+            Ok(Some(key)) if dry_run::signature_problem(source, &key).await?.is_none() => {
+                return Ok(Some(CheckResult::Drifted(SourceDrift {
+                    differences: vec!["key no longer verifies the source, and its maker has renewed it".to_owned()],
+                    effects: vec![(source.key_path(), PlannedEffect::File)],
+                    change: None,
+                    needs_dry_run: true,
+                    by_mended_rule: true,
+                })));
+            }
+            Ok(_) => "Ask its maker for the present key".to_owned(),
+            Err(fault) => format!("Its key cannot be renewed: {fault}"),
+        };
+        let deferral = Deferral::new(Reason::LeftAloneError, format!("apt cannot verify this source: {why}. {remedy}"));
+        Ok(Some(CheckResult::Deferred(Deferral { ask_again: Some(SIGNATURE_RETRY_DELAY), ..deferral })))
+    }
+
+    /// The key at its origin, if that is not the `known` one.
+    async fn renewed_key(&self, known: &[u8], stop: &StopSignal) -> Result<Option<Vec<u8>>, Fault> {
+        let Some(key) = &self.key else { return Ok(None) };
+        Ok(Some(key.fetch(stop).await?).filter(|key| key != known))
     }
 
     /// The digests of the key and of the source that the last dry run has accepted.
@@ -294,7 +436,7 @@ impl PkgSource {
         Ok(record.map(|record| String::from_utf8_lossy(&record).into_owned()))
     }
 
-    fn wanted_key(&self, others: &OtherSources) -> Result<WantedFile, Fault> {
+    fn wanted_key(&self, others: &ArrangedSources) -> Result<WantedFile, Fault> {
         let path = self.source.key_path();
         let present = read(&path)?;
         let Some(key) = &self.key else {
@@ -309,65 +451,109 @@ impl PkgSource {
         Ok(key.local_contents(intact.as_deref())?.map_or(WantedFile::Unread, WantedFile::Contents))
     }
 
-    /// The source and the pin as one text, for a diff.
-    fn text_change(&self) -> Result<Option<ContentChange>, Fault> {
-        let source = &*self.source;
-        let pin = source.pin_path().map(|path| read(&path)).transpose()?.flatten();
-        let before = [read(&source.path())?, pin].map(Option::unwrap_or_default).concat();
-        let after =
-            [source.text(&source.key_path()), source.pin.clone()].map(Option::unwrap_or_default).concat().into_bytes();
-        Ok((before != after).then_some(ContentChange { before: Some(before), after: Some(after), hidden: false }))
+    /// Lets the tool read the source, and renews the key if that needs it. Returns the directory of the lists.
+    async fn dry_run(
+        &self,
+        source: &SourceDefinition,
+        key: &mut Option<Vec<u8>>,
+        stop: &StopSignal,
+    ) -> Result<TempDir, Fault> {
+        let known = key.as_deref().unwrap_or_default();
+        let fault = match dry_run::read_source(source, known).await {
+            Ok(lists) => return Ok(lists),
+            Err(fault) => fault,
+        };
+        match self.renewed_key(known, stop).await {
+            Ok(Some(renewed)) => dry_run::read_source(source, key.insert(renewed)).await,
+            Ok(None) => Err(fault),
+            Err(further) => Err(Fault::new(format!("{fault}; {further}"))),
+        }
     }
 
-    /// Verifies the source, and then writes its files. Returns what was done.
-    async fn write_files(&self, context: &ApplyContext) -> Result<Vec<String>, Fault> {
-        let _writing = WRITING.lock().await;
-        let source = &*self.source;
-        let verify = async {
-            let others = self.other_sources(|_| false)?;
-            let key = match (self.wanted_key(&others)?, &self.key) {
-                (WantedFile::Contents(key), _) => Some(key),
-                (WantedFile::Unread, Some(key)) => Some(key.fetch(&context.stop).await?),
-                _ => None,
-            };
-            let text = source.text(&source.key_path());
-            if let Some(text) = &text {
-                let key = key.as_deref().unwrap_or_default();
-                let record = format!("{} {}", short_digest(key), short_digest(text));
-                // Damaged files are repaired also while the server is down.
-                if self.verified()?.as_ref() != Some(&record) {
-                    until_stopped(context, dry_run::read_source(source, key)).await?;
-                }
-                dry_run::check_together(source, text, &others.contents).await?;
-                let saved = self.host.saved_state.save(INFO.name, &source.name, record.as_bytes());
-                saved.map_err(|error| Fault::new(format!("cannot save the state: {error}")))?;
-            } else {
-                let removed = self.host.saved_state.remove(INFO.name, &source.name);
-                removed.map_err(|error| Fault::new(format!("cannot remove the saved state: {error}")))?;
-            }
-            Ok((others, key, text))
+    /// Finds the contents of all files, and lets the tool judge them.
+    async fn verify(&self, drift: &SourceDrift, stop: &StopSignal) -> Result<VerifiedFiles, Fault> {
+        let sources = self.arrange(&PlannedEffects::none())?;
+        let source = &sources.source;
+        let mut key = match (self.wanted_key(&sources)?, &self.key) {
+            (WantedFile::Contents(key), _) => Some(key),
+            (WantedFile::Unread, Some(key)) => Some(key.fetch(stop).await?),
+            _ => None,
         };
-        let (others, key, text) = verify.await.map_err(Fault::untouched)?;
+        let Some(text) = source.text(&source.key_path()) else {
+            // A source that has broken apt can always be removed, but nothing that would break it is given back.
+            if !source.is_dnf() && !sources.edits.is_empty() {
+                StagedSources::new(&sources).await?;
+            }
+            return Ok(VerifiedFiles { sources, key, pin: None });
+        };
+        let record = |key: Option<&[u8]>| format!("{} {}", short_digest(key.unwrap_or_default()), short_digest(&text));
+        // Damaged files are repaired also while the server is down.
+        let lists = match drift.needs_dry_run || self.verified()? != Some(record(key.as_deref())) {
+            true => Some(self.dry_run(source, &mut key, stop).await?),
+            false => None,
+        };
+        let pin = if source.is_dnf() { None } else { self.verify_beside_others(&sources, lists).await? };
+        let saved = self.host.saved_state.save(INFO.name, &source.name, record(key.as_deref()).as_bytes());
+        saved.map_err(|error| Fault::new(format!("cannot save the state: {error}")))?;
+        Ok(VerifiedFiles { sources, key, pin })
+    }
+
+    /// Lets apt read all sources together, and chooses the pin that fits them.
+    async fn verify_beside_others(
+        &self,
+        sources: &ArrangedSources,
+        lists: Option<TempDir>,
+    ) -> Result<Option<ChosenPin>, Fault> {
+        let staged = StagedSources::new(sources).await?;
+        let Some(choice) = PinChoice::read(sources)? else { return Ok(None) };
+        let tool = self.host.packages.maintenance(self.source.provider);
+        if lists.is_some()
+            && choice.may_reach_others()
+            && tool.lacks_lists()
+            && let Err(fault) = tool.refresh_lists().await
+        {
+            tracing::warn!(
+                "the pin of {} is compared only with the sources that have lists: {fault}",
+                self.source.name
+            );
+        }
+        let view = AptView(staged.link_lists(lists.as_ref().map(TempDir::path))?);
+        Ok(Some(choice.choose(&view).await?.unwrap_or_else(|| choice.without_packages())))
+    }
+
+    /// Returns what was done.
+    async fn write_files(&self, files: VerifiedFiles, context: &ApplyContext) -> Result<Vec<String>, Fault> {
+        let VerifiedFiles { sources: ArrangedSources { source, edits, .. }, key, pin } = files;
         // In this order, the tool never finds a source twice, or without its key or pin.
         let mut parts = vec![("key", source.key_path(), key)];
-        parts.extend(source.pin_path().map(|path| ("pin", path, source.pin.clone().map(String::into_bytes))));
-        let (written, removed): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(_, _, contents)| contents.is_some());
+        parts.extend(
+            pin_files(&source, pin.as_ref())
+                .into_iter()
+                .map(|(path, text)| ("pin", path, text.map(String::into_bytes))),
+        );
+        let (mut first, mut last): (Vec<_>, Vec<_>) =
+            parts.into_iter().partition(|(_, _, contents)| contents.is_some());
+        let own = ("source", source.path(), source.text(&source.key_path()).map(String::into_bytes));
+        if source.is_absent { &mut first } else { &mut last }.insert(0, own);
         let mut done = Vec::new();
-        for (part, path, contents) in written {
+        for (part, path, contents) in first {
             let result = self.write(part, &path, contents, context).await;
             done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
         }
-        for file in others.duplicates {
-            done.push(format!("disabled in {}", file.path.display()));
+        for (file, version) in edits {
+            done.push(format!("{} {}", version.change, file.path.display()));
             let path = file.path.canonicalize().map_err(|error| Fault::path("read", &file.path, error))?;
             let file = PartlyManagedFile::new(&path, file, &BuildContext::new(&self.host.0, &source.name));
             file.edit_now(context).await?;
         }
-        let result = self.write("source", &source.path(), text.map(String::into_bytes), context).await;
-        done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
-        for (part, path, _) in removed {
-            let result = self.write(part, &path, None, context).await;
+        for (part, path, contents) in last {
+            let result = self.write(part, &path, contents, context).await;
             done.extend(result.map_err(|fault| fault.after_change(!done.is_empty()))?);
+        }
+        // Until here, the record tells a further attempt that there may be entries to give back.
+        if source.is_absent {
+            let removed = self.host.saved_state.remove(INFO.name, &source.name);
+            removed.map_err(|error| Fault::new(format!("cannot remove the saved state: {error}")))?;
         }
         Ok(done)
     }

@@ -40,7 +40,8 @@ This resource comes after all `pkg` resources, and never works against them. A p
 gives a version or a file for it, or if it is on hold. A package that the graph wants installed is not removed, and
 one that it wants uninstalled is not installed. Pins are respected, and changed configuration files are kept.
 
-The plan and the log name the packages. The limit on removals applies, and nothing is purged.
+The plan and the log name the packages. The limit on removals applies, and nothing is purged. If apt keeps a
+package back although it is not on hold, the plan and the log warn of it. The resource still counts as right.
 
 With apt, the resource is not right while dpkg has a package that is half installed or half configured. An upgrade that
 has failed halfway sends its notifications when that is mended, by mgmt or by hand.",
@@ -123,7 +124,13 @@ impl Resource for PkgUpgrade {
         }
         let mut parts = Vec::new();
         for step in &self.steps {
-            parts.extend(describe(&tool.preview(*step).await?, ["to upgrade:", "to remove:"]));
+            let preview = tool.preview(*step).await?;
+            if !preview.kept_back.is_empty() {
+                let (resource, names) = (&self.removal_owner.resource, list_packages(&preview.kept_back));
+                let remedy = if *step == UpgradeStep::Safe { ", and `upgrade: full` may help" } else { "" };
+                tracing::warn!("{resource}: kept back: {names}. `apt-get -s install NAME` shows why{remedy}");
+            }
+            parts.extend(describe(&preview, ["to upgrade:", "to remove:"]));
         }
         if is_plan && (tool.lacks_lists() || packages.expects_other_versions(planned)) {
             if parts.is_empty() {

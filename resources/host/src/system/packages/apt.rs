@@ -322,7 +322,12 @@ pub(super) async fn simulate_upgrade(
     let text = run_simulation(&arguments).await?;
     // Unlike `Inst`, these lines also name the packages that an earlier upgrade has left unfinished.
     let upgraded = text.lines().filter_map(|line| line.strip_prefix("Conf ")?.split(' ').next()).map(str::to_owned);
-    Ok(UpgradePreview { upgraded: upgraded.collect(), removed: output::parse_simulation(&text).removed, arguments })
+    Ok(UpgradePreview {
+        upgraded: upgraded.collect(),
+        removed: output::parse_simulation(&text).removed,
+        kept_back: output::parse_kept_back(&text),
+        arguments,
+    })
 }
 
 async fn run_simulation(arguments: &[String]) -> Result<String, TransactionError> {

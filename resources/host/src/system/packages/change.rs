@@ -68,6 +68,8 @@ pub struct UpgradePreview {
     /// The packages that get a new version, or are new.
     pub upgraded: Vec<String>,
     pub removed: Vec<String>,
+    /// The packages that do not get their new version. Only apt names them.
+    pub kept_back: Vec<String>,
     /// The arguments of the tool.
     pub(super) arguments: Vec<String>,
 }

@@ -427,7 +427,7 @@ fn parse_table(table: &str) -> UpgradePreview {
         }
     }
     let removed = removed.difference(&added).map(|name| (*name).to_owned()).collect();
-    UpgradePreview { removed, upgraded: added.into_iter().map(str::to_owned).collect(), arguments: Vec::new() }
+    UpgradePreview { removed, upgraded: added.into_iter().map(str::to_owned).collect(), ..UpgradePreview::default() }
 }
 
 /// The version of a package in the architecture of this machine, or in the one that its name asks for. If several

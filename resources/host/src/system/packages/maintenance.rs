@@ -105,7 +105,7 @@ impl<'a> PackageMaintenance<'a> {
             let preview = preview.map_err(|error| Fault::new(error.message))?;
             let contested = self.contested(&preview, &providers);
             if contested.is_empty() {
-                return Ok(preview);
+                return Ok(UpgradePreview { kept_back: self.not_held(&preview.kept_back).await?, ..preview });
             }
             if contested.iter().all(|name| kept.contains_key(name)) {
                 let names = list_packages(&contested);
@@ -116,6 +116,18 @@ impl<'a> PackageMaintenance<'a> {
             let names: Vec<_> = contested.iter().map(String::as_str).collect();
             kept.extend(self.active.backend.current_states(&names).await?);
         }
+    }
+
+    /// Those of these packages whose version neither a hold nor the graph decides.
+    async fn not_held(&self, names: &[String]) -> Result<Vec<String>, Fault> {
+        let wanted = self.active.wanted.of_provider(self.provider);
+        let mut found = Vec::new();
+        for name in names {
+            if !wanted.iter().any(|it| it.name == *name && it.has_fixed_version()) && !self.state(name).await?.held {
+                found.push(name.clone());
+            }
+        }
+        Ok(found)
     }
 
     /// The installed packages that stand for the virtual ones which resources want.

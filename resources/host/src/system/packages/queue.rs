@@ -4,6 +4,8 @@
 //! that can be combined as one transaction, and answers each. Later requests go into the next transaction. A
 //! transaction runs to its end, even if all requests were dropped.
 
+mod files;
+
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -33,6 +35,7 @@ const LONG_WARNING_INTERVAL: Duration = Duration::from_secs(300);
 pub(super) struct TransactionQueue {
     state: Mutex<QueueState>,
     request_added: Notify,
+    pub(super) files: files::FilesUnderway,
     /// Locked during each transaction, and during other work that needs the locks of the tool.
     pub(super) tool: tokio::sync::Mutex<()>,
     /// The number of the transaction that runs.
@@ -64,6 +67,7 @@ impl Default for TransactionQueue {
         Self {
             state: Mutex::default(),
             request_added: Notify::new(),
+            files: files::FilesUnderway::default(),
             tool: tokio::sync::Mutex::default(),
             running: latest::Sender::new(None),
         }
@@ -137,6 +141,16 @@ impl TransactionQueue {
 
     /// Waits for further requests of the same time.
     async fn gather(&self) {
+        self.gather_named().await;
+        let has_companions = |request: &ChangeRequest| {
+            !request.alone && !request.active_provider.wanted.other_files(request.provider, &request.member).is_empty()
+        };
+        if self.state().requests.iter().any(has_companions) {
+            self.files.settle().await;
+        }
+    }
+
+    async fn gather_named(&self) {
         let deadline = Instant::now() + GATHER_MAX;
         // Both outcomes mean that waiting is over.
         timeout_at(deadline, async { while timeout(GATHER_QUIET, self.request_added.notified()).await.is_ok() {} })
@@ -180,8 +194,8 @@ impl TransactionQueue {
 async fn run_worker(mut guard: WorkerGuard) {
     let queue = Arc::clone(&guard.queue);
     loop {
-        queue.gather().await;
         let _tool = queue.tool.lock().await;
+        queue.gather().await;
         let Some(batch) = queue.next_batch() else { break };
         let active_provider = batch[0].active_provider.clone();
         let allowances =

@@ -289,6 +289,9 @@ impl<'t> PackageTransaction<'t> {
             self.after.extend(states.clone());
             let remaining = self.record_outcomes(&group, &states, error.as_ref(), removed);
             let Some(error) = error else { continue };
+            if names.iter().all(|name| matches!(self.outcomes.get(*name), Some(Ok(_)))) {
+                tracing::warn!("the package tool has changed {}, and then failed: {}", names.join(", "), error.message);
+            }
             groups.extend(self.retry_groups(remaining, group.len(), &error));
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::system::packages::change::PackageChange;
+use crate::system::packages::change::{PackageChange, PackageOrigin};
 use crate::system::packages::model::{DesiredPackageState, Provider};
 
 /// All wanted states, each with the number of resources that want it.
@@ -60,6 +60,16 @@ impl WantedPackages {
     /// Whether a resource names this package, whatever the architecture.
     pub(super) fn is_named(&self, name: &str) -> bool {
         self.lock().keys().any(|(_, change)| change.name.split(':').next() == name.split(':').next())
+    }
+
+    /// For a package from a file: the other such packages, which it may need.
+    pub(super) fn other_files(&self, provider: Provider, member: &PackageChange) -> Vec<PackageChange> {
+        if member.origin == PackageOrigin::Sources {
+            return Vec::new();
+        }
+        let mut others = self.of_provider(provider);
+        others.retain(|other| other.origin != PackageOrigin::Sources && other.name != member.name);
+        others
     }
 
     /// All changes that resources want of one provider.

@@ -4,10 +4,31 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mgmt_engine::resource::Fault;
-use mgmt_host::system::files::paths_in;
+use mgmt_host::system::files::{if_present, paths_in};
 use mgmt_host::system::packages::model::Provider;
 
-pub(super) const HEADER: &str = "# Written by mgmt, which undoes changes to this file.\n";
+const HEADER: &str = "# Written by mgmt, which undoes changes to this file.\n";
+pub(super) const PINS_DIRECTORY: &str = "/etc/apt/preferences.d";
+/// Of two pins for a version, apt takes the first. So this name lets those of the host win.
+pub(super) const PIN_PREFIX: &str = "zzzz-mgmt-";
+/// Earlier releases have put their pins first.
+pub(super) const EARLY_PIN_PREFIX: &str = "00-mgmt-";
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Pin {
+    pub(super) packages: String,
+    /// `None`: the versions of this source.
+    pub(super) selector: Option<String>,
+    pub(super) priority: String,
+}
+
+impl Pin {
+    pub(super) fn text(&self, selectors: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+        let Self { packages, priority, .. } = self;
+        let record = |selector| format!("Package: {packages}\nPin: {selector}\nPin-Priority: {priority}\n");
+        HEADER.to_owned() + &selectors.into_iter().map(record).collect::<Vec<_>>().join("\n")
+    }
+}
 
 /// How the contents of a source are verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +38,7 @@ pub(super) enum Verification {
     None,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct SourceDefinition {
     pub(super) name: String,
     pub(super) provider: Provider,
@@ -30,8 +51,9 @@ pub(super) struct SourceDefinition {
     pub(super) architectures: Vec<String>,
     pub(super) options: BTreeMap<String, String>,
     pub(super) verification: Verification,
-    /// The text of its file of preferences.
-    pub(super) pin: Option<String>,
+    /// By suite, the `Signed-By` of another entry, which it has to repeat: apt has one key for a suite.
+    pub(super) shared_keys: BTreeMap<String, String>,
+    pub(super) pin: Option<Pin>,
 }
 
 /// An address without scheme, user, default port and needless slashes, and with its host in lower case.
@@ -43,12 +65,32 @@ pub(super) fn place_of(url: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).fold(host, |place, part| place + "/" + part)
 }
 
-fn pin_path_of(name: &str) -> PathBuf {
-    format!("/etc/apt/preferences.d/00-mgmt-{name}.pref").into()
+/// The server of an address, as `Pin: origin` names it.
+pub(super) fn server_of(url: &str) -> String {
+    let place = place_of(url);
+    let server = match place.strip_prefix('[') {
+        Some(address) => address.split(']').next(),
+        None => place.split(['/', ':']).next(),
+    };
+    server.unwrap_or_default().to_owned()
+}
+
+/// The pin of a source, and its place in earlier releases.
+pub(super) fn pin_paths_of(name: &str) -> [PathBuf; 2] {
+    [PIN_PREFIX, EARLY_PIN_PREFIX].map(|prefix| format!("{PINS_DIRECTORY}/{prefix}{name}.pref").into())
+}
+
+/// The name of the resource that has written this file of apt.
+pub(super) fn writer_of(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()?.strip_prefix("mgmt-")?.strip_suffix(".sources")
+}
+
+pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, Fault> {
+    if_present(std::fs::read(path)).map_err(|error| Fault::path("read", path, error))
 }
 
 impl SourceDefinition {
-    fn is_dnf(&self) -> bool {
+    pub(super) fn is_dnf(&self) -> bool {
         self.provider == Provider::Dnf
     }
 
@@ -85,14 +127,8 @@ impl SourceDefinition {
         format!("{directory}/mgmt-{}.{ending}", self.name).into()
     }
 
-    /// Of two pins for a package, apt takes the first.
-    pub(super) fn pin_path(&self) -> Option<PathBuf> {
-        (!self.is_dnf()).then(|| pin_path_of(&self.name))
-    }
-
-    /// The pin of another file with sources, if mgmt has written that under another name.
-    pub(super) fn pin_of_other(&self, path: &Path) -> Option<PathBuf> {
-        path.file_stem()?.to_str()?.strip_prefix("mgmt-").filter(|_| !self.is_dnf()).map(pin_path_of)
+    pub(super) fn pin_paths(&self) -> Vec<PathBuf> {
+        if self.is_dnf() { Vec::new() } else { pin_paths_of(&self.name).into() }
     }
 
     /// The other files from which the tool reads sources.
@@ -112,8 +148,11 @@ impl SourceDefinition {
         Ok(paths)
     }
 
-    /// The field that tells apt how to verify it.
-    pub(super) fn apt_verification(&self, key: &Path) -> Option<(&'static str, String)> {
+    /// The field that tells apt how to verify a suite.
+    pub(super) fn apt_verification(&self, suite: &str, key: &Path) -> Option<(&'static str, String)> {
+        if let Some(shared) = self.shared_keys.get(suite) {
+            return Some(("Signed-By", shared.clone()));
+        }
         match self.verification {
             Verification::OwnKey => Some(("Signed-By", key.display().to_string())),
             Verification::KeysOfHost => None,
@@ -123,7 +162,17 @@ impl SourceDefinition {
 
     /// The text of its file, with the key at this path. `None` if it is absent.
     pub(super) fn text(&self, key: &Path) -> Option<String> {
-        let (mut text, mut fields) = (HEADER.to_owned(), Vec::new());
+        let groups = self.suites.chunk_by(|one, next| self.shared_keys.get(one) == self.shared_keys.get(next));
+        let entries = if self.is_dnf() {
+            vec![self.entry(&[], key)]
+        } else {
+            groups.map(|suites| self.entry(suites, key)).collect()
+        };
+        (!self.is_absent).then(|| HEADER.to_owned() + &entries.join("\n"))
+    }
+
+    fn entry(&self, suites: &[String], key: &Path) -> String {
+        let (mut text, mut fields) = (String::new(), Vec::new());
         if self.is_dnf() {
             text += &format!("[{}]\n", self.name);
             let gpgcheck = u8::from(self.verification != Verification::None).to_string();
@@ -137,24 +186,15 @@ impl SourceDefinition {
                 (self.verification == Verification::OwnKey).then(|| ("gpgkey", format!("file://{}", key.display()))),
             );
         } else {
-            fields.extend([
-                ("Types", self.types.join(" ")),
-                ("URIs", self.url.clone()),
-                ("Suites", self.suites.join(" ")),
-            ]);
+            fields.extend([("Types", self.types.join(" ")), ("URIs", self.url.clone()), ("Suites", suites.join(" "))]);
             fields.extend([("Components", self.components.join(" ")), ("Architectures", self.architectures.join(" "))]);
-            fields.extend(self.apt_verification(key));
+            fields.extend(suites.first().and_then(|suite| self.apt_verification(suite, key)));
         }
         fields.retain(|(_, value)| !value.is_empty());
         fields.extend(self.options.iter().map(|(name, value)| (name.as_str(), value.clone())));
         for (name, value) in fields {
             text.extend([name, if self.is_dnf() { "=" } else { ": " }, &value, "\n"]);
         }
-        (!self.is_absent).then_some(text)
+        text
     }
-}
-
-/// The lines as comments below a remark.
-pub(super) fn commented(lines: &str, remark: &str) -> String {
-    lines.lines().fold(remark.to_owned(), |text, line| text + format!("# {line}").trim_ascii_end() + "\n")
 }

@@ -1,12 +1,25 @@
-//! Takes a source out of another file of dnf. Pure.
+//! Takes a source out of another file of dnf, and puts it back. Pure.
 
-use crate::kinds::pkg::source::definition::{SourceDefinition, commented, place_of};
+use crate::kinds::pkg::source::definition::{SourceDefinition, place_of};
+use crate::kinds::pkg::source::remarks::{DISABLED, commented, split_at_last, uncommented};
 
 /// The text in which the sections with the name of the source, and the enabled ones with its address, are comments.
-pub(super) fn without(source: &SourceDefinition, text: &str, remark: &str) -> String {
+pub(super) fn without(source: &SourceDefinition, text: &str) -> String {
     let lines: Vec<_> = text.split_inclusive('\n').collect();
-    let sections = lines.chunk_by(|_, next| !next.starts_with('[')).map(<[&str]>::concat);
-    sections.map(|section| if is_same(source, &section) { commented(&section, remark) } else { section }).collect()
+    let sections =
+        lines.chunk_by(|_, next| !next.starts_with('[') && !next.starts_with(DISABLED)).map(<[&str]>::concat);
+    sections.map(|section| if is_same(source, &section) { commented(&section, source) } else { section }).collect()
+}
+
+/// The text with the sections that a source has taken over.
+pub(super) fn restored(name: &str, text: &str) -> String {
+    let mut text = text.to_owned();
+    while let Some((before, after)) = split_at_last(&text, &[name]) {
+        let (lines, after) =
+            uncommented(after, |line| line.starts_with(['[', '#', ';', ' ', '\t', '\n']) || line.contains('='));
+        text = [before, &lines.concat(), after].concat();
+    }
+    text
 }
 
 fn is_same(source: &SourceDefinition, section: &str) -> bool {

@@ -1,19 +1,18 @@
 //! For fuzzing: the parsers of this kind, without a host.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use mgmt_host::system::packages::model::Provider;
 
-use super::OtherFile;
 use super::definition::{SourceDefinition, Verification};
 use super::openpgp::parse_keys;
+use super::others::OtherFile;
 use crate::kinds::file::edited::FileEdit as _;
 
 /// A file with this ending, without `deb https://h.test/debian stable main`. `None` if it does not have that source.
 #[must_use]
 pub fn without_source(ending: &str, contents: &[u8]) -> Option<Vec<u8>> {
-    let source = Arc::new(SourceDefinition {
+    let source = SourceDefinition {
         name: "maker".to_owned(),
         provider: if ending == "repo" { Provider::Dnf } else { Provider::Apt },
         is_absent: false,
@@ -24,9 +23,10 @@ pub fn without_source(ending: &str, contents: &[u8]) -> Option<Vec<u8>> {
         architectures: Vec::new(),
         options: BTreeMap::new(),
         verification: Verification::OwnKey,
+        shared_keys: BTreeMap::new(),
         pin: None,
-    });
-    let file = OtherFile { source, path: format!("other.{ending}").into() };
+    };
+    let file = OtherFile { source, path: format!("other.{ending}").into(), heirs: None };
     Some(file.new_version(Some(contents)).ok()??.after)
 }
 

@@ -1,5 +1,6 @@
 //! The key of a source: where it comes from, and which keys of that file are trusted.
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -68,6 +69,14 @@ impl SigningKey {
 
     pub(super) fn needs_tls(&self) -> bool {
         matches!(&self.origin, KeyOrigin::Url(file) if file.is_secure())
+    }
+
+    /// Those of the trusted keys.
+    pub(super) fn fingerprints(&self) -> Result<BTreeSet<String>, Fault> {
+        Ok(match self.local_contents(None)? {
+            Some(file) => parse_keys(&file).map_err(Fault::new)?.into_iter().map(|key| key.fingerprint).collect(),
+            None => self.fingerprints.iter().cloned().collect(),
+        })
     }
 
     /// The file for the tool, if that is known without a download. `installed` is the one that the host has.

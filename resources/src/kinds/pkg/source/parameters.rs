@@ -8,7 +8,7 @@ use mgmt_host::system::packages::model::Provider;
 use crate::kind::{
     BuildContext, DependencyKey, PackageStep, ParamInfo, ParamProblem, ParamType, Params, ResourceRelations, field,
 };
-use crate::kinds::pkg::source::definition::{HEADER, SourceDefinition, Verification, place_of};
+use crate::kinds::pkg::source::definition::{Pin, SourceDefinition, Verification, place_of};
 use crate::kinds::pkg::source::key::SigningKey;
 
 pub(super) static FIELDS: &[ParamInfo] = &[
@@ -49,7 +49,7 @@ pub(super) static FIELDS: &[ParamInfo] = &[
     field(
         "pin",
         ParamType::Text,
-        "all versions on the server of `url`",
+        "the versions of this source",
         "apt: the versions to pin, such as `version 2.*` or `release n=trixie-backports`.",
     ),
     field("pin_packages", ParamType::Texts, "all", "apt: the packages to pin, by name or pattern."),
@@ -131,7 +131,7 @@ impl ParamReader<'_> {
         options
     }
 
-    fn pin(&mut self, url: &str) -> Option<String> {
+    fn pin(&mut self) -> Option<Pin> {
         let Some(priority) = self.params.non_empty_text("pin_priority") else {
             self.require(
                 !self.params.has("pin") && !self.params.has("pin_packages"),
@@ -146,13 +146,9 @@ impl ParamReader<'_> {
             "has to be a whole number from -32768 to 32767, other than 0",
         );
         let packages = self.words("pin_packages", Some("*")).join(" ");
-        let place = place_of(url);
-        let host = match place.strip_prefix('[') {
-            Some(address) => address.split(']').next(),
-            None => place.split(['/', ':']).next(),
+        let Some(pin) = self.params.non_empty_text("pin") else {
+            return Some(Pin { packages, selector: None, priority });
         };
-        let pin =
-            self.params.non_empty_text("pin").unwrap_or_else(|| format!("origin \"{}\"", host.unwrap_or_default()));
         let pin_type = pin.trim_end().split_once(' ').unwrap_or_default().0;
         let is_valid = ["version", "release", "origin"].contains(&pin_type) && !pin.contains(char::is_control);
         self.require(
@@ -165,7 +161,7 @@ impl ParamReader<'_> {
             "pin_packages",
             "is required: apt ignores the pin of a version for all packages",
         );
-        Some(format!("{HEADER}Package: {packages}\nPin: {pin}\nPin-Priority: {priority}\n"))
+        Some(Pin { packages, selector: Some(pin), priority })
     }
 }
 
@@ -214,7 +210,8 @@ pub(super) fn parse(
     let source = SourceDefinition {
         architectures: reader.words("architectures", None),
         options: reader.options(),
-        pin: reader.pin(&url).filter(|_| !is_absent),
+        shared_keys: BTreeMap::new(),
+        pin: reader.pin().filter(|_| !is_absent),
         verification: match &key {
             Some(_) => Verification::OwnKey,
             None if is_trusted => Verification::None,
@@ -234,7 +231,7 @@ pub(super) fn parse(
 pub(super) fn relations(source: &SourceDefinition, key: Option<&SigningKey>) -> ResourceRelations {
     let needs_tls = !source.is_absent && (source.url.contains("https:") || key.is_some_and(SigningKey::needs_tls));
     let step = if needs_tls { PackageStep::TlsSources } else { PackageStep::PlainSources };
-    let further: Vec<_> = [source.key_path()].into_iter().chain(source.pin_path()).collect();
+    let further: Vec<_> = [source.key_path()].into_iter().chain(source.pin_paths()).collect();
     let mut wants = step.earlier();
     wants.extend(key.and_then(SigningKey::file).map(Path::to_owned).map(DependencyKey::Path));
     let offer = [vec![place_of(&source.url)], source.suites.clone(), source.components.clone(), source.types.clone()];

@@ -88,6 +88,12 @@ pub(super) fn parse_simulation(text: &str) -> TransactionPreview {
     TransactionPreview { removed: removed.filter_map(|rest| rest.split(' ').next()).map(str::to_owned).collect() }
 }
 
+/// The packages that an upgrade passes over.
+pub(super) fn parse_kept_back(text: &str) -> Vec<String> {
+    let lines = text.lines().skip_while(|line| *line != "The following packages have been kept back:").skip(1);
+    lines.take_while(|line| line.starts_with(' ')).flat_map(str::split_whitespace).map(str::to_owned).collect()
+}
+
 /// Whether another process holds the lock of the package lists.
 pub(super) fn lists_locked(output: &ToolOutput) -> bool {
     !output.status.success() && output.stderr.contains("Could not get lock")
